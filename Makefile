@@ -8,6 +8,8 @@ MAKEFLAGS += --no-print-directory
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
+# A lock is complete, so pip must not resolve: older ones take `name[extra]` for another package, at its newest release.
+INSTALL_LOCKED := $(PIP) install --require-hashes --no-deps -r
 PYTEST := $(BIN)/python -m pytest
 
 # The Python that makes .venv, when not the first suitable one: make PYTHON=python3.12 setup
@@ -143,16 +145,16 @@ $(VENV)/bin/python:
 
 $(VENV)/.run: requirements/run.txt pyproject.toml | $(VENV)/bin/python
 	@echo "Installing exactlog and what it needs into $(VENV)"
-	@$(PIP) install --require-hashes -r requirements/run.txt
+	@$(INSTALL_LOCKED) requirements/run.txt
 	@$(PIP) install --no-deps --no-build-isolation -e .
 	@touch $@
 
 $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
 	@echo "Installing Spark and the lakehouse libraries into $(VENV)"
-	@$(PIP) install --require-hashes -r requirements/spark.txt
+	@$(INSTALL_LOCKED) requirements/spark.txt
 	@touch $@
 
 $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@echo "Installing the development tools into $(VENV)"
-	@$(PIP) install --require-hashes -r requirements/dev.txt
+	@$(INSTALL_LOCKED) requirements/dev.txt
 	@touch $@
