@@ -352,7 +352,7 @@ def _describe(peer, make):
 
 @asked_in_every_state(ApiKey.LIST_TRANSACTIONS)
 def _list(peer, make):
-    one = make()
+    one = make().grow_old()
     peer.ask(ListTransactionsRequest())
     for state_of in TransactionState:
         peer.ask(ListTransactionsRequest(state_filters=(state_of.kafka_name,)))

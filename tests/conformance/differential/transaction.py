@@ -1,5 +1,6 @@
 """One transactional producer within a scenario: brings its transaction into a state, and words questions about it."""
 
+import time
 from typing import NamedTuple
 
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
@@ -121,6 +122,12 @@ class Transaction:
         """Waits until the transaction is in a state, and becomes who the coordinator says it is."""
         self.peer.until(lambda: self.described().transaction_state == state)
         return self.become(self.described())
+
+    def grow_old(self):
+        """Waits until the millisecond of its start is over: until then it has not run for "longer than 0 ms"."""
+        started_ms = self.described().transaction_start_time_ms
+        self.peer.until(lambda: time.time_ns() // 1_000_000 > started_ms)
+        return self
 
     def described(self):
         """What the coordinator says of it."""

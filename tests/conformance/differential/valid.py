@@ -338,7 +338,7 @@ def describe_transactions(peer):
 
 @valid(ApiKey.LIST_TRANSACTIONS)
 def list_transactions(peer):
-    transaction = Transaction(peer).init().write(b"a")
+    transaction = Transaction(peer).init().write(b"a").grow_old()
     return ListTransactionsRequest(
         state_filters=("Ongoing",), producer_id_filters=(transaction.identity.producer_id,), duration_filter=0
     )
