@@ -86,20 +86,16 @@ class Supervisor:
         self._workers[-1].stop()
 
     @property
-    def restarts(self) -> int:
-        """How often another one had to take over."""
-        return len(self._workers) - 1
-
-    @property
     def transactions(self) -> int:
         """How many all of them have told of."""
         return sum(len(worker.committed) for worker in self._workers)
 
-    def look(self) -> None:
-        """Do what is due."""
+    def look(self, story: Story) -> None:
+        """Do what is due, and tell of it."""
         if self.transactions != self._heard:
             self._heard_at, self._heard = time.monotonic(), self.transactions
         elif time.monotonic() - self._heard_at > SILENCE_SECONDS_MAX:
+            story.tell(f"the worker has committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and another takes over")
             self._workers[-1].kill()
             self._workers.append(RunningWorker(self._address))
             self._heard_at = time.monotonic()
@@ -148,12 +144,10 @@ def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor
 
     def look() -> None:
         progress.reached(committed.last)
-        supervisor.look()
+        supervisor.look(story)
 
     wait_until(lambda: committed.count() == total, "the worker gets to the end", look)
     progress.done(total)
-    if supervisor.restarts:
-        story.tell("the worker hung in its client when its coordinator came back, and was started again")
     return away_seconds
 
 

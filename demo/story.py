@@ -54,7 +54,8 @@ class Story:
         return Progress(doing, total=total, out=self._out)
 
     def _print(self, text: str) -> None:
-        print(text, file=self._out, flush=True)
+        over_a_bar = "\r\x1b[K" if self._out.isatty() else ""  # which is drawn again below
+        print(over_a_bar + text, file=self._out, flush=True)
 
 
 def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
@@ -85,7 +86,7 @@ def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
 
 
 class Progress:
-    """How far something has come: a bar that moves on a terminal, elsewhere a line a second."""
+    """How far something has come: a bar that moves on a terminal, elsewhere a line a second while it moves."""
 
     def __init__(self, doing: str, *, total: int, out: TextIO) -> None:
         self._doing = doing
@@ -94,6 +95,7 @@ class Progress:
         self._is_terminal = out.isatty()
         self._interval = SECONDS_BETWEEN_FRAMES if self._is_terminal else SECONDS_BETWEEN_LINES
         self._next_at = time.monotonic() + self._interval
+        self._shown: int | None = None
 
     def reached(self, count: int) -> None:
         """Say how far it is, when it is time to."""
@@ -113,5 +115,6 @@ class Progress:
         if self._is_terminal:
             filled = round(share * BAR_CELLS)
             print(f"\r   [{'#' * filled:<{BAR_CELLS}}] {text}", end="\x1b[K", file=self._out, flush=True)
-        else:
+        elif count != self._shown:
             print(f"   {text}", file=self._out, flush=True)
+        self._shown = count

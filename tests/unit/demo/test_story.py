@@ -2,6 +2,8 @@
 
 import io
 
+import pytest
+
 from demo.story import Story
 
 
@@ -35,6 +37,29 @@ def test_progress_is_not_told_at_every_call() -> None:
         progress.reached(count)
 
     assert len(out.getvalue().splitlines()) < 1000
+
+
+def test_progress_that_stands_still_is_told_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("demo.story.SECONDS_BETWEEN_LINES", 0)
+    out = io.StringIO()
+    progress = Story(out).progress("read", total=4)
+
+    for count in (1, 1, 1, 4):
+        progress.reached(count)
+    progress.done(4)
+
+    assert out.getvalue() == "   read 1 of 4 (25%)\n   read 4 of 4 (100%)\n"
+
+
+def test_on_a_terminal_a_line_takes_the_place_of_a_bar_that_still_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("demo.story.SECONDS_BETWEEN_FRAMES", 0)
+    out = Terminal()
+    story = Story(out)
+
+    story.progress("read", total=4).reached(1)
+    story.tell("killed")
+
+    assert out.getvalue().rpartition("\r")[2] == "\x1b[K   killed\n"
 
 
 def test_steps_are_numbered() -> None:
