@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.journal_cases import QUICK, Sizes, measure_journals
-from bench.report import Table, describe_machine, put_table
+from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
 from bench.systems import KAFKA, KAFKA_HEAP
 from demo.served_broker import ServedBroker
@@ -128,14 +128,6 @@ def markdown(numbers: Numbers) -> str:
         cells = [cell(medians.get(name), None if name == KAFKA.name else peer) for name in names]
         lines.append(f"| {what} | {' | '.join(cells)} |")
     return "\n".join(lines)
-
-
-def cell(number: float | None, peer: float | None) -> str:
-    """A number, and how many times that of the peer it is."""
-    if number is None:
-        return ""
-    shown = f"{number:,.0f}" if number >= 100 else f"{number:.1f}"
-    return f"{shown} ({number / peer:.2f}x)" if peer else shown
 
 
 if __name__ == "__main__":

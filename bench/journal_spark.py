@@ -16,9 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.journal import Numbers, cell, note_number
+from bench.journal import Numbers, note_number
 from bench.journal_spark_cases import QUICK, Engine, Measuring, Sizes
-from bench.report import Table, describe_machine, put_table
+from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
 from demo.served_broker import ServedBroker
 from tests.peers import PROJECT, PeerMissingError

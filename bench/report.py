@@ -67,14 +67,15 @@ def rows(measurements: Measurements, kinds: Sequence[SystemKind]) -> Iterator[li
     yield ["", *(kind.name for kind in shown)]
     for what in measurements:
         peer = measurements.median(what, KAFKA)
-        yield [what, *(_cell(measurements.median(what, kind), peer if kind is not KAFKA else None) for kind in shown)]
+        yield [what, *(cell(measurements.median(what, kind), peer if kind is not KAFKA else None) for kind in shown)]
 
 
-def _cell(number: float | None, peer: float | None) -> str:
+def cell(number: float | None, peer: float | None) -> str:
+    """A number, and how many times that of the peer it is."""
     if number is None:
         return ""
-    ratio = f" ({number / peer:.2f}x)" if peer else ""
-    return f"{number:,.0f}{ratio}"
+    shown = f"{number:,.0f}" if number >= 100 else f"{number:.1f}"
+    return f"{shown} ({number / peer:.2f}x)" if peer else shown
 
 
 def text_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:

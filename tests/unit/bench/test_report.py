@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.report import END, Measurements, Table, markdown_table, text_table, update_page
+from bench.report import END, Measurements, Table, cell, markdown_table, text_table, update_page
 from bench.systems import ALL_SYSTEMS, EXACTLOG_COMMIT, EXACTLOG_NONE, KAFKA
 
 
@@ -22,8 +22,12 @@ def test_a_table_shows_medians_and_the_ratio_to_the_peer() -> None:
         "|  | Apache Kafka 4.4.0 | exactlog, commit | exactlog, none |",
         "| --- | ---: | ---: | ---: |",
         "| records/s | 200 |  | 500 (2.50x) |",
-        "| start embedded, ms |  | 80 |  |",
+        "| start embedded, ms |  | 80.0 |  |",
     ]
+
+
+def test_less_than_a_millisecond_is_not_shown_as_none() -> None:
+    assert cell(0.4, 0.8) == "0.4 (0.50x)"
 
 
 def test_without_the_peer_there_are_no_ratios() -> None:
