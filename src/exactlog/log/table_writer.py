@@ -82,8 +82,8 @@ class Ownership:
         if self.failure is not None:
             raise PartitionStoppedError(
                 f"{self._root}: a sync failed, so nothing can be promised any more: {self.failure}",
-                hint="check the disk, then close all partitions of the directory and open them again: recovery finds "
-                "what is good",
+                hint="close all partitions of the directory, check the disk, mount it anew and open them again: "
+                "recovery finds what is good",
             )
 
 

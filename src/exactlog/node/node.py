@@ -151,7 +151,7 @@ class Node:
         await self._stopped.wait()
         if self.stop_reason is not None:
             raise NodeStoppedError(
-                self.stop_reason, hint="check the disk, then start again: recovery finds what is good"
+                self.stop_reason, hint="check the disk, mount it anew, then start again: recovery finds what is good"
             )
 
     @property
