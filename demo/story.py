@@ -65,24 +65,28 @@ def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
         run: tells it, and returns what it showed, in numbers.
     """
     story = Story()
+    is_interrupted = False
+
+    def interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
+        nonlocal is_interrupted
+        is_interrupted = True
+        raise KeyboardInterrupt
+
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, _interrupt)
+        signal.signal(number, interrupt)
     try:
         summary = run(story)
-    except DemoFailedError as failure:
-        print(f"\nDEMO FAILED: {failure}", file=sys.stderr)
-        return EXIT_FAILED
-    except KeyboardInterrupt:
-        print("\nDEMO INTERRUPTED", file=sys.stderr)
-        return EXIT_INTERRUPTED
+    except BaseException as ending:
+        # Not by its type: confluent-kafka (2.16) makes a TypeError of an interrupt that meets its constructors.
+        if is_interrupted:
+            print("\nDEMO INTERRUPTED", file=sys.stderr)
+            return EXIT_INTERRUPTED
+        if isinstance(ending, DemoFailedError):
+            print(f"\nDEMO FAILED: {ending}", file=sys.stderr)
+            return EXIT_FAILED
+        raise
     story.end(f"DEMO OK {json.dumps({**summary, 'seconds': round(story.seconds, 1)})}")
     return 0
-
-
-def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
-    # Python's own handler raises a bare type, without an instance. Where that meets a callback of confluent-kafka
-    # (2.16), the client loses it, and its call raises SystemError.
-    raise KeyboardInterrupt
 
 
 class Progress:

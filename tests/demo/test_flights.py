@@ -59,7 +59,7 @@ def test_an_interrupted_demo_leaves_nothing_behind(tmp_path: Path) -> None:
     demo.send_signal(signal.SIGINT)
     _, errors = demo.communicate()
 
-    assert demo.returncode == 130
+    assert demo.returncode == 130, errors
     assert "INTERRUPTED" in errors
     assert list(tmp_path.iterdir()) == []
     assert programs_that_name(tmp_path) == []
