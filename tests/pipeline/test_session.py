@@ -53,6 +53,8 @@ def test_a_session_starts_works_fails_and_stops_without_a_word():
         python = spark.range(1).mapInArrow(lambda rows: rows, "id long").count()
         seen = spark.sparkContext.parallelize([0]).map(lambda _: __import__("sys").executable).collect()
         assert seen == [sys.executable], seen
+        seen = spark.sparkContext.parallelize([0]).map(lambda _: __import__("pyspark").__file__).collect()
+        assert seen == [__import__("pyspark").__file__], seen  # the installed one, not the archive
         assert spark.sparkContext.getConf().get("spark.driver.host") in ("localhost", "127.0.0.1")
         for query in ("select nosuch from range(1)", "selekt"):
             try:

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -11,7 +12,7 @@ from pathlib import Path
 
 from tests.peers import PROJECT
 
-WORKER = b"pyspark.daemon"
+WORKER = re.compile(rb"pyspark[._]daemon")
 JVM = b"java"
 
 
@@ -71,7 +72,7 @@ class SparkProgram:
 
         Whether there was one.
         """
-        return _kill([pid for pid in workers_of(self._process.pid) if WORKER in _command_of(_parent_of(pid))])
+        return _kill([pid for pid in workers_of(self._process.pid) if WORKER.search(_command_of(_parent_of(pid)))])
 
     def told(self):
         """What it has told, by line."""
@@ -105,7 +106,7 @@ def files_of_workers_bounded(size):
 
 def workers_of(pid):
     """The Pythons that tasks run in of the session of a process, and those that start them."""
-    return [below for below in _descendants_of(pid) if WORKER in _command_of(below)]
+    return [below for below in _descendants_of(pid) if WORKER.search(_command_of(below))]
 
 
 def _descendants_of(pid):

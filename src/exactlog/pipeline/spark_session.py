@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.pipeline import pyspark_daemon
 from exactlog.pipeline.errors import explain, java_words
 from exactlog.pipeline.spark_requirements import (
     require_cluster,
@@ -34,6 +35,7 @@ _QUERY_LOGGER: Final = "SQLQueryContextLogger"
 """Where PySpark writes the stack of every exception of Java, in the program itself."""
 
 _DRIVER_OPTIONS: Final = "spark.driver.extraJavaOptions"
+_DAEMON: Final = "spark.python.daemon.module"
 _JARS: Final = "spark.jars"
 _MASTER: Final = re.compile(r"local(-cluster)?(\[[\d*,\s]+\])?|spark://.+|k8s://.+|yarn")
 
@@ -194,6 +196,8 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():
         conf.setIfMissing(name, value)
+    if is_local and pyspark_daemon.is_installed_for(os.environ["PYSPARK_PYTHON"]):
+        conf.setIfMissing(_DAEMON, pyspark_daemon.MODULE)
     if master is not None:
         conf.setMaster(master)
     return conf
