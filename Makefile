@@ -21,6 +21,7 @@ JOBS ?= $(shell expr $$(nproc) + 1)
 
 # The last step of the demo needs Spark, and that Java: where there is none it is left out.
 SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
+SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
 
 ##@ Use
 .PHONY: setup
@@ -49,7 +50,7 @@ spark-jars: $(VENV)/.spark ## fetch the connectors of Spark to Kafka and Delta i
 
 ##@ Prove
 .PHONY: test
-test: static ## everything, sampled; under 40 minutes on two cores
+test: static $(SPARK_CLASSES_IF_JAVA) ## everything, sampled; under 40 minutes on two cores
 	$(PYTEST) -n $(JOBS) --engine files -m both_engines $(ARGS) || test $$? -eq 5  # 5: ARGS leave none of them
 	$(PYTEST) -n $(JOBS) $(ARGS)
 
@@ -58,7 +59,7 @@ test-fast: static ## unit, property and architecture tests, static checks; under
 	$(PYTEST) -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
 .PHONY: test-long
-test-long: static ## the full matrices, with many more examples a property
+test-long: static $(SPARK_CLASSES_IF_JAVA) ## the full matrices, with many more examples a property
 	$(PYTEST) -n $(JOBS) --long --engine files $(ARGS)
 	$(PYTEST) -n $(JOBS) --long $(ARGS)
 
@@ -147,6 +148,7 @@ $(VENV)/.run: requirements/run.txt pyproject.toml | $(VENV)/bin/python
 	@echo "Installing exactlog and what it needs into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/run.txt
 	@$(PIP) install --no-deps --no-build-isolation -e .
+	@$(BIN)/python -m compileall -q src  # as pip does for all that is not editable
 	@touch $@
 
 $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
@@ -158,3 +160,7 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@echo "Installing the development tools into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/dev.txt
 	@touch $@
+
+.cache/spark-classes.jsa: $(VENV)/.dev
+	@echo "Archiving the classes of Spark, which the tests start many times"
+	@$(BIN)/python -m tests.peers.spark_classes || { rm -f $@; echo "No archive: Spark starts more slowly" >&2; }

@@ -39,6 +39,11 @@ ONE_BY_ONE = (
     "tests/conformance/differential/test_apache",
     "tests/conformance/records/test_apache_kafka.py",
     "tests/peers/test_apache_cassandra.py",
+    # These start Sparks of their own: behind the shared session they would be the last to end by far.
+    "tests/pipeline/test_cluster.py",
+    "tests/pipeline/test_journal_killed.py",
+    "tests/pipeline/test_kafka_connector.py",
+    "tests/pipeline/test_sink_killed.py",
     "tests/pipeline/",
 )
 """Files whose tests share something that is expensive to start: one of their own, the code of Apache Kafka, Spark."""

@@ -3,14 +3,18 @@
 import os
 from typing import Final
 
+from tests.peers.toolchain import CACHE
+
 QUICK_START: Final = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xshare:auto", "-XX:-UsePerfData")
 """No compiling for speed that never pays, no threads that collect garbage beside."""
 
-_SPARK: Final = ("SPARK_SUBMIT_OPTS", "SPARK_LAUNCHER_OPTS", "SPARK_DAEMON_JAVA_OPTS")
-"""What Spark's scripts hand to a driver, to the program that finds its command, and to a master or worker."""
+SPARK_CLASSES: Final = CACHE / "spark-classes.jsa"
+"""What `spark_classes.py` makes."""
 
 
 def start_spark_quickly() -> None:
     """Lets every Spark that this process starts from here on, or a child of it, start so; unless told otherwise."""
-    for name in _SPARK:
-        os.environ.setdefault(name, " ".join(QUICK_START))
+    shared = ("-Xlog:disable", f'"-XX:SharedArchiveFile={SPARK_CLASSES}"') if SPARK_CLASSES.exists() else ()
+    os.environ.setdefault("SPARK_LAUNCHER_OPTS", " ".join(QUICK_START))  # of the program that finds a command
+    for name in ("SPARK_SUBMIT_OPTS", "SPARK_DAEMON_JAVA_OPTS"):  # of a driver; of a master or worker
+        os.environ.setdefault(name, " ".join([*QUICK_START, *shared]))
