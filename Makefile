@@ -162,5 +162,5 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@touch $@
 
 .cache/spark-classes.jsa: $(VENV)/.dev
-	@echo "Archiving the classes of Spark, which the tests start many times"
-	@$(BIN)/python -m tests.peers.spark_classes || { rm -f $@; echo "No archive: Spark starts more slowly" >&2; }
+	@echo "Caching the bytecode and the classes of Spark, which the tests start many times"
+	@$(BIN)/python -m tests.peers.spark_caches || { rm -f $@; echo "No cache: Spark starts more slowly" >&2; }

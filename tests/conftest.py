@@ -35,15 +35,19 @@ NEED_APACHE_KAFKA = (
 )
 """The tests that start it. They are all for one worker, so that a run starts one."""
 
-ONE_BY_ONE = (
-    "tests/conformance/differential/test_apache",
-    "tests/conformance/records/test_apache_kafka.py",
-    "tests/peers/test_apache_cassandra.py",
-    # These start Sparks of their own: behind the shared session they would be the last to end by far.
+START_OWN_SPARKS = (
+    "tests/demo/",
     "tests/pipeline/test_cluster.py",
     "tests/pipeline/test_journal_killed.py",
     "tests/pipeline/test_kafka_connector.py",
     "tests/pipeline/test_sink_killed.py",
+)
+"""The longest tests. One worker has them, early, beside the shared session: more Sparks at once starve each other."""
+
+ONE_BY_ONE = (
+    "tests/conformance/differential/test_apache",
+    "tests/conformance/records/test_apache_kafka.py",
+    "tests/peers/test_apache_cassandra.py",
     "tests/pipeline/",
 )
 """Files whose tests share something that is expensive to start: one of their own, the code of Apache Kafka, Spark."""
@@ -88,6 +92,8 @@ class OnePeerScheduling(LoadScopeScheduling):
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(NEED_APACHE_KAFKA):
             return "apache kafka"
+        if nodeid.startswith(START_OWN_SPARKS):
+            return "own sparks"
         return next((place for place in ONE_BY_ONE if nodeid.startswith(place)), nodeid)
 
 

@@ -9,7 +9,7 @@ QUICK_START: Final = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xshare:au
 """No compiling for speed that never pays, no threads that collect garbage beside."""
 
 SPARK_CLASSES: Final = CACHE / "spark-classes.jsa"
-"""What `spark_classes.py` makes."""
+"""What `spark_caches.py` makes."""
 
 
 def start_spark_quickly() -> None:
