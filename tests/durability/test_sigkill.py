@@ -10,13 +10,16 @@ from tests.support.idempotent_load import IdempotentLoad, consume, read_director
 TOPIC = "killed"
 PARTITIONS = 5
 PRODUCERS = 4
+SEGMENT_BYTES = 20_000
+"""What six kills wait for is 70 kB a partition. How much more the producers get through depends on the machine."""
 
 pytestmark = pytest.mark.slow
 
 
 def kill_again_and_again(tmp_path, *, times, flush_mode):
     chance = random.Random(times)
-    options = ["--flush-mode", flush_mode, "--set", f"num.partitions={PARTITIONS}", "--set", "segment.bytes=100000"]
+    options = ["--flush-mode", flush_mode, "--set", f"num.partitions={PARTITIONS}"]
+    options += ["--set", f"segment.bytes={SEGMENT_BYTES}"]
     with ServedBroker(tmp_path / "data", log=tmp_path / "broker.log", options=options) as broker:
         load = IdempotentLoad(broker.address, TOPIC, partitions=PARTITIONS, producers=PRODUCERS)
         for _ in range(times):
