@@ -15,10 +15,10 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from bench.quantiles import last_quantile
-from bench.report import Table, describe_machine, put_table
+from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
 from demo.served_broker import ServedBroker
 from exactlog.pipeline import session, write_exactly_once
@@ -192,7 +192,7 @@ def resident_of_family(pid: int) -> float:
 
 def markdown(measured: Rows) -> str:
     """The table."""
-    lines: list[Any] = [f"| {name} | {statistics.median(numbers):,.0f} |" for name, numbers in measured.items()]
+    lines = [f"| {name} | {cell(statistics.median(numbers), None)} |" for name, numbers in measured.items()]
     return "\n".join(["|  |  |", "| --- | ---: |", *lines])
 
 

@@ -10,7 +10,7 @@ from tests.peers import PROJECT
 TOLD = """
 import signal, sys
 from confluent_kafka import Producer
-from demo.story import tell_to_its_end
+from demo.story import DemoFailedError, tell_to_its_end
 
 def in_our_own_code(story):
     signal.raise_signal(signal.{name})
@@ -22,17 +22,38 @@ def in_a_callback_of_the_client(story):
     while True:
         producer.poll(0.1)
 
+def in_disguise(error):
+    def run(story):
+        try:
+            signal.raise_signal(signal.{name})
+        finally:
+            raise error from None  # as a library does that takes it for a failure of its own
+    return run
+
+def with_a_bug(story):
+    raise TypeError("a bug")
+
 sys.exit(tell_to_its_end({where}))
 """
+DISGUISES = [f"in_disguise({error})" for error in ("TypeError", "SystemError", "DemoFailedError")]
 
 
-@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
-@pytest.mark.parametrize("where", ["in_our_own_code", "in_a_callback_of_the_client"])
-def test_an_interrupted_story_says_so_wherever_it_was(where: str, name: str) -> None:
+def tell(where: str, name: str = "SIGINT") -> subprocess.CompletedProcess[str]:
     program = TOLD.format(where=where, name=name)
-
-    ended = subprocess.run(
+    return subprocess.run(
         [sys.executable, "-c", program], cwd=PROJECT, capture_output=True, text=True, check=False, timeout=60
     )
 
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
+@pytest.mark.parametrize("where", ["in_our_own_code", "in_a_callback_of_the_client", *DISGUISES])
+def test_an_interrupted_story_says_so_wherever_it_was(where: str, name: str) -> None:
+    ended = tell(where, name)
+
     assert (ended.returncode, ended.stderr.split()) == (130, ["DEMO", "INTERRUPTED"]), ended.stderr
+
+
+def test_without_an_interrupt_a_bug_is_not_hidden() -> None:
+    ended = tell("with_a_bug")
+
+    assert (ended.returncode, ended.stderr.splitlines()[-1]) == (1, "TypeError: a bug")

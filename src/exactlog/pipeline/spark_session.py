@@ -196,8 +196,8 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():
         conf.setIfMissing(name, value)
-    if is_local and pyspark_daemon.is_installed_for(os.environ["PYSPARK_PYTHON"]):
-        conf.setIfMissing(_DAEMON, pyspark_daemon.MODULE)
+    if is_local and not conf.contains(_DAEMON) and pyspark_daemon.is_installed_for(os.environ["PYSPARK_PYTHON"]):
+        conf.set(_DAEMON, pyspark_daemon.MODULE)
     if master is not None:
         conf.setMaster(master)
     return conf

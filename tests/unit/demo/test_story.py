@@ -1,13 +1,10 @@
 """How the demo tells how far it is."""
 
 import io
-import signal
-from collections.abc import Iterator
-from typing import NoReturn
 
 import pytest
 
-from demo.story import DemoFailedError, Story, tell_to_its_end
+from demo.story import Story
 
 
 class Terminal(io.StringIO):
@@ -74,33 +71,3 @@ def test_steps_are_numbered() -> None:
     story.step("second")
 
     assert out.getvalue() == "\n1. first\n   detail\n\n2. second\n"
-
-
-@pytest.fixture
-def handlers_put_back() -> Iterator[None]:
-    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    yield
-    for number, handler in before.items():
-        signal.signal(number, handler)
-
-
-@pytest.mark.usefixtures("handlers_put_back")
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("disguise", [KeyboardInterrupt, TypeError, SystemError, DemoFailedError])
-def test_an_interrupt_is_one_whatever_a_library_makes_of_it(number: int, disguise: type[BaseException]) -> None:
-    def run(_story: Story) -> NoReturn:
-        try:
-            signal.raise_signal(number)
-        finally:
-            raise disguise from None
-
-    assert tell_to_its_end(run) == 130
-
-
-@pytest.mark.usefixtures("handlers_put_back")
-def test_without_an_interrupt_a_bug_is_not_hidden() -> None:
-    def run(_story: Story) -> NoReturn:
-        raise TypeError
-
-    with pytest.raises(TypeError):
-        tell_to_its_end(run)
