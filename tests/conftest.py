@@ -1,5 +1,6 @@
 """Shared by all tests: Hypothesis profiles, the switches `--long` and `--engine`, real peers as fixtures."""
 
+import gc
 import os
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -111,6 +112,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(PEER_TIMEOUT_SECONDS))
         if "apache_kafka" in getattr(item, "fixturenames", ()) and not is_long:
             assert item.nodeid.startswith(NEED_APACHE_KAFKA), f"{item.nodeid} would start an Apache Kafka of its own"
+
+
+def pytest_collection_finish() -> None:
+    """The tests themselves are no garbage: to search twenty thousand of them stops every broker of the process."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)

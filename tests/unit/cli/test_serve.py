@@ -58,10 +58,10 @@ class FakeNode:
 
 @pytest.fixture
 def collector():
-    """As it was, afterwards."""
+    """With nothing frozen; afterwards it collects as often as before."""
     threshold = gc.get_threshold()
-    yield
     gc.unfreeze()
+    yield
     gc.set_threshold(*threshold)
 
 

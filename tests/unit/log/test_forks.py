@@ -62,8 +62,6 @@ def only_ours_is_collected():
     """What tests before this one have left, clients with threads among it, is nothing that a fork can clear away."""
     gc.collect()
     gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 @pytest.mark.usefixtures("only_ours_is_collected")
