@@ -9,8 +9,9 @@ from exactlog.core.protocol.messages.end_txn import EndTxnRequest
 from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
 from exactlog.wal.client_backend import ClientBackend
 from tests.contract.wal_backends import BROKERS, WIRE_BACKENDS, new_namespace
+from tests.support.patience import impatient
 
-SETTINGS = ClientSettings(deadline_ms=2_000, backoff_ms=20)
+SETTINGS = ClientSettings(backoff_ms=20)
 WAYS = ("unsent", "unanswered")
 
 
@@ -31,18 +32,14 @@ def namespace():
 
 
 @pytest.fixture
-async def wal(url, backend, namespace):
-    async with Wal.open(
-        url, namespace=namespace
-    ) as patient:  # whoever asks a broker first may wait for its coordinator
-        await patient.open_region(1, create=True)
+async def wal(backend, namespace):
     async with Wal.open(backend, namespace=namespace, clean_interval_s=None) as found:
         yield found
 
 
 @pytest.fixture
 async def region(wal):
-    found = await wal.open_region(1)
+    found = await wal.open_region(1, create=True)
     await found.write(3, [b"first"])
     return found
 
@@ -95,9 +92,9 @@ async def test_a_commit_that_is_lost_once_is_tried_again_and_counts_once(lose, r
 @pytest.mark.parametrize("way", WAYS)
 async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_once(lose, region, way):
     lose(way, 1_000_000)
-    with pytest.raises(WriteOutcomeUnknownError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"second"])
-    with pytest.raises(ExactlogError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(ExactlogError):
         await region.write(3, [b"third"])
     lose(way, 0)
 
@@ -110,7 +107,7 @@ async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_
 async def test_whoever_takes_a_region_decides_what_became_of_a_commit_that_was_left_open(lose, other, wal, region, way):
     last = {"unsent": 1, "unanswered": 2}[way]
     lose(way, 1_000_000)
-    with pytest.raises(WriteOutcomeUnknownError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"second"])
     lose(way, 0)
 

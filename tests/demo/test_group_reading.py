@@ -18,13 +18,10 @@ class Place:
         self.address = broker.bootstrap_servers
 
 
-@pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_reading, "CLIENT_SECONDS_MAX", 3)
-
-
-@pytest.mark.usefixtures("impatient")
-def test_where_a_client_waits_in_vain_another_asks(exactlog_own_broker: Broker) -> None:
+def test_where_a_client_waits_in_vain_another_asks(
+    exactlog_own_broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(group_reading, "CLIENTS_MAX", int(group_reading.CLIENT_SECONDS_MAX))  # a second for each
     create_topic(Place(exactlog_own_broker))
     committed = Committed(exactlog_own_broker.bootstrap_servers, "readers")
 
@@ -33,8 +30,10 @@ def test_where_a_client_waits_in_vain_another_asks(exactlog_own_broker: Broker) 
         assert fault.hits == 2
 
 
-@pytest.mark.usefixtures("impatient")
-def test_a_broker_that_tells_nobody_fails_the_demo(exactlog_own_broker: Broker) -> None:
+def test_a_broker_that_tells_nobody_fails_the_demo(
+    exactlog_own_broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(group_reading, "CLIENT_SECONDS_MAX", 3)
     create_topic(Place(exactlog_own_broker))
     committed = Committed(exactlog_own_broker.bootstrap_servers, "readers")
 

@@ -70,7 +70,7 @@ class Life:
         outcome = COMMIT if number % 3 else ABORT
         writes = [(topic, index, b"%d" % number) for index in range(PARTITIONS)]
         if transaction_version == 2:
-            assert producer.produce(*writes) == [NONE] * PARTITIONS
+            assert producer.produce_behind_markers(*writes) == [NONE] * PARTITIONS
             assert producer.commit_offsets(GROUP, topic, number + 1) is NONE
             assert producer.end(outcome) is NONE
         else:
@@ -142,7 +142,7 @@ def check(raw, topic, life):
     last = life.begun + 1_000
     assert producer.produce(*[(topic, index, b"%d" % last) for index in range(PARTITIONS)]) == [NONE] * PARTITIONS
     assert producer.end(COMMIT) is NONE
-    assert producer.produce((topic, 0, b"0")) == [NONE]  # comes in behind the markers
+    assert producer.produce_behind_markers((topic, 0, b"0")) == [NONE]
     assert producer.end(ABORT) is NONE
     while producer.init() is not NONE:
         pass

@@ -66,8 +66,8 @@ class Killing:
         create_topic(self.broker, TOPIC, PARTITIONS)
         with self.program:
             for kill in range(kill_count):
-                write_actions(self.broker, self.writers, 150)
                 begun = self.replicated()
+                write_actions(self.broker, self.writers, 150)
                 self.wait_until(lambda begun=begun: self.replicated() > begun)
                 write_actions(self.broker, self.writers, 150)
                 time.sleep(self.random.random() * PAUSE_S_MAX)

@@ -118,6 +118,8 @@ def test_a_job_that_follows_ends_well_when_it_is_told_to(broker, writers, given,
                 write_actions(broker, writers, 20)
             elif line.startswith("batch") and pointers_in(tmp_path / "j.db") == log_ends(broker, TOPIC):
                 running.send_signal(signal.SIGTERM)
+                break  # a second signal would break it off
+        said += running.stderr
         out = running.stdout.read()
 
     assert running.returncode == 0, said

@@ -148,6 +148,13 @@ class TransactionalProducer:
         """Produces one batch into each (topic, index, values...); the error of each, in order."""
         return produced(self.raw.ask(self.request(*writes), version))
 
+    def produce_behind_markers(self, *writes):
+        """The same, sent again as clients do while the markers before it take longer than it is parked."""
+        request, busy = self.request(*writes), [ErrorCode.CONCURRENT_TRANSACTIONS] * len(writes)
+        while (errors := produced(self.raw.ask(request, WITH_IMPLICIT_ADD))) == busy:
+            pass
+        return errors
+
     # --- the end ------------------------------------------------------------------------------------------------
 
     def end(self, outcome=COMMIT, *, version=5):

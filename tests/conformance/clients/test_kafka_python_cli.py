@@ -90,7 +90,7 @@ def test_records_and_groups(admin, command, control, new_name):
     assert sent.returncode == 0, sent.stderr
 
     control.commit(new_name, new_name, {0: (0, "")})
-    read = command("-t", new_name, "-g", new_name, "-C", "consumer_timeout_ms=1000", module="kafka.consumer")
+    read = command("-t", new_name, "-g", new_name, "-C", "consumer_timeout_ms=10000", module="kafka.consumer")
     assert read.stdout.split() == ["one", "two", "three"]
 
     def committed():

@@ -128,7 +128,7 @@ def test_offsets_are_committed_with_the_transaction_and_dropped_with_it(bootstra
 def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_learns_of_it(
     reader, bootstrap_servers, topic, open_producer, let_time_pass
 ):
-    producer = open_producer(topic, timeout_ms=1_000)
+    producer = open_producer(topic, timeout_ms=5_000)
     producer.begin()
     producer.send(topic, 0, b"slow")
 

@@ -7,6 +7,8 @@ from tests.conformance.differential.transaction import ABORT, ADDED_BEFORE, COMM
 
 SHORT_MS = 50
 """A timeout that is over at once."""
+ONE_WRITE_MS = 1_000
+"""For a transaction that a write begins: the time runs before its records are appended."""
 
 STATES = {}
 """By name: what brings a new transactional id into the state."""
@@ -135,7 +137,7 @@ def _taken_over(peer, suffix):
 
 @state
 def _timed_out(peer, suffix):
-    return Transaction(peer, suffix, timeout_ms=SHORT_MS).init().write(b"a").wait_for("CompleteAbort")
+    return Transaction(peer, suffix, timeout_ms=ONE_WRITE_MS).init().write(b"a").wait_for("CompleteAbort")
 
 
 @state

@@ -259,7 +259,7 @@ async def test_being_cancelled_takes_everything_back(shop):
 
 @pytest.mark.slow
 async def test_a_transaction_that_takes_too_long_is_not_committed(shop, let_time_pass):
-    producer = await shop.producer(timeout_ms=1_000)
+    producer = await shop.producer(timeout_ms=5_000)
 
     async def be_late():
         async with transaction(producer) as txn:

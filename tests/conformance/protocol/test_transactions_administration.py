@@ -78,7 +78,7 @@ def test_transactions_are_listed_by_state_producer_age_and_pattern(own):
         for producer in (idle, busy, other):
             assert producer.init() is NONE
         busy.add((topic, 0))
-        own.clock.advance_ms(5_000)
+        own.clock.advance_ms(30_000)
         other.add((topic, 0))
 
         everything = [("app-1", "Empty"), ("app-2", "Ongoing"), ("job-1", "Ongoing")]
@@ -86,7 +86,7 @@ def test_transactions_are_listed_by_state_producer_age_and_pattern(own):
             assert listed(list_transactions(raw, version=version)) == everything
         assert listed(list_transactions(raw, state_filters=("Ongoing",))) == everything[1:]
         assert listed(list_transactions(raw, producer_id_filters=(idle.producer_id,))) == everything[:1]
-        assert listed(list_transactions(raw, duration_filter=3_000, state_filters=("Ongoing",))) == everything[1:2]
+        assert listed(list_transactions(raw, duration_filter=28_000, state_filters=("Ongoing",))) == everything[1:2]
         assert listed(list_transactions(raw, transactional_id_pattern="app-.*")) == everything[:2]
         assert listed(list_transactions(raw, transactional_id_pattern="app")) == []
         assert listed(list_transactions(raw, transactional_id_pattern="")) == everything

@@ -9,7 +9,6 @@ import pytest
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
-from exactlog.core.transaction import parking
 from exactlog.testing import Broker
 from tests.support.isolated_reader import UNCOMMITTED, read_on, values
 from tests.support.raw_client import RawClient
@@ -26,8 +25,7 @@ ENGINES = {
 
 
 @pytest.fixture(params=ENGINES)
-def raw(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(parking, "PARKED_REQUEST_MS_MAX", 60_000)  # however slow the disk is
+def raw(request, tmp_path, patient_parking):
     with Broker(data_dir=tmp_path, config=ENGINES[request.param]) as broker, RawClient(broker.port) as raw:
         yield raw
 

@@ -9,6 +9,8 @@ from tests.support.isolated_reader import COMMITTED, aborted_of, read_on, values
 from tests.support.raw_client import batch_of, sequenced
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, produced
 
+pytestmark = pytest.mark.usefixtures("patient_parking")
+
 
 @pytest.fixture
 def producer(raw, topic):

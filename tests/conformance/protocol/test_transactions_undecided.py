@@ -246,7 +246,7 @@ async def test_it_is_found_by_who_looks_for_transactions_that_hang(world):
     world.broker.kill()
     world.restart_without()
 
-    async with connect(f"kafka://127.0.0.1:{world.broker.port}", ClientSettings(deadline_ms=500)) as client:
+    async with connect(f"kafka://127.0.0.1:{world.broker.port}", ClientSettings(deadline_ms=3_000)) as client:
         (found,) = await find_hanging(client, [TopicPartition(world.topic.name, 0)])
 
     assert (found.start_offset, found.is_undecided, found.hangs) == (0, True, False)

@@ -38,6 +38,8 @@ VERSIONS = range(7)
 ADDS_GROUP_SINCE = 5
 STABLE_SINCE = 7
 
+pytestmark = pytest.mark.usefixtures("patient_parking")
+
 
 @pytest.fixture
 def group_id():

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import subprocess
 import sys
 from collections import defaultdict
@@ -123,15 +122,12 @@ def test_a_family_is_a_process_and_all_below_it():
 
 
 def test_the_memory_of_a_family_has_that_of_what_it_started():
-    alone = resident_of_family(os.getpid())
-    started = "import time; kept = bytearray(50_000_000); print('ready', flush=True); time.sleep(60)"
-    with subprocess.Popen([sys.executable, "-c", started], stdout=subprocess.PIPE) as child:
-        try:
-            child.stdout.readline()
-            assert resident_of_family(os.getpid()).all_mb > alone.all_mb + 40
-        finally:
-            child.kill()
-    assert resident_of_family(child.pid) == Resident(0.0, 0.0)
+    started = "import sys; kept = bytearray(50_000_000); print('ready', flush=True); sys.stdin.read()"
+    small_parent = ["sh", "-c", '"$@"; true', "sh", sys.executable, "-c", started]
+    with subprocess.Popen(small_parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        parent.stdout.readline()
+        assert 45 < resident_of_family(parent.pid).all_mb < 100
+    assert resident_of_family(parent.pid) == Resident(0.0, 0.0)
 
 
 def test_numbers_of_spark_stand_beside_their_ratio_to_one_process_with_the_same_store():

@@ -21,9 +21,10 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.payload_crc import payload_crc
 from exactlog.core.record.record_format import decode_records
+from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, produced, running
 
-ONE_ATTEMPT = ClientSettings(deadline_ms=300, backoff_ms=5_000, backoff_ms_max=5_000)
+ONE_ATTEMPT = ClientSettings(backoff_ms=5_000, backoff_ms_max=5_000)
 RECORDS = [NewRecord(b"a", key=b"k"), NewRecord(b"b", headers=(("h", None),), timestamp_ms=5)]
 
 
@@ -205,7 +206,10 @@ async def test_an_answer_that_never_comes_leaves_it_open_too():
 async def test_an_id_whose_answer_is_lost_until_the_deadline_may_be_tried_again():
     cluster = script(cluster_with(1), carry_out_and_hang_up)
     async with running(cluster, ONE_ATTEMPT) as client:
-        with pytest.raises(UnavailableError, match="outcome unknown: append to orders-0: gave up") as error:
+        with (
+            impatient(ONE_ATTEMPT, deadline_ms=300),
+            pytest.raises(UnavailableError, match="outcome unknown: append to orders-0: gave up") as error,
+        ):
             await client.append("orders", 0, RECORDS, txn_id="t")
         assert error.value.retryable
         assert "the same txn_id again" in error.value.hint
@@ -242,7 +246,8 @@ async def test_a_disk_that_refuses_until_the_deadline_is_an_ending_of_its_own():
     refusal = refuse(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
     cluster = script(cluster_with(1), refusal)
     async with running(cluster, ONE_ATTEMPT) as client:
-        ending = await client.append("orders", 0, RECORDS, expected_version=0)
+        with impatient(ONE_ATTEMPT, deadline_ms=300):
+            ending = await client.append("orders", 0, RECORDS, expected_version=0)
     assert isinstance(ending, Unavailable)
     assert "KAFKA_STORAGE_ERROR (no space left)" in ending.reason
 

@@ -15,6 +15,7 @@ from exactlog.core.model.errors import DecodeError, UnavailableError, Unsupporte
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, running
 from tests.unit.network.harness import answer_later, serving
 
@@ -112,9 +113,12 @@ async def test_requests_are_pipelined_and_answers_find_them():
 
 async def test_a_request_without_an_answer_times_out_and_takes_the_connection_with_it():
     cluster = ToyCluster()
-    async with connected(cluster, HASTY) as connection:
+    async with connected(cluster) as connection:
         cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
-        with pytest.raises(UnavailableError, match=r"127\.0\.0\.1:\d+: no answer to Metadata within 20 ms"):
+        with (
+            impatient(SETTINGS, request_timeout_ms=20),
+            pytest.raises(UnavailableError, match=r"127\.0\.0\.1:\d+: no answer to Metadata within 20 ms"),
+        ):
             await ask_metadata(connection)
         assert connection.is_closed
         with pytest.raises(UnavailableError, match="connection lost: no answer to Metadata"):

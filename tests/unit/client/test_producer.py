@@ -16,6 +16,7 @@ from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.record_format import decode_records
+from tests.support.patience import impatient
 from tests.unit.client.toy_broker import SETTINGS, HangUpError, ToyCluster, produced, running
 
 
@@ -202,8 +203,11 @@ async def test_a_refusal_uses_up_no_sequence():
 async def test_a_batch_that_was_given_up_leaves_its_producer_id_behind():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
-    async with running(cluster, ClientSettings(deadline_ms=300)) as client:
-        with pytest.raises(UnavailableError, match="produce to orders-0: gave up after 300 ms") as error:
+    async with running(cluster) as client:
+        with (
+            impatient(SETTINGS, deadline_ms=300),
+            pytest.raises(UnavailableError, match="produce to orders-0: gave up after 300 ms") as error,
+        ):
             await client.produce("orders", [NewRecord(b"a")])
         assert not error.value.retryable
         assert "look before sending them again" in error.value.hint

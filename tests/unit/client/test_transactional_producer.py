@@ -6,7 +6,6 @@ import pickle
 import msgspec
 import pytest
 
-from exactlog.client.ports import ClientSettings
 from exactlog.client.transactions import (
     OutcomeUnknownError,
     ProducerFencedError,
@@ -30,12 +29,12 @@ from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
-from tests.unit.client.toy_broker import HangUpError, running
+from tests.support.patience import impatient
+from tests.unit.client.toy_broker import SETTINGS, HangUpError, running
 from tests.unit.client.toy_transactions import TransactionCluster, up_to
 
 A, B = TopicPartition("orders", 0), TopicPartition("orders", 1)
 OFFSETS = TopicPartition("__consumer_offsets", 0)
-HASTY = ClientSettings(deadline_ms=300, backoff_ms=1, backoff_ms_max=5)
 both_levels = pytest.mark.parametrize("level", [1, 2])
 
 
@@ -210,7 +209,7 @@ async def test_a_partition_that_was_only_not_attempted_is_not_the_one_at_fault()
 @pytest.mark.parametrize("highest", [0, 3, 4])
 async def test_coordinators_are_found_in_old_versions_too(level, highest):
     cluster = cluster_at(level, versions=up_to(ApiKey.FIND_COORDINATOR, highest))
-    async with running(cluster, HASTY) as client, client.transactional_producer("pay") as producer:
+    async with running(cluster) as client, client.transactional_producer("pay") as producer:
         if highest:
             assert (await producer.init()).producer_epoch == 0
         else:
@@ -339,12 +338,12 @@ async def test_an_end_whose_answer_is_lost_is_sent_again_and_cannot_end_the_next
 @both_levels
 async def test_an_end_that_is_never_answered_has_an_unknown_outcome_and_can_be_asked_for_again(level):
     cluster = cluster_at(level)
-    async with running(cluster, HASTY) as client, client.transactional_producer("pay") as producer:
+    async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
         await write(producer)
         lose = carry_out_and_hang_up(ApiKey.END_TXN)
         cluster.scripts[ApiKey.END_TXN].extend([lose] * 1_000)
-        with pytest.raises(OutcomeUnknownError) as caught:
+        with impatient(SETTINGS, deadline_ms=300), pytest.raises(OutcomeUnknownError) as caught:
             await producer.commit()
         for call in (producer.abort, producer.begin, lambda: write(producer)):
             with pytest.raises(TransactionStateError, match="commit again"):
@@ -360,12 +359,12 @@ async def test_an_end_that_is_never_answered_has_an_unknown_outcome_and_can_be_a
 @both_levels
 async def test_an_end_that_could_not_be_sent_leaves_the_transaction_open(level):
     cluster = cluster_at(level)
-    async with running(cluster, HASTY) as client, client.transactional_producer("pay") as producer:
+    async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
         await write(producer)
         cluster.fail(ApiKey.END_TXN, ErrorCode.NOT_COORDINATOR)
         cluster.fail(ApiKey.FIND_COORDINATOR, *[ErrorCode.COORDINATOR_NOT_AVAILABLE] * 1_000)
-        with pytest.raises(UnavailableError) as caught:
+        with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError) as caught:
             await producer.commit()
         cluster.group.errors.clear()
         await write(producer, partition=1)
@@ -401,7 +400,7 @@ async def test_what_is_open_when_the_producer_is_left_is_aborted(level):
 @both_levels
 async def test_a_producer_can_be_left_while_no_coordinator_answers(level, caplog):
     cluster = cluster_at(level)
-    async with running(cluster, HASTY) as client, client.transactional_producer("pay") as producer:
+    async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
         await write(producer)
         cluster.fail(ApiKey.END_TXN, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)

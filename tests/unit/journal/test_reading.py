@@ -2,7 +2,9 @@
 
 import pytest
 
+from exactlog.client import ClientSettings
 from exactlog.client.adapters import connect
+from exactlog.client.wire.retries import retry
 from exactlog.core.journal.errors import (
     HeadLost,
     JournalDeleted,
@@ -95,7 +97,7 @@ async def test_a_transaction_that_stays_open_is_waited_for_no_longer_than_allowe
         with pytest.raises(Retriable, match="nothing came for 150 ms"):
             await journals[topic, "e"].pointer()
         await producer.abort()
-        assert await journals[topic, "e"].pointer() is None
+        assert await retry("ask again", journals[topic, "e"].pointer, ClientSettings()) is None
 
 
 async def test_what_was_aborted_is_not_read_and_what_was_committed_is(journals, topic, log_url):

@@ -209,7 +209,7 @@ def test_a_dead_loop_is_told_to_the_caller_its_node_killed_and_restart_brings_it
 
 
 def test_a_broker_that_does_not_stop_is_killed_and_tells_where_it_stood(monkeypatch, nodes, make_node):
-    monkeypatch.setattr(broker_module, "_STOP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(broker_module, "_STOP_TIMEOUT_S", 1)
     broker = Broker(make_node=make_node)
     broker.start()
 

@@ -124,7 +124,7 @@ def test_closing_gives_up_what_another_thread_waits_for(deaths):
 
 def test_work_that_takes_too_long_is_told_with_where_it_waits_and_the_loop_goes_on(loop_thread):
     with pytest.raises(StandsStillError, match="in never"):
-        loop_thread.call(never, timeout_s=0.01)
+        loop_thread.call(never, timeout_s=1)
 
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
@@ -138,7 +138,7 @@ def test_a_thread_that_hears_nothing_is_told_of_and_left_behind(monkeypatch, dea
         may_go_on.wait()
 
     with pytest.raises(StandsStillError, match="in block"):
-        thread.call(block, timeout_s=0.1)
+        thread.call(block, timeout_s=1)
     thread.close()  # returns all the same
     may_go_on.set()
 

@@ -12,8 +12,9 @@ from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.write_batches import WriteBatch
 from exactlog.wal import RegionTopicsError, Wal, WriteOutcomeUnknownError, region_opening
 from tests.contract.wal_backends import new_namespace
+from tests.support.patience import impatient
 
-IMPATIENT = ClientSettings(deadline_ms=2_000, backoff_ms=20)  # a busy disk needs some of it to get ready
+SETTINGS = ClientSettings(backoff_ms=20)
 
 
 @pytest.fixture
@@ -29,7 +30,7 @@ def namespace():
 @pytest.fixture
 async def wal(exactlog_broker, namespace):
     url = f"kafka://{exactlog_broker.bootstrap_servers}"
-    async with Wal.open(url, namespace=namespace, settings=IMPATIENT, clean_interval_s=None) as found:
+    async with Wal.open(url, namespace=namespace, settings=SETTINGS, clean_interval_s=None) as found:
         yield found
 
 
@@ -71,9 +72,9 @@ async def test_an_answer_to_the_commit_that_is_lost_lets_the_entries_count_once(
 @pytest.mark.parametrize("way", ["drop", "drop_answer"])
 async def test_a_commit_that_is_not_answered_is_found_out_about_later(faults, region, way):
     getattr(faults, way)("EndTxn")
-    with pytest.raises(WriteOutcomeUnknownError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"second"])
-    with pytest.raises(ExactlogError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(ExactlogError):
         await region.write(3, [b"third"])
     faults.clear()
 
@@ -86,7 +87,7 @@ async def test_a_write_that_does_not_reach_the_broker_takes_no_sequence_and_hold
     faults, wal, namespace, region
 ):
     faults.drop("Produce")
-    with pytest.raises(UnavailableError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(UnavailableError):
         await region.write(3, [b"lost"])
     faults.clear()
 
@@ -97,7 +98,7 @@ async def test_a_write_that_does_not_reach_the_broker_takes_no_sequence_and_hold
 
 async def test_a_write_whose_answers_are_all_lost_is_aborted(faults, wal, namespace, region):
     faults.drop_answer("Produce")
-    with pytest.raises(UnavailableError):
+    with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(UnavailableError):
         await region.write(3, [b"lost"])
     faults.clear()
 
@@ -141,10 +142,11 @@ async def test_a_commit_that_is_refused_leaves_nothing_open(faults, wal, namespa
 
 @pytest.mark.parametrize("api", ["Produce", "EndTxn"])
 async def test_an_append_that_is_given_up_counts_once_or_not_at_all(faults, region, api):
-    with faults.delay(api, 500, times=1) as delayed:
+    with faults.delay(api, 3_600_000, times=1) as delayed:
         writing = asyncio.create_task(region._writer.write([WriteBatch(((3, (b"second",)),))]))
         await asyncio.to_thread(delayed.wait_for_hits)
         writing.cancel()
+        delayed.remove()
         with pytest.raises(asyncio.CancelledError):
             await writing
 

@@ -9,6 +9,7 @@ from demo.served_broker import ServedBroker
 from exactlog.client import ClientSettings
 from exactlog.core.model.errors import ExactlogError
 from exactlog.wal import Wal
+from tests.support.patience import impatient
 
 pytestmark = pytest.mark.slow
 
@@ -78,7 +79,7 @@ def expected(first, last):
 @pytest.mark.parametrize("point", POINTS)
 async def test_a_broker_that_dies_at_any_step_loses_nothing_that_was_acknowledged(tmp_path, point):
     options = ("--set", f"commit.engine={POINTS[point]}")
-    settings = ClientSettings(deadline_ms=1_000)
+    settings = ClientSettings()
     with ServedBroker(tmp_path / "data", log=tmp_path / "log", options=options) as broker:
         url = f"kafka://{broker.address}"
         async with Wal.open(url, settings=settings, clean_interval_s=None) as wal:
@@ -90,7 +91,8 @@ async def test_a_broker_that_dies_at_any_step_loses_nothing_that_was_acknowledge
             await asyncio.to_thread(broker.start, kill_at=f"{point}:{OCCURRENCE}")
 
             for number in itertools.count():
-                await writer.step(number)
+                with impatient(settings, deadline_ms=1_000):
+                    await writer.step(number)
                 if broker.has_ended:
                     break
                 assert number < 200, f"{point} is not come by"
