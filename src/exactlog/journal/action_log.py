@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Final, TypeAlias
 
 from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
@@ -20,6 +20,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.record_format import Record
 from exactlog.journal.closing import closing
 from exactlog.journal.metrics import JournalMetrics, Spared
+from exactlog.journal.watchdog import Watchdog
 
 Written: TypeAlias = Callable[[TopicPartition, ActionRecord], None]
 """Who is told of every action that was written here, and where it stands."""
@@ -177,10 +178,12 @@ class ActionLog:
         self, place: TopicPartition, stretch: Stretch, records: AsyncIterator[ConsumedRecord]
     ) -> AsyncIterator[ConsumedRecord]:
         """The records, as long as they keep coming."""
-        async with closing(records):
+        watchdog = Watchdog(self._no_progress_ms)
+        async with closing(records), AsyncExitStack() as stack:
+            stack.callback(watchdog.close)
             while True:
                 try:
-                    async with asyncio.timeout(self._no_progress_ms / 1000):
+                    with watchdog:
                         found = await anext(records)
                 except StopAsyncIteration:
                     return

@@ -1,0 +1,96 @@
+"""The watchdog ends the same waits in the same way as `asyncio.timeout` around each, on a loop whose time is moved."""
+
+import asyncio
+from contextlib import asynccontextmanager, closing
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from exactlog.journal.watchdog import Watchdog
+
+LIMIT_S = 10
+SECONDS = st.integers(0, 2 * LIMIT_S)
+
+
+class MovedLoop(asyncio.SelectorEventLoop):
+    def __init__(self):
+        super().__init__()
+        self.now_s = 0
+        self.timers = []
+
+    def time(self):
+        return self.now_s
+
+    def call_at(self, *arguments, **options):
+        self.timers.append(super().call_at(*arguments, **options))
+        return self.timers[-1]
+
+    async def advance(self, seconds):
+        self.now_s += seconds
+        for _ in range(5):  # for a timer, the task that it cancels, and that one's end
+            await asyncio.sleep(0)
+
+
+def run(work):
+    with asyncio.Runner(loop_factory=MovedLoop) as runner:
+        return runner.run(work(runner.get_loop()))
+
+
+async def ending_of(loop, limit, *, pause_s, wait_s, is_cancelled):
+    """Of one wait in a task of its own, which somebody else may cancel in the instant in which it is over."""
+    arrived = asyncio.Event()
+
+    async def wait():
+        async with limit():
+            await arrived.wait()
+
+    await loop.advance(pause_s)
+    task = asyncio.create_task(wait())
+    await loop.advance(0)
+    if is_cancelled:
+        loop.call_later(wait_s, task.cancel)
+    for seconds in [wait_s] if is_cancelled else [1] * wait_s:
+        await loop.advance(seconds)
+    arrived.set()
+    (ending,) = await asyncio.gather(task, return_exceptions=True)
+    return type(ending), task.cancelling()
+
+
+@given(st.lists(st.tuples(SECONDS, SECONDS, st.booleans()), max_size=8))
+@example([(0, 9, False), (0, 9, False), (20, 9, False), (0, 10, False), (0, 10, True), (0, 0, False)])
+def test_every_wait_ends_as_under_a_timeout_of_its_own(waits):
+    async def endings(loop, limit):
+        return [await ending_of(loop, limit, pause_s=a, wait_s=b, is_cancelled=c) for a, b, c in waits]
+
+    async def watched(loop):
+        watchdog = Watchdog(1000 * LIMIT_S)
+
+        @asynccontextmanager
+        async def limit():
+            with watchdog:
+                yield
+
+        return await endings(loop, limit)
+
+    assert run(watched) == run(lambda loop: endings(loop, lambda: asyncio.timeout(LIMIT_S)))
+
+
+def test_a_thousand_waits_take_one_timer_and_leave_none():
+    async def wait_often(loop):
+        with closing(Watchdog(1000 * LIMIT_S)) as watchdog:
+            for _ in range(1_000):
+                with watchdog:
+                    await asyncio.sleep(0)
+        return [timer.cancelled() for timer in loop.timers]
+
+    assert run(wait_often) == [True]
+
+
+def test_who_dwells_on_what_has_come_is_left_alone():
+    async def dwell(loop):
+        with Watchdog(1000 * LIMIT_S):
+            pass
+        await loop.advance(2 * LIMIT_S)
+        return asyncio.current_task().cancelling()
+
+    assert run(dwell) == 0
