@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.peers.java_options import QUICK_START
 from tests.peers.toolchain import require_tools
 
 START_SECONDS = 60
@@ -69,10 +70,11 @@ class SparkCluster:
 
     def _start(self, name: str, command: Sequence[str]) -> None:
         home = spark_home()
+        inherited = {"JAVA_TOOL_OPTIONS": " ".join(QUICK_START)}  # by executors, which no variable of Spark reaches
         with (self._directory / f"{name}.log").open("wb") as log:
             self._processes[name] = subprocess.Popen(
                 [home / "bin" / "spark-class", *command],
-                env={**os.environ, "SPARK_HOME": str(home), "SPARK_LOCAL_IP": "127.0.0.1"},
+                env={**inherited, **os.environ, "SPARK_HOME": str(home), "SPARK_LOCAL_IP": "127.0.0.1"},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
