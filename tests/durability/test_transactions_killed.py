@@ -13,7 +13,7 @@ from exactlog.core.record.batch_format import iter_headers
 from exactlog.testing.faults import points
 from tests.support.isolated_reader import COMMITTED, seen_in, values
 from tests.support.raw_client import ConnectionClosed, RawClient, Topic
-from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer
+from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, sent_until_taken
 
 GROUP = "readers"
 PARTITIONS = 2
@@ -70,7 +70,7 @@ class Life:
         outcome = COMMIT if number % 3 else ABORT
         writes = [(topic, index, b"%d" % number) for index in range(PARTITIONS)]
         if transaction_version == 2:
-            assert producer.produce_behind_markers(*writes) == [NONE] * PARTITIONS
+            assert sent_until_taken(producer.raw, producer.request(*writes)) == [NONE] * PARTITIONS
             assert producer.commit_offsets(GROUP, topic, number + 1) is NONE
             assert producer.end(outcome) is NONE
         else:
@@ -142,7 +142,7 @@ def check(raw, topic, life):
     last = life.begun + 1_000
     assert producer.produce(*[(topic, index, b"%d" % last) for index in range(PARTITIONS)]) == [NONE] * PARTITIONS
     assert producer.end(COMMIT) is NONE
-    assert producer.produce_behind_markers((topic, 0, b"0")) == [NONE]
+    assert sent_until_taken(raw, producer.request((topic, 0, b"0"))) == [NONE]  # comes in behind the markers
     assert producer.end(ABORT) is NONE
     while producer.init() is not NONE:
         pass

@@ -8,9 +8,8 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-import pyspark
-
 from tests.peers.java_options import QUICK_START, SPARK_CLASSES
+from tests.peers.spark_cluster import spark_home
 from tests.peers.toolchain import run_tool
 
 _PROGRAM = """
@@ -63,7 +62,7 @@ def archive_classes(home: Path) -> None:
 
 
 if __name__ == "__main__":
-    installed = Path(pyspark.__file__).parent
+    installed = spark_home()
     for zipped in installed.glob("python/lib/*.zip"):
         add_bytecode(zipped)
     archive_classes(installed)

@@ -148,13 +148,6 @@ class TransactionalProducer:
         """Produces one batch into each (topic, index, values...); the error of each, in order."""
         return produced(self.raw.ask(self.request(*writes), version))
 
-    def produce_behind_markers(self, *writes):
-        """The same, sent again as clients do while the markers before it take longer than it is parked."""
-        request, busy = self.request(*writes), [ErrorCode.CONCURRENT_TRANSACTIONS] * len(writes)
-        while (errors := produced(self.raw.ask(request, WITH_IMPLICIT_ADD))) == busy:
-            pass
-        return errors
-
     # --- the end ------------------------------------------------------------------------------------------------
 
     def end(self, outcome=COMMIT, *, version=5):
@@ -176,6 +169,15 @@ class TransactionalProducer:
 def produced(response):
     """The error of each partition of a Produce answer, in order."""
     return [ErrorCode(part.error_code) for topic in response.responses for part in topic.partition_responses]
+
+
+def sent_until_taken(raw, request):
+    """The errors of a Produce that is sent again, as clients do, while markers take longer than it is parked."""
+    for _ in range(50):  # each of them waits for the markers
+        errors = produced(raw.ask(request, WITH_IMPLICIT_ADD))
+        if set(errors) != {ErrorCode.CONCURRENT_TRANSACTIONS}:
+            break
+    return errors
 
 
 def _errors_of(topics):

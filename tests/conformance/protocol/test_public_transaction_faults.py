@@ -576,10 +576,11 @@ def test_the_transaction_version_that_is_told_is_the_one_that_holds(level):
 # --- groups -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("patient_parking")
 def test_offsets_count_before_the_next_transaction_commits_others(raw, topic, producer):
     """B016 (KAFKA-17507): markers were answered before offsets counted, and the next commit found an undecided one."""
     for offset in range(1, 31):
-        assert producer.produce_behind_markers((topic, 0, b"%d" % offset)) == [NONE]
+        assert producer.produce((topic, 0, b"%d" % offset)) == [NONE]
         while (error := producer.commit_offsets("group", topic, offset)) is not NONE:
             assert error is ErrorCode.CONCURRENT_TRANSACTIONS
         assert producer.end(COMMIT) is NONE

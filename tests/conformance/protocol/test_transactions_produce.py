@@ -7,7 +7,7 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsT
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from tests.support.isolated_reader import COMMITTED, aborted_of, read_on, values
 from tests.support.raw_client import batch_of, sequenced
-from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, produced
+from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, produced, sent_until_taken
 
 pytestmark = pytest.mark.usefixtures("patient_parking")
 
@@ -140,14 +140,6 @@ def test_with_acks_0_a_refusal_closes_the_connection(connect, topic, producer):
     quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, is_answered=False)
 
     assert quiet.is_closed()
-
-
-def sent_until_taken(raw, request):
-    for _ in range(50):  # each of them waits for the markers
-        errors = produced(raw.ask(request, 12))
-        if errors != [ErrorCode.CONCURRENT_TRANSACTIONS]:
-            break
-    return errors
 
 
 def test_batches_that_are_sent_without_waiting_stay_in_order_behind_the_end_of_the_transaction_before(
