@@ -20,7 +20,7 @@ SEGMENT = f"{0:020d}.log"
 
 
 class AbortedIndexOfASegment(RuleBasedStateMachine):
-    """What is taken is written later, in order, or never; `rows` is all that there is, plainly."""
+    """What is taken is written later, in any order, or never; `rows` is all that there is, plainly."""
 
     @initialize()
     def begin(self):
@@ -32,8 +32,7 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
 
     def begin_anew(self):
         self.on_their_way = deque()
-        self.taken = self.arrived = self.read_from_file = 0
-        self.has_gap = False
+        self.arrived = self.read_from_file = 0
 
     @property
     def end(self):
@@ -54,23 +53,24 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
 
     @rule()
     def take_for_a_checkpoint(self):
-        for rows in self.index.take_new_rows():
-            self.on_their_way.append((rows, self.taken, len(self.rows)))
-        self.taken, self.read_from_file = len(self.rows), self.arrived
+        self.on_their_way.append((self.index.take_new_rows(), len(self.rows)))
+        self.read_from_file = self.arrived
+
+    def write(self, taken):
+        for rows in taken:
+            rows.write(self.filesystem)
 
     @precondition(lambda self: self.on_their_way)
-    @rule()
-    def taken_rows_arrive(self):
-        rows, first, end = self.on_their_way.popleft()
-        rows.write(self.filesystem)
-        if first == self.arrived:
-            self.arrived = end
+    @rule(overtakes=st.booleans())
+    def taken_rows_arrive(self, *, overtakes=False):
+        taken, end = self.on_their_way.pop() if overtakes else self.on_their_way.popleft()
+        self.write(taken)
+        self.arrived = max(self.arrived, end)
 
     @precondition(lambda self: self.on_their_way)
     @rule()
     def taken_rows_cannot_be_written(self):
-        _, first, end = self.on_their_way.popleft()
-        self.has_gap |= first < end
+        self.on_their_way.popleft()
 
     @rule(is_written=st.booleans())
     def all_are_made_anew(self, is_written):
@@ -78,16 +78,15 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
         self.index.replace(self.rows)
         self.begin_anew()
         if is_written:  # what was on its way arrives too late, and does not count
-            for rows, _, _ in before:
-                rows.write(self.filesystem)
+            for taken, _ in before:
+                self.write(taken)
 
-    @precondition(lambda self: not self.has_gap)
     @rule()
     def seal(self):
+        self.write(self.index.take_new_rows(is_last=True))
+        self.take_for_a_checkpoint()
         while self.on_their_way:
             self.taken_rows_arrive()
-        for rows in self.index.take_new_rows(is_last=True):
-            rows.write(self.filesystem)
         self.index.drop_memory()
         self.read_from_file = len(self.rows)
         self.memory_has_only_what_has_not_arrived()
@@ -121,7 +120,7 @@ TestAbortedIndexOfASegment = AbortedIndexOfASegment.TestCase
 TestAbortedIndexOfASegment.settings = settings(max_examples=60, stateful_step_count=20, deadline=None)
 
 
-def test_rows_behind_some_that_could_not_be_written_are_not_looked_for_in_the_file():
+def test_rows_that_could_not_be_written_come_to_the_file_with_the_next_ones():
     segment = AbortedIndexOfASegment()
     segment.begin()
     for is_written in (True, False, True, True):
@@ -134,7 +133,7 @@ def test_rows_behind_some_that_could_not_be_written_are_not_looked_for_in_the_fi
 
     segment.take_for_a_checkpoint()
 
-    assert segment.read_from_file == 3
+    assert segment.read_from_file == 12
     segment.memory_has_only_what_has_not_arrived()
     segment.it_answers_as_the_plain_rows_do()
     segment.the_file_holds_what_is_read_there()

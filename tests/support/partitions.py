@@ -248,7 +248,9 @@ class DataDirectory:
     # --- rounds -----------------------------------------------------------------------------------------------
 
     def take_round(self):
-        """What the next round would write."""
+        """What the next round would write: all that waits, or nothing."""
+        if any(partition.waits_for_publication for partition in self.dirty):
+            return []
         dirty, self.dirty = self.dirty, {}
         taken = [(partition, partition.take_write(now_ms=self.clock.now_ms())) for partition in dirty]
         return [(partition, write) for partition, write in taken if write is not None]

@@ -13,6 +13,9 @@ class RoundsByHand:
 
     with_next_round = before_next_round
 
+    def withdraw(self):
+        """A round of one partition has no other part to refuse."""
+
     def hurry(self):
         """A test runs a round when it wants one."""
 

@@ -6,9 +6,8 @@ the log. A reader cannot see from the log near by that a row is missing or wrong
 are and their CRC-32C, and the rows it counts are synced before it.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 import crc32c
 
@@ -25,30 +24,9 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.storage.filesystem import Filesystem
 from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.segment_index import NewRows
+from exactlog.storage.segment_index import NewRows, TakenRows
 
 _ROWS_PER_READ: Final = 128  # one disk page
-
-
-class _ArrivedRows(NamedTuple):
-    """Rows that are in the file by now."""
-
-    first_row: int
-    row_count: int
-    crc: int
-    """CRC-32C of all rows of the file up to the last of these."""
-
-
-class _ReportedRows(NewRows, frozen=True, kw_only=True):
-    """Rows on their way to the file, which say so once they are there."""
-
-    crc: int
-    arrived: deque[_ArrivedRows]
-
-    def write(self, filesystem: Filesystem) -> None:
-        """As `NewRows.write`."""
-        super().write(filesystem)
-        self.arrived.append(_ArrivedRows(self.first_row, len(self.content) // self.row_size, self.crc))
 
 
 class AbortedIndex:
@@ -58,7 +36,7 @@ class AbortedIndex:
         crc: CRC-32C of all rows.
     """
 
-    __slots__ = ("_arrived", "_file_crc", "_file_end", "_file_rows", "_files", "_memory", "_path", "_written", "crc")
+    __slots__ = ("_file_crc", "_file_end", "_file_rows", "_files", "_memory", "_path", "_taken", "_taken_bytes", "crc")
 
     def __init__(self, files: OpenFiles, directory: str, segment_name: str) -> None:
         parsed = parse_segment_file_name(segment_name)
@@ -74,9 +52,9 @@ class AbortedIndex:
         """So many rows of the file are good, with that CRC-32C, and there are no others."""
         self._file_rows, self._file_crc, self.crc = rows, crc, crc
         self._memory.clear()
-        self._written = 0  # of the bytes in memory
+        self._taken_bytes = 0  # of the bytes in memory
         self._file_end: Offset | None = None  # that of the last marker in the file, where it is known
-        self._arrived: deque[_ArrivedRows] = deque()  # another one: what is on its way does not count any more
+        self._taken = TakenRows()  # another one: what is on its way does not count any more
 
     def __len__(self) -> int:
         return self._file_rows + len(self._memory) // ABORTED_INDEX_ROW_SIZE
@@ -123,7 +101,7 @@ class AbortedIndex:
     @property
     def has_new_rows(self) -> bool:
         """Whether there are rows that the file does not have yet."""
-        return len(self._memory) > self._written
+        return len(self._memory) > self._taken_bytes or bool(self._taken)
 
     def take_new_rows(self, *, is_last: bool = False) -> list[NewRows]:
         """The rows that the file does not have yet, for the caller to write; with the trailer when it is sealed.
@@ -134,34 +112,21 @@ class AbortedIndex:
         if not len(self):
             return []
         self._drop_arrived()
-        first_row = self._file_rows + self._written // ABORTED_INDEX_ROW_SIZE
-        content = bytes(memoryview(self._memory)[self._written :])
-        self._written = len(self._memory)
-        return [
-            _ReportedRows(
-                self._path,
-                ABORTED_INDEX_ROW_SIZE,
-                first_row,
-                content,
-                is_last,
-                is_synced=True,
-                crc=self.crc,
-                arrived=self._arrived,
-            )
-        ]
+        first_row = self._file_rows + self._taken_bytes // ABORTED_INDEX_ROW_SIZE
+        content = bytes(memoryview(self._memory)[self._taken_bytes :])
+        self._taken_bytes = len(self._memory)
+        rows = NewRows(self._path, ABORTED_INDEX_ROW_SIZE, first_row, content, is_last, is_synced=True)
+        return self._taken.hand_out(rows)
 
     def _drop_arrived(self) -> None:
-        """Takes rows out of the memory that are in the file; not those behind a gap, which a failed write leaves."""
-        while self._arrived:
-            arrived = self._arrived.popleft()
-            if arrived.first_row != self._file_rows or not arrived.row_count:
-                continue
-            size = arrived.row_count * ABORTED_INDEX_ROW_SIZE
-            last = decode_aborted_transaction(bytes(self._memory[size - ABORTED_INDEX_ROW_SIZE : size]))
-            del self._memory[:size]
-            self._written -= size
-            self._file_rows, self._file_crc = self._file_rows + arrived.row_count, arrived.crc
-            self._file_end = last.last_offset
+        """Takes rows out of the memory that are in the file."""
+        arrived = b"".join(rows.content for rows in self._taken.pop_written())
+        if arrived:
+            del self._memory[: len(arrived)]
+            self._taken_bytes -= len(arrived)
+            self._file_rows += len(arrived) // ABORTED_INDEX_ROW_SIZE
+            self._file_crc = crc32c.crc32c(arrived, self._file_crc)
+            self._file_end = decode_aborted_transaction(arrived[-ABORTED_INDEX_ROW_SIZE:]).last_offset
 
     def drop_memory(self) -> None:
         """All rows are in the file of a sealed segment: from now on they are read there."""
@@ -187,7 +152,7 @@ class AbortedIndex:
         Raises:
             OSError: it could not be done.
         """
-        size = self._file_rows * ABORTED_INDEX_ROW_SIZE + self._written
+        size = self._file_rows * ABORTED_INDEX_ROW_SIZE + self._taken_bytes
         if filesystem.exists(self._path) and filesystem.file_size(self._path) > size:
             filesystem.open(self._path).truncate(size)
 

@@ -76,6 +76,7 @@ class CommittedLog:
         end_offset: the high watermark: the end of what is committed.
         last_stable_offset: below it every transaction is decided, at most the high watermark; never goes back.
         size_bytes: how many bytes have been committed since it was opened; only grows.
+        unpublished_bytes: how many of them no published version names.
         has_aborted_transactions: whether there is, or was, any.
     """
 
@@ -89,7 +90,7 @@ class CommittedLog:
         undecided = opened.producers.first_undecided_offset
         self._stable_end_offset: int = self.end_offset if undecided is None else undecided
         self._move_stable_end()
-        self.size_bytes = 0
+        self.size_bytes = self.unpublished_bytes = 0
         self.has_aborted_transactions = any(len(segment.aborted) for segment in opened.segments)
         self._directory = directory
         self._files = files
@@ -173,15 +174,18 @@ class CommittedLog:
         self.end_offset = group.end_offset
         self._stable_end_offset = group.stable_end_offset
         self._move_stable_end()
-        self.size_bytes += group.size
+        size = group.size
+        self.size_bytes += size
+        self.unpublished_bytes += size
 
     def _move_stable_end(self) -> None:
         """A transaction that began among removed records holds up nobody who reads what is left."""
         self.last_stable_offset = Offset(max(self._stable_end_offset, self.table.log_start_offset))
 
-    def publish(self, version: ClosedVersion, *, now_ms: int, is_current: bool) -> None:
-        """Takes a version into the table; with `is_current`, nothing behind the version is committed yet."""
+    def publish(self, version: ClosedVersion, *, now_ms: int, is_in_round: bool) -> None:
+        """Takes a version into the table; one that is not published by a round brings its checkpoint, if any, along."""
         self.table.replay(version.decoded)
+        self.unpublished_bytes -= sum([group.size for group in version.pending.groups])
         stable_before = self.last_stable_offset
         self._move_stable_end()
         self._checkpointer.count(len(version.write.content))
@@ -194,9 +198,7 @@ class CommittedLog:
             self.segments = self.segments[count:]  # another list: a reader may be at the old one
         if change is not None and change.rewritten:
             self._rewrite(change.rewritten, now_ms=now_ms)
-        prepared = version.checkpoint
-        if is_current:
-            prepared = self.prepare_checkpoint(self.table.version, now_ms=now_ms)
+        prepared = self.prepare_checkpoint(version, now_ms=now_ms) if is_in_round else version.checkpoint
         if prepared is not None:
             self._checkpointer.write(self.table, prepared, now_ms=now_ms)
         if self.last_stable_offset != stable_before:
@@ -208,9 +210,10 @@ class CommittedLog:
         kept = [segment for segment in self.segments if segment.name not in set(leaving)]
         self.segments = sorted([*kept, *(each.added for each in rewritten)], key=_base_offset)
 
-    def prepare_checkpoint(self, version: DeltaVersion, *, now_ms: int) -> PreparedCheckpoint | None:
-        """What a checkpoint of the version that ends where this log does would say; None when none is wanted."""
-        if not self._checkpointer.is_wanted(version, now_ms=now_ms):
+    def prepare_checkpoint(self, version: ClosedVersion, *, now_ms: int) -> PreparedCheckpoint | None:
+        """What a checkpoint of a version would say; None when none is wanted, or producers and segments are past it."""
+        commit = version.decoded.commit
+        if commit.end_offset != self.end_offset or not self._checkpointer.is_wanted(commit.version, now_ms=now_ms):
             return None
         return self._checkpointer.prepare(self.producers, self.segments)
 

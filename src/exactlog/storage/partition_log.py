@@ -43,7 +43,6 @@ from exactlog.storage.background import Lane
 from exactlog.storage.checkpointer import Checkpointer
 from exactlog.storage.committed_log import CarriedGroups, ClosedVersion, CommittedLog, OpenedLog
 from exactlog.storage.decided_changes import DecidedChanges
-from exactlog.storage.delta_head import NO_CHANGE, DeltaHead
 from exactlog.storage.log_head import LogHead
 from exactlog.storage.pending_versions import PendingVersion, PendingVersions, TableChange
 from exactlog.storage.publication import Publication
@@ -108,7 +107,7 @@ class PartitionLog:
         self._conflicts = conflicts
         self._versions = PendingVersions(opened.table.version)
         self._in_flight: list[CarriedGroups] = []
-        self._publication = Publication(self.committed)
+        self._publication = Publication(self.committed, settings)
         self._is_internal = is_internal(topic_partition.topic)
         self._always_publishes_in_round = settings.publishes_in_round
         self.is_leading = topic_partition.topic == TRANSACTION_STATE
@@ -119,11 +118,12 @@ class PartitionLog:
 
     def _reset_decisions(self) -> None:
         """Head stands where committed does."""
-        if not self._publication.versions:
-            self._delta_head = DeltaHead(self.table, self.settings)
+        self._publication.rewind()
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
         self._head = LogHead(self.committed, self._versions, self.settings, files=self._files, directory=self.directory)
         self._changes = DecidedChanges(self.table, self._publication.versions)
+        if self._changes.segments_leaving == len(self.segments):  # a removal that is being published is not undone
+            self._head.begin_segment(self.committed.end_offset)
         self._has_markers = False  # among what waits for a round
 
     # --- what readers see ---------------------------------------------------------------------------------------
@@ -180,6 +180,8 @@ class PartitionLog:
             first_sequence_max=first_sequence_max,
         )
         if isinstance(decision, Fresh):
+            if is_client and self._publication.is_clogged:
+                return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, f"no delta commit: {self._publication.refusal}")
             appended = self._head.append(header, batch, now_ms)
             self._mark_dirty(self, len(batch))
             return appended
@@ -274,6 +276,8 @@ class PartitionLog:
         """Calls back when all that is decided by now is published, or has failed; at once when it already is."""
         if self._versions.newest == self.table.version:
             callback(NO_ERROR)
+        elif self._publication.unnamed is not None:  # it might be for long, and rounds would wait too
+            callback(ErrorCode.KAFKA_STORAGE_ERROR)
         else:
             self._waiting_for_version.add(self._versions.newest, callback)
             self._mark_dirty(self, 0)
@@ -345,16 +349,21 @@ class PartitionLog:
         """Whether the next round publishes what it commits: where rounds always do, else when somebody waits for it."""
         return self._always_publishes_in_round or bool(self._waiting_for_version)
 
+    @property
+    def waits_for_publication(self) -> bool:
+        """Whether no round may start: it would publish, and the versions before are still on their way."""
+        return self._publishes_in_round and bool(self._publication.versions)
+
     def take_write(self, *, now_ms: int) -> PartitionWrite | None:
-        """Closes what is forming and hands it to a round; None when there is nothing, or a publication comes first."""
+        """Closes what is forming and hands it to a round; None when there is nothing. See `waits_for_publication`."""
         publishes = self._publishes_in_round
-        work = self._versions if publishes else self._head.is_forming
-        if not work or self._in_flight or (publishes and self._publication.versions):
+        if not (self._versions if publishes else self._head.is_forming) or self._in_flight:
             return None
         size_bytes = self._head.forming_bytes
         if publishes:
             for pending in self._versions.take_all():
-                self._in_flight.append(CarriedGroups(pending.uncommitted_groups, self._close(pending, now_ms=now_ms)))
+                version = self._publication.close(pending, now_ms=now_ms)
+                self._in_flight.append(CarriedGroups(pending.uncommitted_groups, version))
             self._head.take_forming()
         else:
             self._in_flight = [CarriedGroups((group,), None) for group in self._head.take_forming()]
@@ -368,6 +377,8 @@ class PartitionLog:
         match outcome:
             case Stored():
                 self._commit(taken, now_ms=now_ms)
+                if self._publication.is_overdue:
+                    self.when_published(lambda _: None)
             case NameRefused(reason=reason, groups_stored=stored):
                 self._commit(taken, named=stored, now_ms=now_ms)
                 self._publication.park(taken[stored:], reason, now_ms=now_ms)
@@ -379,8 +390,7 @@ class PartitionLog:
                 self.fail(outcome.tell(self._name))
             case SyncFailed(reason=reason):
                 raise InvariantError(reason)
-        if self._publication.unnamed is not None:
-            self._give_up_waiting_for_names()
+        self._give_up_waiting_for_names()
 
     def take_publication(self, *, now_ms: int) -> PartitionWrite | None:
         """Closes a version over all that is committed and not yet published, where rounds do not publish."""
@@ -388,7 +398,7 @@ class PartitionLog:
         if self.failure is not None or publication.is_running:
             return None
         if not publication.is_parked and not self._waiting_for_version:
-            closed = [self._close(pending, now_ms=now_ms) for pending in self._versions.take_committed()]
+            closed = [publication.close(pending, now_ms=now_ms) for pending in self._versions.take_committed()]
             publication.begin(closed, now_ms=now_ms)
         return self._write(publication.hand_out(), is_fixed=publication.is_fixed) if publication.versions else None
 
@@ -403,15 +413,13 @@ class PartitionLog:
     def complete_publication(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Takes in how the publication ended. What was refused is closed anew and handed out again."""
         named, refused = self._publication.end(outcome)
-        self._publish(named, now_ms=now_ms, is_current=False)
+        self._publish(named, now_ms=now_ms, is_in_round=False)
         if refused:
             self._versions.put_back([version.pending for version in refused])
-            self._delta_head = DeltaHead(self.table, self.settings)
+            self._publication.rewind()
         if isinstance(outcome, ForeignVersion):
             self.fail(outcome.tell(self._name))
         self._give_up_waiting_for_names()
-        if self._waiting_for_version:
-            self._mark_dirty(self, 0)
 
     def _give_up_waiting_for_names(self) -> None:
         """While versions cannot get their names nobody waits for one: it might be for long."""
@@ -457,15 +465,6 @@ class PartitionLog:
         to_write = self._versions if self._publishes_in_round else self._head.is_forming
         return bool(to_write or self._in_flight or self._publication.is_running or self._unsynced.is_syncing)
 
-    def _close(self, pending: PendingVersion, *, now_ms: int) -> ClosedVersion:
-        pending.is_closed = True
-        write, decoded = self._delta_head.close(
-            pending.groups, data_crc=pending.data_crc, now_ms=now_ms, change=pending.change or NO_CHANGE
-        )
-        if write.version != pending.number:
-            raise InvariantError(f"{self._name}: version {pending.number} was decided and becomes {write.version}")
-        return ClosedVersion(pending, write, decoded)
-
     def _commit(self, taken: Sequence[CarriedGroups], *, named: int | None = None, now_ms: int) -> None:
         """Takes in what is durable; the versions of the first `named` ones (None: of all) have their names."""
         for position, carried in enumerate(taken):
@@ -477,13 +476,14 @@ class PartitionLog:
                 if version is None:
                     self._versions.commit_next()
             if version is not None and (named is None or position < named):
-                self._publish([version], now_ms=now_ms, is_current=True)
+                self._publication.refusal = None
+                self._publish([version], now_ms=now_ms, is_in_round=True)
         self._waiting.reach(self.committed.end_offset)
         self.committed.notify()
 
-    def _publish(self, versions: Sequence[ClosedVersion], *, now_ms: int, is_current: bool) -> None:
+    def _publish(self, versions: Sequence[ClosedVersion], *, now_ms: int, is_in_round: bool) -> None:
         for version in versions:
-            self.committed.publish(version, now_ms=now_ms, is_current=is_current)
+            self.committed.publish(version, now_ms=now_ms, is_in_round=is_in_round)
             self._changes.publish(version.pending.change)
         self._ids.forget_published()
         self._waiting_for_version.reach(self.table.version)

@@ -65,7 +65,7 @@ class QuietTurn:
             self._turns_left, self._seen = QUIET_TURNS, self._reads
         else:
             self._turns_left -= 1
-        if self._turns_left and self._loop.time() < self._latest:
+        if self._turns_left > 0 and self._loop.time() < self._latest:  # two waits may count the same turns
             self._loop.call_soon(self._look)
         else:
             self._then()

@@ -4,6 +4,8 @@ In flush mode `commit` one round is in flight at a time on a thread; what arrive
 comes right behind it (`quiet_turn`). In `interval` and `none` a round only hands bytes to the operating system, which
 is quicker than a thread switch, so it runs in place at the end of the loop's turn, and `interval` syncs on its own
 timer. There, and with a commit journal, delta versions follow within `PUBLICATION_DELAY_MS` on the thread.
+
+A round takes all that waits, of every partition, or does not start: coordinators rely on that.
 """
 
 import asyncio
@@ -76,6 +78,7 @@ class RoundCommitter:
         self._gathering: list[Callable[[], None]] = []
         self._patient: list[Callable[[], None]] = []
         self._is_gathering = False
+        self._lacks_a_part = False
         self._patience_ends: asyncio.TimerHandle | None = None
         self._unpublished: dict[PartitionLog, None] = {}
         self._behind: dict[PartitionLog, None] = {}
@@ -86,6 +89,7 @@ class RoundCommitter:
         self._last_reader: Hashable = None
         self._round_is_running = False
         self._publication_is_due = False
+        self._publication_is_running = False
         self._refused: set[PartitionLog] = set()  # by the disk, at publication; tried again later
         self._sync_is_running = False
         self._is_stopped = False
@@ -141,6 +145,10 @@ class RoundCommitter:
             self._gathering += self._patient
             self._patient = []
             self._need_round()
+
+    def withdraw(self) -> None:
+        """A coordinator breaks off: a round that is being gathered may hold markers without their outcome."""
+        self._lacks_a_part |= self._is_gathering
 
     def _end_patience(self) -> None:
         self._patience_ends = None
@@ -272,10 +280,17 @@ class RoundCommitter:
     def _start_round(self) -> None:
         if not self._round_is_due and not self._has_work:  # carried out meanwhile
             return
-        if self._is_stopped or self._round_is_running:  # one that runs is followed by the next when it ends
+        is_behind_publication = self._publication_is_running and self._flush_mode is FlushMode.COMMIT
+        if self._is_stopped or self._round_is_running or is_behind_publication:  # it follows when the thread is free
             self._round_is_due = False
             return
         self._gather()
+        if self._publication_is_running and any(partition.waits_for_publication for partition in self._dirty):
+            return  # rounds that run in place do so beside a publication, but not without one of their partitions
+        self._begin(*self._take_writes())
+
+    def _take_writes(self) -> tuple[list[PartitionLog], list[PartitionWrite]]:
+        """The partitions that have a part in the next round, and their parts; what is leading first."""
         dirty, self._dirty = self._dirty, {}
         now_ms = self._clock.now_ms()
         partitions: list[PartitionLog] = []
@@ -287,6 +302,7 @@ class RoundCommitter:
             except Exception as error:  # whoever waits for it is told, and the others go on
                 _logger.exception(_NOT_GIVEN, partition.topic_partition)
                 _stop_alone(partition, error)
+                self._lacks_a_part = True
                 continue
             if write is None:
                 others.append(partition)
@@ -295,15 +311,20 @@ class RoundCommitter:
                 writes.append(write)
         if others and not self._publishes_in_round:
             self._note_unpublished(others)
+        return partitions, writes
+
+    def _begin(self, partitions: Sequence[PartitionLog], writes: Sequence[PartitionWrite]) -> None:
+        lacks_a_part, self._lacks_a_part = self._lacks_a_part, False
         if not writes:
             if self._has_work:  # who gathered for this round wants another one
                 self._need_round()
-            return
-        if self._flush_mode is not FlushMode.COMMIT:
+        elif lacks_a_part and any(write.is_tied for write in writes):
+            self._finish_round(partitions, writes, [StorageRefused("a part of the round is missing", 0)] * len(writes))
+        elif self._flush_mode is not FlushMode.COMMIT:
             self._finish_round(partitions, writes, self._carry_out(writes))
-            return
-        self._round_is_running = True
-        self._run(writes, lambda outcomes: self._finish_round(partitions, writes, outcomes))
+        else:
+            self._round_is_running = True
+            self._run(writes, lambda outcomes: self._finish_round(partitions, writes, outcomes))
 
     def _gather(self) -> None:
         """Lets those append who have waited for a round to do so, and those who begin to wait because of that."""
@@ -408,6 +429,7 @@ class RoundCommitter:
         if self._is_stopped or not round_:
             self._publication_is_due = False
             return
+        self._publication_is_running = True
         self._run([write for _, write in round_], lambda outcomes: self._finish_publication(round_, outcomes))
 
     def _finish_publication(
@@ -427,7 +449,10 @@ class RoundCommitter:
             if isinstance(outcome, StorageRefused | NameRefused):
                 self._publish_later(partition)
             self._metrics.count_versions(write, outcome)
+        self._publication_is_running = False
         self._note_unpublished([partition for partition, _ in round_])
+        if self._has_work:
+            self._need_round()
 
     def _publish_later(self, partition: PartitionLog) -> None:
         """The disk has refused a publication: it is tried again when there may be room."""

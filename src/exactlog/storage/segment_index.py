@@ -5,6 +5,7 @@ checks it against the log. Until the segment is sealed all rows since it was ope
 """
 
 from bisect import bisect_right
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -37,7 +38,7 @@ class _LastRows(NamedTuple):
     timestamp: int
 
 
-class NewRows(Struct, frozen=True):
+class NewRows(Struct):
     """Rows on their way to one index file; they may be written by another thread."""
 
     path: str
@@ -48,14 +49,17 @@ class NewRows(Struct, frozen=True):
     """Whether the segment is sealed: the file ends here, with a trailer."""
     is_synced: bool = False
     """Whether they are to be durable, since whoever reads them back cannot check them."""
+    is_written: bool = False
 
     def write(self, filesystem: Filesystem) -> None:
-        """Puts the rows behind the good ones of the file, in place of whatever is there.
+        """Puts the rows behind the good ones of the file, in place of whatever is there; once.
 
         Raises:
             SyncFailedError: a sync failed.
             OSError: they could not be written.
         """
+        if self.is_written:  # later rows may stand behind them by now
+            return
         file = filesystem.open(self.path, create=True)
         start = self.first_row * self.row_size
         file.truncate(start)
@@ -67,6 +71,37 @@ class NewRows(Struct, frozen=True):
             sync_file(file)
             if not self.first_row:
                 sync_names(filesystem, self.path.rpartition("/")[0])
+        self.is_written = True
+
+
+class TakenRows:
+    """The rows of an index that were handed out to be written; true while some are not.
+
+    They are handed out again, before later ones, until they are. Whoever has them may fail, give up or be overtaken,
+    and a gap in a file would read as rows of zeros.
+    """
+
+    __slots__ = ("_is_sealed", "_rows")
+
+    def __init__(self) -> None:
+        self._rows: list[NewRows] = []
+        self._is_sealed = False
+
+    def __bool__(self) -> bool:
+        return not all(rows.is_written for rows in self._rows)
+
+    def pop_written(self) -> list[NewRows]:
+        """Forgets those that have come to their files since the last time, and gives them."""
+        written = list(takewhile(lambda rows: rows.is_written, self._rows))
+        del self._rows[: len(written)]
+        return written
+
+    def hand_out(self, *newest: NewRows) -> list[NewRows]:
+        """All that are to be written, in this order and no further than a failure; nothing comes behind a trailer."""
+        if not self._is_sealed:
+            self._rows += newest
+            self._is_sealed = newest[-1].is_last
+        return list(self._rows)
 
 
 class SegmentIndex:
@@ -83,10 +118,11 @@ class SegmentIndex:
         "_last",
         "_offsets",
         "_path",
+        "_taken",
+        "_taken_rows",
+        "_taken_time_rows",
         "_time_path",
         "_times",
-        "_written_rows",
-        "_written_time_rows",
     )
 
     def __init__(self, files: OpenFiles, directory: str, segment_name: str) -> None:
@@ -108,7 +144,8 @@ class SegmentIndex:
         self._times.truncate(0)
         self._file_rows = rows
         self._file_time_rows = time_rows
-        self._written_rows = self._written_time_rows = 0  # of those in memory
+        self._taken_rows = self._taken_time_rows = 0  # of those in memory
+        self._taken = TakenRows()
         self._last: _LastRows | None = None
 
     @property
@@ -177,27 +214,29 @@ class SegmentIndex:
     @property
     def has_new_rows(self) -> bool:
         """Whether there are rows that no file has yet."""
-        return len(self._offsets) > self._written_rows or len(self._times) > self._written_time_rows
+        is_grown = len(self._offsets) > self._taken_rows or len(self._times) > self._taken_time_rows
+        return is_grown or bool(self._taken)
 
     def take_new_rows(self, *, is_last: bool = False) -> list[NewRows]:
         """The rows that no file has yet, for the caller to write; with the trailers when the segment is sealed."""
-        taken = [
+        self._taken.pop_written()
+        taken = self._taken.hand_out(
             NewRows(
                 self._path,
                 INDEX_ROW_SIZE,
-                self._file_rows + self._written_rows,
-                self._offsets.encode(first_row=self._written_rows),
+                self._file_rows + self._taken_rows,
+                self._offsets.encode(first_row=self._taken_rows),
                 is_last,
             ),
             NewRows(
                 self._time_path,
                 TIME_INDEX_ROW_SIZE,
-                self._file_time_rows + self._written_time_rows,
-                self._times.encode(first_row=self._written_time_rows),
+                self._file_time_rows + self._taken_time_rows,
+                self._times.encode(first_row=self._taken_time_rows),
                 is_last,
             ),
-        ]
-        self._written_rows, self._written_time_rows = len(self._offsets), len(self._times)
+        )
+        self._taken_rows, self._taken_time_rows = len(self._offsets), len(self._times)
         return taken
 
     def drop_memory(self) -> None:

@@ -137,20 +137,30 @@ def test_what_is_appended_behind_it_in_the_same_moment_is_not_left_without_an_an
     assert (partition.table.version, partition.table.next_offset) == (2, 2)
 
 
-def test_a_round_that_is_under_way_meanwhile_is_taken_in_first(disk, parked):
-    disk.filesystem.fail("link", path_pattern=f"{DELTA_LOG}/*", times=1)
-    plain = disk.append(parked, batch_of(b"under way"))
-    round_ = disk.take_round()
+def test_a_round_that_is_under_way_meanwhile_is_taken_in_first(disk):
+    partition = disk.make()
+    disk.commit(partition, *batches_of(3))
+    refuse_names(disk)
+    plain = disk.append(partition, batch_of(b"under way"))
+    round_, publication = disk.take_round(), partition.take_publication(now_ms=0)
     told = []
-    parked.when_published(told.append)
-    assert isinstance(disk.publish(parked), StorageRefused)
+    partition.when_published(told.append)
+    partition.complete_publication(*disk.engine.commit([publication]), now_ms=0)
     assert told == []
     disk.complete_round(round_, disk.engine.commit([write for _, write in round_]))
 
     assert (plain.told, told) == (ErrorCode.NONE, [STORAGE_ERROR])
-    disk.publish(parked)
-    disk.publish(parked)
-    assert values_of(parked) == [*VALUES, b"under way"]
+    disk.publish(partition)
+    disk.publish(partition)
+    assert values_of(partition) == [*VALUES, b"under way"]
+
+
+def test_who_would_wait_for_its_name_is_told_at_once_and_holds_up_no_round(disk, parked):
+    told = []
+    parked.when_published(told.append)
+
+    assert told == [STORAGE_ERROR]
+    assert disk.commit(parked, batch_of(b"later")) == 3
 
 
 async def test_a_topic_can_be_deleted_meanwhile(disk, parked):

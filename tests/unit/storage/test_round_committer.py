@@ -241,7 +241,7 @@ async def test_a_partition_that_cannot_give_its_version_stops_and_the_others_are
     def break_down(pending, *, now_ms):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(broken, "_close", break_down)
+    monkeypatch.setattr(broken._publication._head, "close", break_down)
     for number in (1, 2):
         for partition in (broken, sound):
             served.append(partition, batch_of(b"a"))
@@ -574,7 +574,7 @@ async def test_what_waited_in_a_partition_that_cannot_close_its_version_waits_no
     def break_down(pending, *, now_ms):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(partition, "_close", break_down)
+    monkeypatch.setattr(partition._publication._head, "close", break_down)
     served.append(partition, batch_of(b"a"))
     await until(lambda: partition.failure is not None)
     served.append(served.make("others"), batch_of(b"b"))

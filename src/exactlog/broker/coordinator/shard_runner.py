@@ -470,6 +470,7 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _break(self, unanswered: Iterable[Waiter] = ()) -> None:
         """Its rules have broken, or what carries them out: nobody else is hurt, and who waits here is sent away."""
+        self._rounds.withdraw()
         self.resign(unanswered)
         self._on_broken()
 

@@ -240,10 +240,10 @@ class MarkerWriter:
         key = (effect.transactional_id or effect.partitions, identity, effect.is_commit)
         present = self._jobs.get(key)
         if present is not None:
-            if in_round_of is None:
+            if in_round_of is None and present.in_round_of is None:
                 present.then = then
                 return
-            present.attempt += 1  # its outcome was not committed: else it would not have been decided again
+            present.attempt += 1  # its outcome was not committed, or its shard is gone: it would be given up
             self._timers.cancel((self, key))
         job = self._jobs[key] = _Job(effect, then, in_round_of, is_told_at_once, identity, key, effect.partitions)
         self._try(job)

@@ -234,7 +234,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     def begin_end(self, end: "_EndOfTransaction") -> None:
         """What came before it is done."""
-        # An atomic round may hold what it ends: all of that is committed, or in it.
+        # An atomic round may hold what it ends: all of that is committed, or in it, or answered with an error.
         unsettled = [] if self._is_atomic else self._unsettled(end.runner, end.request)
         if unsettled:
             end.wait(unsettled)

@@ -1,0 +1,127 @@
+"""Rounds and publications in any order of the loop, its timers and the thread, on a disk that refuses at times.
+
+A coordinator relies on a round to take all that was appended for it; a client on being answered without anybody else's
+help; a start on checkpoints that say nothing of what came after their version.
+"""
+
+from random import Random
+
+import pytest
+
+from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.deltalog.append_terms import Committed
+from exactlog.core.model.error_code import NO_ERROR
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.storage.settings import FlushMode
+from exactlog.storage.table_audit import audit_table
+from exactlog.testing import FailingFilesystem
+from tests.support.partitions import ORDERS, Ask, DataDirectory, batch_of, sequenced, state_of
+from tests.support.stepped_committer import SteppedCommitter
+
+WAYS = {
+    "journal": {"is_journaled": True},
+    "files": {},
+    "none": {"flush_mode": FlushMode.NONE},
+}
+PLACES = (TopicPartition(TRANSACTION_STATE, 0), ORDERS)
+REFUSALS = (("link", "*.json*"), ("write_at", "*.json*"), ("write_at", "*.log"), ("write_at", "*index"))
+STEPS = 150
+SEEDS, SEEDS_LONG = 30, 600
+
+
+class Schedule:
+    """One run. Each append has a producer of its own, by which a partition tells whether it has it."""
+
+    def __init__(self, disk, seed, *, refuses):
+        self.disk, self.chance, self.refuses = disk, Random(seed), refuses
+        self.rounds = SteppedCommitter(disk)
+        self.partitions = [disk.make(place) for place in PLACES]
+        self.asks, self.on_terms, self.ended, self.failures = [], [], [], []
+
+    def step(self):
+        queues = [self.rounds.turns] * 6 + [self.rounds.thread, self.rounds.timers]
+        if any(queues) and self.chance.random() < 0.6:
+            self.chance.choice([queue for queue in queues if queue]).popleft()()
+            return
+        deeds = [self.append, self.abort_transaction, self.move_log_start] * 2
+        deeds += [self.append_on_terms, self.wait_for_version, *([self.refuse] if self.refuses else [])]
+        self.chance.choice(deeds)(self.chance.choice(self.partitions))
+
+    def append(self, partition):
+        self.asks.append(self.disk.append(partition, sequenced(len(self.asks), 0, b"plain")))
+
+    def append_on_terms(self, partition):
+        txn_id, expected = f"id-{self.chance.randrange(8)}", self.chance.choice([None, partition.table.version])
+        ask = self.disk.append_on_terms(partition, batch_of(b"v"), txn_id=txn_id, expected_version=expected)
+        self.asks.append(ask)
+        self.on_terms.append((partition.topic_partition, txn_id, ask))
+
+    def wait_for_version(self, partition):
+        self.asks.append(Ask(None))
+        partition.when_published(self.asks[-1].tell)
+
+    def move_log_start(self, partition):
+        """Nobody waits for it, as when a coordinator bounds its log."""
+        partition.move_log_start(partition.log_start_offset + self.chance.randint(1, 3))
+
+    def abort_transaction(self, partition):
+        def gather():
+            producer_id = len(self.asks)
+            batch = sequenced(producer_id, 0, b"aborted", is_transactional=True)
+            self.asks.append(self.disk.append(partition, batch, is_verified=True))
+            self.asks += [self.disk.append_marker(each, producer_id, is_commit=False) for each in self.partitions]
+            self.ended.append(producer_id)
+
+        self.rounds.committer.before_next_round(gather)
+
+    def refuse(self, partition):
+        operation, pattern = self.chance.choice(REFUSALS)
+        path_pattern, times = f"{partition.directory}/{pattern}", self.chance.randint(1, 3)
+        self.failures.append(self.disk.filesystem.fail(operation, path_pattern=path_pattern, times=times))
+
+    def check_rounds_are_whole(self, partitions):
+        if self.rounds.committer.is_atomic or not self.refuses:
+            for producer_id in self.ended:
+                assert len({partition.committed.producers.get(producer_id) is None for partition in partitions}) == 1
+
+    def check_after_a_power_cut(self):
+        with self.start_on(self.disk.filesystem.after_power_cut(self.chance)) as again:
+            found = {place: again.open(place) for place in PLACES}
+            self.check_rounds_are_whole(found.values())
+            for partition in self.partitions:
+                assert found[partition.topic_partition].high_watermark >= partition.high_watermark
+            for place, txn_id, ask in self.on_terms:
+                if ask.told is NO_ERROR and isinstance(ask.outcome, Committed):
+                    assert found[place].table.txn_ids[txn_id].version == ask.outcome.version
+
+    def check_at_rest(self):
+        for failure in self.failures:
+            failure.lift()
+        self.rounds.run_all()
+        assert all(ask.told is not None if self.refuses else ask.told is NO_ERROR for ask in self.asks)
+        with self.start_on(self.disk.filesystem.after_kill()) as again:
+            for partition in self.partitions:
+                assert (partition.failure, partition.has_unpublished) == (None, False)
+                assert state_of(again.open(partition.topic_partition)) == state_of(partition)
+                findings = audit_table(again.filesystem, partition.directory).findings
+                assert [finding for finding in findings if finding.is_damage] == []
+
+    def start_on(self, filesystem):
+        return DataDirectory(filesystem, config=self.disk.config, **self.disk.settings)
+
+
+@pytest.mark.parametrize("refuses", [False, True], ids=["sound", "refusing"])
+@pytest.mark.parametrize("way", WAYS)
+def test_rounds_are_whole_everybody_is_answered_and_a_start_finds_the_same(way, refuses, request):
+    config = TopicConfig(segment_bytes=600, index_interval_bytes=100)
+    for seed in range(SEEDS_LONG if request.config.getoption("--long") else SEEDS):
+        print("seed", seed)
+        with DataDirectory(FailingFilesystem(), config=config, checkpoint_interval=2, **WAYS[way]) as disk:
+            schedule = Schedule(disk, seed, refuses=refuses)
+            for _ in range(schedule.chance.randint(1, STEPS)):
+                schedule.step()
+                schedule.check_rounds_are_whole(schedule.partitions)
+            if way != "none":
+                schedule.check_after_a_power_cut()
+            schedule.check_at_rest()

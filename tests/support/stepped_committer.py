@@ -1,0 +1,71 @@
+"""A real `RoundCommitter` whose loop, timers and thread each take a step only when a test says so."""
+
+from collections import deque
+from functools import partial
+
+from exactlog.core.model.metrics import Registry
+from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.settings import FlushMode
+
+STEPS_TO_REST_MAX = 1_000
+
+
+class SteppedCommitter:
+    """Runs the rounds of a `DataDirectory`; to be made before its partitions are.
+
+    Attributes:
+        turns: what the loop does next, in order.
+        timers: what it does some time.
+        thread: what the thread of the rounds does next, in order.
+    """
+
+    def __init__(self, disk):
+        self.turns, self.timers, self.thread = deque(), deque(), deque()
+        flush_mode = disk.settings["flush_mode"]
+        self.committer = RoundCommitter(
+            disk.engine,
+            flush_mode=flush_mode,
+            publishes_in_round=flush_mode is FlushMode.COMMIT and not disk.settings.get("is_journaled"),
+            loop=self,
+            clock=disk.clock,
+            metrics=Registry(),
+            on_sync_failed=_never,
+        )
+        self.committer._thread = self
+        disk.store._mark_dirty = self.committer.mark_dirty
+
+    def run(self, *queues):
+        """Takes steps, always of the first of these queues that has one, until all are empty."""
+        for _ in range(STEPS_TO_REST_MAX):
+            if not any(queues):
+                return
+            next(filter(None, queues)).popleft()()
+        raise AssertionError("the rounds do not come to rest")
+
+    def run_rounds(self):
+        """All that happens while no time passes."""
+        self.run(self.turns, self.thread)
+
+    def run_all(self):
+        """All that happens in time."""
+        self.run(self.turns, self.thread, self.timers)
+
+    # --- what a committer asks of its loop and its thread ---------------------------------------------------------
+
+    def time(self):
+        return 0.0
+
+    def call_soon(self, callback, *arguments):
+        self.turns.append(partial(callback, *arguments))
+
+    call_soon_threadsafe = call_soon
+
+    def call_later(self, _delay_s, callback, *arguments):
+        self.timers.append(partial(callback, *arguments))
+
+    def submit(self, work):
+        self.thread.append(work)
+
+
+def _never(reason):
+    raise AssertionError(reason)

@@ -1,0 +1,56 @@
+"""What is committed and in no delta version is bounded in bytes, whether or not the disk takes versions."""
+
+import pytest
+
+from exactlog.core.model.error_code import NO_ERROR, ErrorCode
+from exactlog.storage import publication
+from exactlog.storage.settings import FlushMode
+from exactlog.testing import FailingFilesystem
+from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, sequenced
+from tests.support.stepped_committer import SteppedCommitter
+
+BATCH_BYTES = len(batch_of(b"v"))
+
+
+@pytest.fixture(params=[{"is_journaled": True}, {"flush_mode": FlushMode.NONE}], ids=["journal", "none"])
+def disk(request, monkeypatch):
+    monkeypatch.setattr(publication, "UNPUBLISHED_BYTES_MAX", 10 * BATCH_BYTES)
+    monkeypatch.setattr(publication, "UNPUBLISHABLE_BYTES_MAX", 3 * BATCH_BYTES)
+    with DataDirectory(FailingFilesystem(), **request.param) as disk:
+        yield disk
+
+
+def produce(disk, rounds, partition, sequence):
+    ask = disk.append(partition, sequenced(7, sequence, b"v"))
+    rounds.run_rounds()
+    return ask
+
+
+def test_versions_keep_up_with_a_writer_though_no_time_passes(disk):
+    rounds, partition = SteppedCommitter(disk), disk.make()
+
+    for sequence in range(40):
+        assert produce(disk, rounds, partition, sequence).offset == sequence
+        assert partition.high_watermark - partition.table.next_offset <= 10
+
+    assert partition.table.version == 3
+
+
+@pytest.mark.parametrize("operation", ["write_at", "link"])
+def test_producers_are_refused_while_too_much_waits_for_versions_that_the_disk_refuses(disk, operation):
+    rounds, partition = SteppedCommitter(disk), disk.make()
+    with disk.filesystem.fail(operation, path_pattern=f"{DELTA_LOG}/*", times=None):
+        produce(disk, rounds, partition, 0)
+        rounds.timers.popleft()()
+        rounds.run_rounds()
+
+        errors = [produce(disk, rounds, partition, sequence).error for sequence in range(1, 5)]
+
+        assert errors == [None, None, None, ErrorCode.KAFKA_STORAGE_ERROR]
+        assert produce(disk, rounds, partition, 3).offset == 3  # sent again
+        marker = disk.append_marker(partition, 8)
+        rounds.run_rounds()
+        assert (marker.told, marker.offset) == (NO_ERROR, 4)
+    rounds.run_all()
+
+    assert [produce(disk, rounds, partition, sequence).offset for sequence in range(4, 10)] == [*range(5, 11)]
