@@ -22,6 +22,7 @@ from tests.support.stepped_committer import SteppedCommitter
 WAYS = {
     "journal": {"is_journaled": True},
     "files": {},
+    "interval": {"flush_mode": FlushMode.INTERVAL},
     "none": {"flush_mode": FlushMode.NONE},
 }
 PLACES = (TopicPartition(TRANSACTION_STATE, 0), ORDERS)
@@ -44,7 +45,7 @@ class Schedule:
         if any(queues) and self.chance.random() < 0.6:
             self.chance.choice([queue for queue in queues if queue]).popleft()()
             return
-        deeds = [self.append, self.abort_transaction, self.move_log_start] * 2
+        deeds = [self.append, self.abort_transaction, self.move_log_start, self.sweep] * 2
         deeds += [self.append_on_terms, self.wait_for_version, *([self.refuse] if self.refuses else [])]
         self.chance.choice(deeds)(self.chance.choice(self.partitions))
 
@@ -64,6 +65,10 @@ class Schedule:
     def move_log_start(self, partition):
         """Nobody waits for it, as when a coordinator bounds its log."""
         partition.move_log_start(partition.log_start_offset + self.chance.randint(1, 3))
+
+    def sweep(self, partition):
+        self.disk.clock.time_ms += partition.settings.file_delete_delay_ms
+        partition.sweep_removed(now_ms=self.disk.clock.now_ms())
 
     def abort_transaction(self, partition):
         def gather():
@@ -98,6 +103,7 @@ class Schedule:
     def check_at_rest(self):
         for failure in self.failures:
             failure.lift()
+        self.rounds.committer.sync()
         self.rounds.run_all()
         assert all(ask.told is not None if self.refuses else ask.told is NO_ERROR for ask in self.asks)
         with self.start_on(self.disk.filesystem.after_kill()) as again:
@@ -114,14 +120,14 @@ class Schedule:
 @pytest.mark.parametrize("refuses", [False, True], ids=["sound", "refusing"])
 @pytest.mark.parametrize("way", WAYS)
 def test_rounds_are_whole_everybody_is_answered_and_a_start_finds_the_same(way, refuses, request):
-    config = TopicConfig(segment_bytes=600, index_interval_bytes=100)
+    config = TopicConfig(segment_bytes=300, index_interval_bytes=100)
     for seed in range(SEEDS_LONG if request.config.getoption("--long") else SEEDS):
         print("seed", seed)
-        with DataDirectory(FailingFilesystem(), config=config, checkpoint_interval=2, **WAYS[way]) as disk:
+        with DataDirectory(FailingFilesystem(), config=config, checkpoint_interval=2 + seed % 5, **WAYS[way]) as disk:
             schedule = Schedule(disk, seed, refuses=refuses)
             for _ in range(schedule.chance.randint(1, STEPS)):
                 schedule.step()
                 schedule.check_rounds_are_whole(schedule.partitions)
-            if way != "none":
+            if disk.settings["flush_mode"] is FlushMode.COMMIT:
                 schedule.check_after_a_power_cut()
             schedule.check_at_rest()

@@ -100,7 +100,12 @@ class FilesEngine:
     def _sync_bytes(self, write: PartitionWrite) -> None:
         segments = [segment for group in write.groups for segment in group.segments]
         for path in {segment.path: None for segment in segments}:
-            file = self._open_files.get(path)
+            try:
+                file = self._open_files.get(path)
+            except FileNotFoundError:
+                if any(segment.buffers for segment in segments):
+                    raise
+                continue  # written an interval ago, and removed since: no file goes before that is durable
             began = time.perf_counter()
             file.sync_data()
             self._sync_seconds.append(time.perf_counter() - began)

@@ -276,7 +276,7 @@ class PartitionLog:
         """Calls back when all that is decided by now is published, or has failed; at once when it already is."""
         if self._versions.newest == self.table.version:
             callback(NO_ERROR)
-        elif self._publication.unnamed is not None:  # it might be for long, and rounds would wait too
+        elif self.failure or self._publication.unnamed:  # it might be for long, and rounds would wait too
             callback(ErrorCode.KAFKA_STORAGE_ERROR)
         else:
             self._waiting_for_version.add(self._versions.newest, callback)
@@ -309,7 +309,7 @@ class PartitionLog:
         """Lets files of removed segments go when they may (`CommittedLog.sweep_removed`); as `apply_retention`."""
         if self.failure is not None or not self.committed.has_removed_files:
             return False
-        settings, is_quiet = self.settings, not self._versions and not self._is_busy
+        settings, is_quiet = self.settings, not (self._versions or self._publication.versions or self._is_busy)
         if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=settings.file_delete_delay_ms, is_quiet=is_quiet):
             return False
         self.change(TableChange(metadata=self._changes.metadata))  # says anew what the table is

@@ -84,6 +84,8 @@ class Publication:
         """Nothing came of what was closed, unless it is being published: the next version follows the table."""
         if not self.versions:
             self._head = DeltaHead(self._committed.table, self._settings)
+            if not self._committed.unpublished_bytes:  # there may be no next try to clear it
+                self.refusal = None
 
     def begin(self, versions: Sequence[ClosedVersion], *, now_ms: int) -> None:
         """These are to be published."""

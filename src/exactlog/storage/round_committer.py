@@ -448,6 +448,8 @@ class RoundCommitter:
                 _stop_alone(partition, error)
             if isinstance(outcome, StorageRefused | NameRefused):
                 self._publish_later(partition)
+            if self.is_ordered and partition.failure not in (None, DELETED):  # a round may be gathered, and wait
+                self._lacks_a_part = True
             self._metrics.count_versions(write, outcome)
         self._publication_is_running = False
         self._note_unpublished([partition for partition, _ in round_])

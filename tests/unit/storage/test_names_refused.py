@@ -10,8 +10,9 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.storage.partition_log import AppendRefused
 from exactlog.storage.round import NameRefused, StorageRefused, Stored
 from exactlog.testing.failing_filesystem import FailingFilesystem
+from tests.support.audits import damage
 from tests.support.journal_rounds import find_rounds
-from tests.support.partitions import DELTA_LOG, JOURNAL, DataDirectory, batch_of, batches_of, values_of
+from tests.support.partitions import DELTA_LOG, JOURNAL, DataDirectory, batch_of, batches_of, sequenced, values_of
 
 FIRST = f"{DELTA_LOG}/{1:020d}.json"
 STORAGE_ERROR = ErrorCode.KAFKA_STORAGE_ERROR
@@ -176,3 +177,18 @@ def test_a_start_gives_it_its_name(disk, parked):
 
     assert (partition.table.version, values_of(partition)) == (1, VALUES)
     assert list(journaled_documents(disk, 1)) == [disk.filesystem.read_file(FIRST)]
+
+
+def test_a_sweep_makes_no_checkpoint_of_the_version_before_it():
+    with DataDirectory(FailingFilesystem(), is_journaled=True) as disk:
+        partition = disk.make()
+        disk.commit(partition, batch_of(b"removed"))
+        disk.move_log_start(partition, 1)
+        disk.commit(partition, sequenced(7, 0, b"in the version that waits"))
+        refuse_names(disk)
+        disk.publish(partition)
+
+        partition.sweep_removed(now_ms=disk.clock.now_ms() + partition.settings.file_delete_delay_ms)
+        disk.publish(partition)
+
+        assert damage(disk.filesystem.after_kill()) == []

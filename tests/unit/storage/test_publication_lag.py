@@ -3,10 +3,13 @@
 import pytest
 
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage import publication
 from exactlog.storage.settings import FlushMode
 from exactlog.testing import FailingFilesystem
-from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, sequenced
+from tests.support.audits import commit_name
+from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, replace_file, sequenced
 from tests.support.stepped_committer import SteppedCommitter
 
 BATCH_BYTES = len(batch_of(b"v"))
@@ -54,3 +57,47 @@ def test_producers_are_refused_while_too_much_waits_for_versions_that_the_disk_r
     rounds.run_all()
 
     assert [produce(disk, rounds, partition, sequence).offset for sequence in range(4, 10)] == [*range(5, 11)]
+
+
+def test_a_refusal_is_forgotten_with_the_change_that_was_refused(disk):
+    rounds, partition = SteppedCommitter(disk), disk.make()
+    produce(disk, rounds, partition, 0)
+    rounds.run_all()
+    with disk.filesystem.fail("write_at", times=None):
+        partition.move_log_start(1)
+        rounds.run_rounds()
+        rounds.timers.popleft()()
+        rounds.run_rounds()
+        assert produce(disk, rounds, partition, 1).error is ErrorCode.KAFKA_STORAGE_ERROR
+    rounds.run_all()
+
+    assert [produce(disk, rounds, partition, sequence).offset for sequence in range(1, 9)] == [*range(1, 9)]
+
+
+async def test_what_has_no_version_when_its_topic_is_deleted_never_gets_one(disk):
+    rounds, partition = SteppedCommitter(disk), disk.make()
+    produce(disk, rounds, partition, 0)
+    await partition.retire()
+    steps, told = disk.filesystem.steps, []
+
+    partition.when_published(told.append)
+    rounds.run_all()
+
+    assert (told, disk.filesystem.steps) == ([ErrorCode.KAFKA_STORAGE_ERROR], steps)
+
+
+def test_a_round_that_waits_for_a_publication_is_refused_where_that_stops_one_of_its_partitions():
+    with DataDirectory(flush_mode=FlushMode.NONE) as disk:
+        rounds = SteppedCommitter(disk)
+        orders, state = disk.make(), disk.make(TopicPartition(TRANSACTION_STATE, 0))
+        for partition in (orders, state):
+            produce(disk, rounds, partition, 0)
+        replace_file(disk.filesystem, f"{state.directory}/{commit_name(1)}", b"of a stranger")
+        rounds.timers.popleft()()
+        orders.when_published(lambda _: None)
+
+        outcome, marker = disk.append(state, batch_of(b"prepared")), disk.append_marker(orders, 8)
+        rounds.run(rounds.turns)
+        rounds.run_rounds()
+
+        assert outcome.error is marker.error is ErrorCode.KAFKA_STORAGE_ERROR

@@ -238,7 +238,7 @@ async def test_a_partition_that_cannot_give_its_version_stops_and_the_others_are
     served = serve(FlushMode.NONE)
     broken, sound = served.make(), served.make("others")
 
-    def break_down(pending, *, now_ms):
+    def break_down(groups, **_):
         raise ZeroDivisionError
 
     monkeypatch.setattr(broken._publication._head, "close", break_down)
@@ -571,7 +571,7 @@ async def test_what_waited_in_a_partition_that_cannot_close_its_version_waits_no
     events = []
     served.committer.bound_uncommitted(10, pause=lambda: events.append("pause"), resume=lambda: events.append("resume"))
 
-    def break_down(pending, *, now_ms):
+    def break_down(groups, **_):
         raise ZeroDivisionError
 
     monkeypatch.setattr(partition._publication._head, "close", break_down)
