@@ -3,13 +3,14 @@
 from collections.abc import Callable
 from uuid import UUID, uuid4
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import force_setattr
 
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.fetch_budget import FetchBudget
 from exactlog.broker.fetch_sessions import Sessions
+from exactlog.broker.first_sequences import FirstSequences
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.timers import Timers
@@ -59,6 +60,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """The address this broker tells its clients; known once the server listens."""
     api_versions: tuple[ApiVersion, ...]
     """What ApiVersions tells."""
+    first_sequences: FirstSequences = field(default_factory=FirstSequences)
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
     allows_everything: bool = False

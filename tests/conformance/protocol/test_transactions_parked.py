@@ -168,11 +168,12 @@ def test_a_batch_that_overtook_the_first_one_while_they_are_verified_is_out_of_o
     assert produced(parked.raw.receive()) == [NONE]
 
 
-def test_a_first_batch_that_is_refused_for_now_is_not_overtaken_by_the_next(parked, monkeypatch):
+@pytest.mark.parametrize("error", [ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR])
+def test_a_first_batch_that_is_refused_for_now_is_not_overtaken_by_the_next(parked, monkeypatch, error):
     begin_where_nothing_is_known_of_it(parked, monkeypatch)
     send_verified(parked, 0)
     wait_until(lambda: parked.kept)
-    parked.let_go(ErrorCode.CONCURRENT_TRANSACTIONS)
+    parked.let_go(error)
     assert produced(parked.raw.receive()) == [ErrorCode.NOT_ENOUGH_REPLICAS]
 
     told = []
@@ -180,6 +181,18 @@ def test_a_first_batch_that_is_refused_for_now_is_not_overtaken_by_the_next(park
         send_verified(parked, sequence)
         told += produced(parked.raw.receive())
     assert told == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NONE, NONE]
+
+
+def test_behind_a_first_batch_that_is_refused_for_good_the_next_may_begin_anywhere(parked, monkeypatch):
+    begin_where_nothing_is_known_of_it(parked, monkeypatch)
+    send_verified(parked, 0)
+    wait_until(lambda: parked.kept)
+    parked.let_go(ErrorCode.TRANSACTION_ABORTABLE)
+    assert produced(parked.raw.receive()) != [NONE]
+
+    send_verified(parked, 5)
+
+    assert produced(parked.raw.receive()) == [NONE]
 
 
 def test_a_write_that_breaks_ends_its_connection(parked, monkeypatch):

@@ -20,6 +20,7 @@ partitions become part of the transaction by being written to, before they must 
 
 import logging
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from typing import Final, assert_never
 
 from msgspec import Struct
@@ -37,7 +38,7 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.append_terms import AppendTerms, Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
-from exactlog.core.model.errors import InvariantError, KafkaError
+from exactlog.core.model.errors import DecodeError, InvariantError, KafkaError
 from exactlog.core.model.ids import TimestampMs, TopicPartition
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, TRANSACTION_STATE
 from exactlog.core.protocol.messages.produce import (
@@ -50,7 +51,7 @@ from exactlog.core.protocol.messages.produce import (
     ProduceTerms,
     TopicProduceResponse,
 )
-from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader
+from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
 from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
 from exactlog.storage.partition_log import Appended, AppendRefused, PartitionLog
 
@@ -171,6 +172,8 @@ class _Produce(Struct, eq=False):
         """What is to be appended to a partition, or why it cannot be; no log is asked."""
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
+            with suppress(DecodeError):  # that is told when it comes again
+                self._note_first(TopicPartition(topic.name, part.index), decode_header(part.records or b""))
             return _refusal(part.index, partition, self._tell_why(topic.name, part.index) or partition.name)
         config = topic.config
         records = part.records
@@ -195,7 +198,15 @@ class _Produce(Struct, eq=False):
             _check_batch(validated.header, topic, now_ms=self.now_ms)
         except KafkaError as error:
             return _refusal(part.index, error.error_code, str(error), partition=partition)
-        return _Share(self, place, part, partition, validated.header, memoryview(records))
+        header = validated.header
+        if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
+            self._note_first(partition.topic_partition, header)
+        return _Share(self, place, part, partition, header, memoryview(records))
+
+    def _note_first(self, place: TopicPartition, header: BatchHeader) -> None:
+        self.context.broker.first_sequences.note(
+            (place, header.producer_id), producer_epoch=header.producer_epoch, first_sequence=header.base_sequence
+        )
 
     def _check_request(self, part: PartitionProduceData, topic_name: str, config: TopicConfig) -> None:
         acks = self.request.acks
@@ -227,7 +238,10 @@ class _Produce(Struct, eq=False):
             elif share.header.attributes & TRANSACTIONAL_BIT:
                 in_transaction.append(share)
             else:
-                share.outcome = share.partition.append(share.header, share.records, now_ms=self.now_ms)
+                lowest = self.context.broker.first_sequences.lowest(share.sender)
+                share.outcome = share.partition.append(
+                    share.header, share.records, now_ms=self.now_ms, first_sequence_max=lowest
+                )
                 share.partition.when_committed(share.is_committed)
         if in_transaction:
             context, count = self.context, len(in_transaction)
@@ -320,9 +334,9 @@ class _Share(Struct, eq=False):
     lost_as: tuple[ErrorCode, str] | None = None
 
     @property
-    def first_sequence(self) -> int:
-        """The sequence of its first record."""
-        return self.header.base_sequence
+    def sender(self) -> tuple[TopicPartition, int]:
+        """Its partition and its producer id."""
+        return self.partition.topic_partition, self.header.producer_id
 
     def append_on_terms(self, terms: AppendTerms, *, now_ms: int) -> None:
         """Appends it if the terms hold; what came of it is told once it is published."""
@@ -337,7 +351,7 @@ class _Share(Struct, eq=False):
 
         partition.when_published(when_published)
 
-    def go(self, *, lowest_sequence: int | None = None) -> None:
+    def go(self) -> None:
         """Appends it: also where nobody waits any more, for whoever wants no answer may have gone by now."""
         produce, partition = self.produce, self.partition
         try:
@@ -346,7 +360,7 @@ class _Share(Struct, eq=False):
                 self.records,
                 now_ms=produce.now_ms or produce.context.broker.clock.now_ms(),
                 is_verified=True,
-                first_sequence_max=0 if produce.may_add else lowest_sequence,
+                first_sequence_max=0 if produce.may_add else produce.context.broker.first_sequences.lowest(self.sender),
             )
             partition.when_committed(self.is_committed)
             produce.note_taken()
@@ -360,6 +374,7 @@ class _Share(Struct, eq=False):
         if error is not NO_ERROR:
             result = self.refusal(error, partition.failure or _DISK_REFUSED)
         elif isinstance(outcome, Appended):
+            self.produce.context.broker.first_sequences.end(self.sender)
             result = PartitionProduceResponse(
                 index=self.data.index,
                 base_offset=outcome.base_offset,
@@ -381,6 +396,8 @@ class _Share(Struct, eq=False):
     def refuse(self, error: ErrorCode) -> None:
         """It may not be appended."""
         produce = self.produce
+        if not error.is_retriable:
+            produce.context.broker.first_sequences.end(self.sender)
         produce.put(self, self.refusal(*in_words_of_produce(error, produce.context.api_version)))
         produce.note_taken()
         produce.go_on()  # nor does it wait for the coordinator any more

@@ -395,8 +395,7 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _on_marker_committed(self, producer_id: ProducerId, marker: TransactionMarker) -> None:
         self.machine.replay_marker_committed(producer_id, is_commit=marker.is_commit)
-        if self._rewritten_from is not None and self._partition.last_stable_offset >= self._rewritten_from:
-            self._move_log_start()
+        self._move_log_start()
         self._reach(self._committed + 1)
 
     def _reach(self, committed: int) -> None:
@@ -428,6 +427,8 @@ class ShardRunner(Generic[AnyMachine]):
         if self._log_bytes <= max(COORDINATOR_LOG_BYTES_MAX, 2 * self._live_bytes):
             return True
         start, term = self._end_offset, self._term
+        # What is said again keeps its order only if all the first records of it are replayed, or none.
+        kept_from = min((entry.txn_start_offset or 0 for entry in self._partition.open_transactions()), default=start)
         self._log_bytes = 0
         live = encode_records(self.machine.live_records(), now_ms=self._clock.now_ms())
         batches = [(_NO_PRODUCER, part) for part in batches_of(live)]
@@ -440,6 +441,7 @@ class ShardRunner(Generic[AnyMachine]):
 
         def when_committed(error: ErrorCode) -> None:
             if error is NO_ERROR and term == self._term:
+                self._partition.move_log_start(kept_from)
                 self._rewritten_from = start
                 self._move_log_start()
 
@@ -459,12 +461,10 @@ class ShardRunner(Generic[AnyMachine]):
                 yield ProducerIdentity(producer_id, epochs[producer_id]), part
 
     def _move_log_start(self) -> None:
-        """Lets go of what stands before the newest rewrite; what an open transaction began stays, and all behind it."""
-        if self._rewritten_from is not None:
-            reached = min(self._rewritten_from, self._partition.last_stable_offset)
-            self._partition.move_log_start(reached)
-            if reached == self._rewritten_from:
-                self._rewritten_from = None
+        """Lets go of what stands before the newest rewrite, once no transaction that began there is open."""
+        if self._rewritten_from is not None and self._partition.last_stable_offset >= self._rewritten_from:
+            self._partition.move_log_start(self._rewritten_from)
+            self._rewritten_from = None
 
     # --- the end ------------------------------------------------------------------------------------------------
 

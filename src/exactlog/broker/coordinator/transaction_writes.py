@@ -20,7 +20,6 @@ from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
-from exactlog.broker.coordinator.outstanding_verifications import OutstandingVerifications
 from exactlog.broker.coordinator.transaction_fault_points import ADD_AFTER_DATA, ADD_BEFORE_DATA
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
@@ -30,17 +29,6 @@ from exactlog.storage.waiting import Settling
 _logger = logging.getLogger(__name__)
 
 _FAILED: Final = "a write of a transaction failed"
-
-_COMES_AGAIN: Final = frozenset(
-    {
-        ErrorCode.CONCURRENT_TRANSACTIONS,
-        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-        ErrorCode.COORDINATOR_NOT_AVAILABLE,
-        ErrorCode.NOT_COORDINATOR,
-        ErrorCode.KAFKA_STORAGE_ERROR,
-    }
-)
-"""What a client that is refused with it sends again."""
 
 
 class Writer(Struct, frozen=True, kw_only=True, gc=False):
@@ -63,17 +51,8 @@ class Write(Protocol):
     def partition(self) -> PartitionLog:
         """Where it goes."""
 
-    @property
-    def first_sequence(self) -> int:
-        """The sequence of its first record; below 0 where it has none."""
-
-    def go(self, *, lowest_sequence: int | None = None) -> None:
-        """Is called once to append it now; the coordinator knows that it is part of the transaction.
-
-        Args:
-            lowest_sequence: the lowest first sequence that came of this producer while the coordinator was being
-                asked; None where that does not matter.
-        """
+    def go(self) -> None:
+        """Is called once to append it now; the coordinator knows that it is part of the transaction."""
 
     def is_joined(self, error: ErrorCode) -> None:
         """Is called once after `go`, when what makes it part of the transaction is committed, or never will be."""
@@ -120,7 +99,6 @@ class TransactionWrites:
         """What waits behind a write that the coordinator has been asked about."""
         self._joining: dict[_Key, list[Write]] = {}
         """What has gone, while it is not committed that its partition is part of the transaction."""
-        self._outstanding = OutstandingVerifications()
         self._lost: set[_Key] = set()
         """Where there may be data that is part of no transaction, until that is settled."""
 
@@ -134,23 +112,15 @@ class TransactionWrites:
             key = (partition.topic_partition, producer_id)
             queue = self._queues.get(key)
             if queue is not None:
-                if not may_add:
-                    if self._coordinator.is_ending(writer.transactional_id):
-                        write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
-                        continue
-                    self._outstanding.note(
-                        key, producer_epoch=writer.producer_epoch, first_sequence=write.first_sequence
-                    )
-                queue.append(partial(self.write, writer, (write,)))
+                if not may_add and self._coordinator.is_ending(writer.transactional_id):
+                    write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
+                else:
+                    queue.append(partial(self.write, writer, (write,)))
             elif key in self._lost:
                 write.refuse(ErrorCode.NOT_COORDINATOR)
             elif partition.has_open_transaction(producer_id, writer.producer_epoch):
                 self._go_along(writer, key, write)
             else:
-                if not may_add:
-                    self._outstanding.note(
-                        key, producer_epoch=writer.producer_epoch, first_sequence=write.first_sequence
-                    )
                 self._queues[key] = []
                 asked[key] = write
                 partitions.append(partition.topic_partition)
@@ -193,11 +163,7 @@ class TransactionWrites:
             for key, write in asked.items():
                 self._joining[key] = joining
                 try:
-                    if writer.may_add:
-                        write.go()
-                    else:
-                        first_sequence = write.first_sequence
-                        write.go(lowest_sequence=self._outstanding.let_in(key, first_sequence=first_sequence))
+                    write.go()
                 except Exception:  # as `_safely`, which would be one call more for each write
                     _logger.exception(_FAILED)
             try:
@@ -206,16 +172,11 @@ class TransactionWrites:
                 _logger.exception(_FAILED)
             settling(partial(self._is_joined, writer, asked, joining))
         else:
-            self._refuse(asked, error)
+            for write in asked.values():
+                _safely(partial(write.refuse, error))
         for key in asked:
             for queued in self._queues.pop(key):
                 _safely(queued)
-
-    def _refuse(self, asked: Mapping[_Key, Write], error: ErrorCode) -> None:
-        for key, write in asked.items():
-            if error not in _COMES_AGAIN:
-                self._outstanding.end(key)
-            _safely(partial(write.refuse, error))
 
     def _is_joined(
         self, writer: Writer, asked: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode

@@ -226,7 +226,7 @@ class ProducerStates(KnownProducers):
                 partition in it.
             first_sequence_max: the highest sequence that the first batch of a producer that is not known here may
                 begin with; None: any. 0 where it has a new epoch in each transaction (transaction version 2), else the
-                lowest one that came while its coordinator was being asked: a batch above that has overtaken another.
+                lowest one that has come and is not committed: a batch above that has overtaken another.
         """
         if header.producer_id <= NO_PRODUCER_ID:
             return FRESH

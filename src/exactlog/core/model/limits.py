@@ -76,7 +76,7 @@ TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired in one turn of t
 # --- compaction ------------------------------------------------------------------------------------------------
 COMPACTION_KEYS_MAX: Final = 2_000_000  # known at a time, about 150 bytes each: 300 MB; more take several passes
 
-OUTSTANDING_VERIFICATIONS_MAX: Final = 10_000  # refused first batches that may come again: about 200 bytes each
+FIRST_SEQUENCES_MAX: Final = 10_000  # refused first batches that may come again: about 200 bytes each
 
 # --- catalog -------------------------------------------------------------------------------------------------
 TOPIC_NAME_LENGTH_MAX: Final = 249  # Kafka's: room for suffixes below the 255 of file systems

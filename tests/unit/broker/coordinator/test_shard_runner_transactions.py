@@ -343,6 +343,23 @@ async def test_a_rewrite_keeps_open_transactions_and_lets_go_once_they_have_ende
     assert last.machine.pending == {}
 
 
+@pytest.mark.parametrize("ended", [(), (1,), (2,), (1, 2), (1, 3), (1, 2, 3)])
+async def test_the_first_records_of_all_that_a_rewrite_says_again_go_together(shard, monkeypatch, ended):
+    """Else a load would find them in another order, by which the latest of the offsets of a partition wins."""
+    shard.put("before", 0)
+    shard.put_pending("p", 1, producer=1)
+    shard.put_pending("p", 2, producer=2)
+    with monkeypatch.context() as patch:
+        patch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 10)
+        shard.put_pending("p", 3, producer=3)
+    for producer in ended:
+        shard.end(producer=producer)
+    shard.rounds.run()
+    shard.rounds.run()
+
+    assert shard.partition.log_start_offset == (4 if len(ended) == 3 else 1)
+
+
 async def test_a_log_of_nothing_but_transactions_is_bounded_too(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 2_000)
     for number in range(300):

@@ -52,12 +52,8 @@ class LoggedWrite:
 
     def __init__(self, log, name, partition, writer):
         self.log, self.name, self.partition, self.writer = log, name, partition, writer
-        self.first_sequence = int(name) if name.isdigit() else -1
 
-    def go(self, *, lowest_sequence=None):
-        if lowest_sequence is not None and self.first_sequence > lowest_sequence:
-            self.log.append(f"{self.name} is out of order")
-            return
+    def go(self):
         self.log.append(f"{self.name} goes")
         self.partition.open.add((self.writer.producer_id, self.writer.producer_epoch))
 
@@ -162,48 +158,6 @@ def test_who_waits_behind_a_refusal_asks_for_itself(world):
     assert world.log[1:] == ["b goes", "c goes"]
 
 
-def verify(world, *names, epoch=0):
-    """Each of them comes by itself, of who has named its partitions beforehand; a number is its sequence."""
-    for name in names:
-        world.write((name, 0), may_add=False, epoch=epoch)
-
-
-def test_a_batch_that_overtook_another_is_out_of_order_once_they_are_verified(world):
-    verify(world, "5", "0", "9")
-    world.coordinator.answer()
-    assert world.log == ["5 is out of order"]
-
-    world.coordinator.answer()
-    assert world.log[1:] == ["0 goes", "9 goes"], "the partition says what is next"
-
-
-@pytest.mark.parametrize("error", [ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR])
-def test_a_batch_that_is_refused_for_now_is_not_overtaken(world, error):
-    verify(world, "0")
-    world.coordinator.answer(error)
-    verify(world, "5")
-    world.coordinator.answer()
-    assert world.log[1:] == ["5 is out of order"]
-
-    verify(world, "0")
-    world.coordinator.answer()
-    assert world.log[2:] == ["0 goes"]
-
-
-@pytest.mark.parametrize("end", ["it goes", "it is refused for good", "its epoch is over"])
-def test_once_a_first_batch_is_over_the_next_one_may_begin_anywhere(world, end):
-    verify(world, "0")
-    world.coordinator.answer(ErrorCode.TRANSACTION_ABORTABLE if end == "it is refused for good" else NONE)
-    if end == "it goes":
-        world.partitions[0].open.clear()
-    if end == "its epoch is over":
-        verify(world, "0")
-    verify(world, "5", epoch=end == "its epoch is over")
-    world.coordinator.answer()
-
-    assert world.log[-1] == "5 goes"
-
-
 @pytest.mark.parametrize("may_add", [True, False])
 def test_while_its_transaction_is_about_to_end_nothing_joins_it_unless_its_epoch_tells(world, may_add):
     world.partitions[0].open.add((7, 0))
@@ -219,14 +173,6 @@ def test_while_its_transaction_is_about_to_end_nothing_joins_it_unless_its_epoch
         if may_add
         else ["joins refused CONCURRENT_TRANSACTIONS", "queues refused CONCURRENT_TRANSACTIONS", "asks goes"]
     )
-
-
-def test_who_has_an_epoch_for_each_transaction_begins_where_the_partition_says(world):
-    world.write(("5", 0))
-    world.write(("0", 0))
-    world.coordinator.answer()
-
-    assert world.log == ["5 goes", "0 goes"]
 
 
 def test_another_epoch_is_another_transaction(world):

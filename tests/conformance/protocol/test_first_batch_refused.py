@@ -1,0 +1,76 @@
+"""A producer's first batch in a partition is refused and the second is on its way: it does not overtake the first."""
+
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from exactlog.core.model.error_code import NO_ERROR, ErrorCode
+from exactlog.storage.partition_store import PartitionStore
+from tests.support.faulty_broker import FaultyBroker
+from tests.support.raw_client import batch_of, produce_request, sequenced
+from tests.support.raw_transactions import TransactionalProducer, produced
+from tests.support.watching import PATIENCE_S, wait_until
+
+
+@pytest.fixture(params=["files", "journal"])
+def faulty(request):
+    with FaultyBroker({"commit.engine": request.param}) as faulty:
+        yield faulty
+
+
+def refusing_disk(faulty):
+    return faulty.files.fail("write_at", path_pattern="*topic=used-*.log")
+
+
+@contextmanager
+def slow_opening(faulty):
+    may_open, open_partition = threading.Event(), PartitionStore.open
+
+    def open_late(store, place, *more):
+        assert place.topic != "used" or may_open.wait(PATIENCE_S)
+        return open_partition(store, place, *more)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PartitionStore, "open", open_late)
+        patch.setattr("exactlog.broker.partition_lookup.OPENING_WAIT_S", 0)
+        faulty.broker.restart()
+        try:
+            yield
+        finally:
+            may_open.set()
+
+
+@pytest.mark.parametrize("hindrance", [refusing_disk, slow_opening])
+@pytest.mark.parametrize(("is_transactional", "version"), [(False, 12), (True, 11), (True, 12)])
+def test_the_second_is_out_of_order_until_the_first_has_come_again(faulty, hindrance, is_transactional, version):
+    raw = faulty.connect()
+    topic = raw.create_topic("used", retention_ms=-1)
+    raw.produce(topic, batch_of(b"of another"))
+    if is_transactional:
+        producer = TransactionalProducer(raw, "mine")
+        producer.init()
+        producer.add((topic, 0))
+        first, second = (producer.request((topic, 0, value)) for value in (b"first", b"second"))
+    else:
+        first, second = (produce_request(topic, sequenced(7, sequence, b"v")) for sequence in (0, 1))
+
+    with hindrance(faulty):
+        raw = faulty.connect()
+        (refusal,) = produced(raw.ask(first, version))
+    wait_until(lambda: raw.list_offset(topic, -1).offset == 1)
+
+    assert refusal.is_retriable
+    answers = [produced(raw.ask(request, version)) for request in (second, first, second)]
+    assert answers == [[ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER], [NO_ERROR], [NO_ERROR]]
+    assert raw.list_offset(topic, -1).offset == 3
+
+
+def test_a_producer_that_has_expired_goes_on_where_it_was(faulty):
+    raw = faulty.connect()
+    topic = raw.create_topic("used", retention_ms=-1)
+    raw.produce(topic, sequenced(7, 0, b"v"))
+
+    faulty.broker.clock.advance_ms(2 * 86_400_000)
+
+    wait_until(lambda: faulty.connect().produce(topic, sequenced(7, 9, b"v")).error_code == NO_ERROR)
