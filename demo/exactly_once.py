@@ -109,7 +109,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
     """
     create_topic(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     committed = Committed(broker.address, GROUP)
-    transactions = 0
+    transactions = summed_up = 0
     for hold_at in HOLDS_AT:
         worker = RunningWorker(broker.address, hold_at=hold_at)
         try:
@@ -119,8 +119,9 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
         if not worker.held:
             raise DemoFailedError("a worker ended by itself")
         transactions += len(worker.committed)
+        summed_up += sum(worker.committed)
         story.tell(
-            f"kill -9 of the worker after {sum(worker.committed):,} flights, "
+            f"kill -9 of the worker after {summed_up:,} flights, "
             f"with {worker.held:,} more and their sums in an open transaction"
         )
     with Supervisor(broker.address) as supervisor:

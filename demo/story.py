@@ -114,7 +114,7 @@ class Progress:
             print(file=self._out, flush=True)
 
     def _show(self, count: int) -> None:
-        share = count / self._total if self._total else 1.0
+        share = 100 * count // self._total / 100 if self._total else 1.0  # rounded down: 100% is all
         text = f"{self._doing} {count:,} of {self._total:,} ({share:.0%})"
         if self._is_terminal:
             filled = round(share * BAR_CELLS)
