@@ -60,7 +60,7 @@ test-fast: static ## unit, property and architecture tests, static checks; under
 
 .PHONY: test-long
 test-long: static $(SPARK_CLASSES_IF_JAVA) ## the full matrices, with many more examples a property
-	$(PYTEST) -n $(JOBS) --long --engine files $(ARGS)
+	HYPOTHESIS_PROFILE=ci $(PYTEST) -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 	$(PYTEST) -n $(JOBS) --long $(ARGS)
 
 .PHONY: check

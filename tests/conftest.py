@@ -17,7 +17,7 @@ from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import in_ci, skip_without_peer
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_options import QUICK_START, start_spark_quickly
-from tests.support.commit_engine import BOTH_ENGINES, ENGINES, use_engine
+from tests.support.commit_engine import BOTH_ENGINES, ENGINES, SAME_ON_EITHER, use_engine
 from tests.support.standstill import brokers_of, tell_standstill
 
 LONG_TIMEOUT_SECONDS = 3_600  # thousands of examples in place of fifty
@@ -72,6 +72,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "long: a full matrix; runs with --long only")
     config.addinivalue_line("markers", "both_engines: make test runs it with either --engine; set by path")
+    config.addinivalue_line("markers", "same_on_either: --engine changes nothing of it; set by path")
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
     start_spark_quickly()
@@ -104,6 +105,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if item.nodeid.startswith(BOTH_ENGINES):
             item.add_marker(pytest.mark.both_engines)
+        if item.nodeid.startswith(SAME_ON_EITHER):
+            item.add_marker(pytest.mark.same_on_either)
         if item.get_closest_marker("long") and not is_long:
             item.add_marker(pytest.mark.skip(reason="a full matrix: --long (make test-long) runs it"))
         if is_long:

@@ -40,6 +40,19 @@ BOTH_ENGINES = (
 Those that choose an engine themselves (`tests/contract`, the crash matrices of `tests/durability`) take both anyway.
 """
 
+SAME_ON_EITHER = (
+    "tests/conformance/event_journal/test_journal_spec.py::test_the_answers_are_the_same_in_the_whole_matrix",
+    "tests/durability/test_audit_finds_damage.py::test_every_single_bit",
+    "tests/durability/test_crash_journal.py",
+    "tests/durability/test_crash_matrix.py",
+    "tests/durability/test_kill_matrix.py::test_deaths_one_after",
+    "tests/durability/test_kill_matrix.py::test_sigkills_one_after",
+    "tests/pipeline/test_sink_killed.py::test_two_hundred_micro_batches_to_apache_kafka",
+    "tests/property/test_round_schedules.py",
+    "tests/unit/journal/test_long_head.py",
+)
+"""Long tests that `make test-long` runs once: they choose their engines themselves, or have no broker on a disk."""
+
 
 def use_engine(engine: str) -> None:
     """Has brokers run on that engine from now on: those of this process, and those that it starts."""

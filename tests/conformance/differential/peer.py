@@ -47,6 +47,7 @@ COORDINATOR_LOAD_IN_PROGRESS = 14
 MEMBER_ID_REQUIRED = 79
 REBALANCE_IN_PROGRESS = 27
 LEADER_WAIT_SECONDS = 30
+POLL_SECONDS = 0.005  # to ask without a pause takes the cores from the broker that is waited for
 ANSWER_SECONDS = 5
 """What takes longer is taken for no answer; no scenario lets a broker wait that long."""
 
@@ -263,6 +264,7 @@ class Peer:
         deadline = time.monotonic() + LEADER_WAIT_SECONDS
         while not is_so():
             assert time.monotonic() < deadline, "it never comes to that"
+            time.sleep(POLL_SECONDS)
 
     def wait_for_config(self, topic, name, value):
         """Waits until a setting of a topic is described with that value."""
@@ -430,6 +432,7 @@ def wait_for_leaders(client, names):
         described = client.ask(metadata, 9).topics
         if all(topic.error_code == NO_ERROR for topic in described) and _can_be_read(client, described):
             return {topic.name: topic.partitions[0].leader_epoch for topic in described}
+        time.sleep(POLL_SECONDS)
     raise AssertionError(f"no leaders for {names}")
 
 
