@@ -66,6 +66,18 @@ def test_the_second_is_out_of_order_until_the_first_has_come_again(faulty, hindr
     assert raw.list_offset(topic, -1).offset == 3
 
 
+def test_so_it_is_where_the_first_was_damaged_on_its_way(faulty):
+    raw = faulty.connect()
+    topic = raw.create_topic("used")
+    raw.produce(topic, batch_of(b"of another"))
+    first, second = (sequenced(7, sequence, b"value") for sequence in (0, 1))
+    damaged = first.replace(b"value", b"valve")
+
+    answers = [raw.produce(topic, batch).error_code for batch in (damaged, second, first, second)]
+
+    assert answers == [ErrorCode.CORRUPT_MESSAGE, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NO_ERROR, NO_ERROR]
+
+
 def test_a_producer_that_has_expired_goes_on_where_it_was(faulty):
     raw = faulty.connect()
     topic = raw.create_topic("used", retention_ms=-1)

@@ -149,6 +149,9 @@ class _Produce(Struct, eq=False):
                     continue
                 results.append(checked)
                 self._has_error = True
+                if ErrorCode(checked.error_code).is_retriable:
+                    with suppress(DecodeError):  # then nobody can tell whose it is
+                        self._note_first(TopicPartition(topic.name, part.index), decode_header(part.records or b""))
                 if checked.error_code == ErrorCode.LEADER_NOT_AVAILABLE:
                     closed.append(TopicPartition(topic.name, part.index))
         return shares, closed
@@ -172,8 +175,6 @@ class _Produce(Struct, eq=False):
         """What is to be appended to a partition, or why it cannot be; no log is asked."""
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
-            with suppress(DecodeError):  # that is told when it comes again
-                self._note_first(TopicPartition(topic.name, part.index), decode_header(part.records or b""))
             return _refusal(part.index, partition, self._tell_why(topic.name, part.index) or partition.name)
         config = topic.config
         records = part.records
@@ -383,6 +384,8 @@ class _Share(Struct, eq=False):
             )
         else:
             assert outcome is not None
+            if self.produce.may_add:  # it has to begin with 0, whatever came before
+                self.produce.context.broker.first_sequences.end(self.sender)
             result = self.refusal(outcome.error_code, outcome.message)
         self.produce.put(self, result)
 
