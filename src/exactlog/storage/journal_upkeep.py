@@ -59,12 +59,14 @@ class JournalUpkeep:
         """By the number of a file that is to go: up to which of its rounds each partition has been kept."""
         self._began_ms: int | None = None
         self._running: asyncio.Task[None] | None = None
+        self._is_finishing = False
+        """No look begins anything beside that: of two at once, only one learns which partitions stand still."""
         self._has_failed = False
         """A failed sync is final: it is not tried again."""
 
     def look(self) -> None:
         """Ends the present file if it is time, and lets those go that have ended."""
-        if self._running is not None and not self._running.done():
+        if self._is_finishing or (self._running is not None and not self._running.done()):
             return
         is_due = self._is_due()
         if is_due or self._ended:
@@ -81,6 +83,7 @@ class JournalUpkeep:
 
     async def finish(self) -> None:
         """Lets all files go: what was written stands in its place. No round may be on its way."""
+        self._is_finishing = True
         if self._running is not None:
             await asyncio.wait([self._running])
         await self._let_go(ends_file=True)

@@ -231,8 +231,9 @@ class RoundCommitter:
             except BaseException as error:  # noqa: BLE001  it is his who waits
                 done.set_exception(error)
 
+        told = asyncio.wrap_future(done, loop=self._loop)  # before it is done: so it queues behind earlier rounds' ends
         self._thread.submit(carry_out)
-        return await asyncio.wrap_future(done, loop=self._loop)
+        return await told
 
     async def published(self) -> list[PartitionLog] | None:
         """Waits until all that is committed by now has its delta version.

@@ -213,6 +213,19 @@ async def test_a_failed_sync_is_told_and_never_tried_again(upkept):
     assert upkept.left() == VALUES
 
 
+async def test_looks_at_any_moment_of_the_end_take_nothing_from_a_partition_that_stands_still(upkept):
+    upkept.filesystem.fail("write_at", path_pattern="*/_delta_log/*", times=None)
+    await upkept.append(*batches_of(3))
+
+    finishing = asyncio.ensure_future(upkept.upkeep.finish())
+    while not finishing.done():
+        await asyncio.sleep(0)
+        upkept.upkeep.look()
+
+    assert upkept.left() == VALUES
+    await finishing
+
+
 async def test_at_the_end_no_file_is_left_and_the_tables_are_whole(upkept):
     await upkept.append(*batches_of(3))
     await upkept.rounds.flush()
