@@ -1,6 +1,5 @@
 """Bytes that are no message: every decoder refuses them with `DecodeError`, and makes nothing large of them first."""
 
-import tracemalloc
 from contextlib import suppress
 
 import pytest
@@ -9,6 +8,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.codec.message_codec import decode, decoder, encode_bytes
 from exactlog.core.model.errors import DecodeError
+from tests.support.memory_peak import allocated_bytes
 from tests.unit.core.codec.message_strategies import FEW_EXAMPLES, MESSAGES_AND_VERSIONS, messages, name_of
 
 # Lengths and counts that lie, in the fixed sizes and as varints, wherever a decoder may look for one.
@@ -49,14 +49,9 @@ def test_a_size_that_lies_takes_no_memory(lie):
     for message_class, version in MESSAGES_AND_VERSIONS:
         decoder(message_class, version)  # compiled before memory is counted
 
-    tracemalloc.start()
-    try:
+    def decode_all():
         for message_class, version in MESSAGES_AND_VERSIONS:
-            tracemalloc.reset_peak()
-            before, _ = tracemalloc.get_traced_memory()
             for offset in range(8):
                 refuse_or_decode(message_class, version, bytes(offset) + lie * 40)
-            _, peak = tracemalloc.get_traced_memory()
-            assert peak - before < MEMORY_BYTES_MAX, name_of((message_class, version))
-    finally:
-        tracemalloc.stop()
+
+    assert allocated_bytes(decode_all) < MEMORY_BYTES_MAX

@@ -3,8 +3,6 @@
 What walked through one of these would not come to its end.
 """
 
-import tracemalloc
-
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -19,6 +17,7 @@ from exactlog.journal import Conflict, Envelope, ForkedJournalError, Journals, J
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from tests.support.event_journals import KEY, TOPIC_PARTITION, append, delete, purge
+from tests.support.memory_peak import allocated_bytes
 from tests.unit.journal.replicating import pointer_at, replicating
 
 pytestmark = pytest.mark.timeout(60)
@@ -84,9 +83,9 @@ def test_what_is_kept_and_done_depends_on_the_events_and_not_on_their_numbers(se
     records = [append(offset, seq_nr) for offset, seq_nr in enumerate(seq_nrs)]
     records += [delete(len(records), seq_nrs[-1]), purge(len(records) + 1)]
     terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
-    cache = PartitionCache(TOPIC_PARTITION, start=0)
-    tracemalloc.start()
-    try:
+
+    def work():
+        cache = PartitionCache(TOPIC_PARTITION, start=0)
         head = None
         for record in records:
             plan = plan_batches(head, optimize_actions([record]), terms)
@@ -95,8 +94,6 @@ def test_what_is_kept_and_done_depends_on_the_events_and_not_on_their_numbers(se
         cache.add(records, end=len(records))
         assert cache.steps <= len(records)
         assert summarize(TOPIC_PARTITION, records, start=0, end=len(records)).state_after(None) is None
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert peak < 1024 * 1024
-    assert cache.get(KEY.id, end=len(records)).summary.size == 1
+        assert cache.get(KEY.id, end=len(records)).summary.size == 1
+
+    assert allocated_bytes(work) < 1024 * 1024

@@ -4,7 +4,6 @@ import asyncio
 import json
 import subprocess
 import sys
-import tracemalloc
 
 import pytest
 
@@ -13,6 +12,7 @@ from exactlog.wal import MemoryBackend, Wal
 from exactlog.wal.ports import StoredRecord, TopicBounds
 from tests.contract.wal_backends import new_namespace
 from tests.peers import PROJECT
+from tests.support.memory_peak import allocated_bytes
 
 COUNT = 50_000
 MILLION = 1_000_000
@@ -32,22 +32,22 @@ class LongLog(MemoryBackend):
 
 
 async def test_a_scan_of_many_small_entries_takes_constant_memory():
+    loop = asyncio.get_running_loop()
     log = LongLog()
     for topic in ("wal_meta_1", "wal_data_1"):
         await log.create_topic(topic, {})
     async with Wal.open(log, clean_interval_s=None) as wal:
         region = await wal.open_region(1)
-        count = 0
-        tracemalloc.start()
-        try:
+
+        async def scan():
+            count = 0
             async for _ in region.scan():
                 count += 1
-            _, peak_bytes = tracemalloc.get_traced_memory()
-        finally:
-            tracemalloc.stop()
+            assert count == COUNT
 
-    assert count == COUNT
-    assert peak_bytes < 200_000
+        peak = await asyncio.to_thread(allocated_bytes, lambda: asyncio.run_coroutine_threadsafe(scan(), loop).result())
+
+    assert peak < 200_000
 
 
 @pytest.mark.slow
