@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Self
 
 from exactlog.client.ports import ClientSettings
+from exactlog.client.tasks import stop_task
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.model.clock import Clock
 from exactlog.journal.action_log import ActionLog
@@ -146,10 +147,7 @@ async def _replicator(
     try:
         yield
     finally:
-        running.cancel()
-        await asyncio.wait([running])
-        if not running.cancelled():
-            running.result()  # it does not end by itself: this tells why it has
+        await stop_task(running)
 
 
 @asynccontextmanager

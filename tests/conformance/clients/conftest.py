@@ -2,12 +2,14 @@
 Kafka as well: what a case expects is what Kafka does.
 """
 
+import asyncio
 import contextlib
 import time
 import uuid
 
 import pytest
 
+from exactlog.client.adapters import connect
 from tests.conformance.clients.adapters import CLIENTS, FEATURES
 from tests.conformance.clients.face import Membership
 from tests.conformance.clients.kafka_python_adapter import kafka
@@ -40,12 +42,19 @@ def pytest_generate_tests(metafunc):
 
 @pytest.fixture(scope="session")
 def judge(apache_kafka):
-    """Apache Kafka, with a group coordinator: it makes none before it is asked for one."""
+    """Apache Kafka, with its coordinators: it makes none before it is asked for one."""
     with contextlib.closing(
         kafka.KafkaConsumer(bootstrap_servers=apache_kafka.bootstrap_servers, group_id="first")
     ) as first:
         first.committed(kafka.TopicPartition("none", 0))
+    asyncio.run(ask_every_transaction_coordinator(apache_kafka.bootstrap_servers))
     return apache_kafka
+
+
+async def ask_every_transaction_coordinator(bootstrap_servers):
+    """The client asks again while one is not there, or loads; so many ids leave out no partition of their topic."""
+    async with connect(f"kafka://{bootstrap_servers}") as client:
+        await client.describe_transactions([f"first-{number}" for number in range(200)])
 
 
 @pytest.fixture

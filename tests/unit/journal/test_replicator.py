@@ -15,11 +15,14 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.journal import Journals, partition_replicator
+from exactlog.journal.brokers import open_brokers
 from exactlog.journal.parking import SkippedRecord
 from exactlog.journal.partition_replicator import ActionApplier, PartitionReplicator
 from exactlog.journal.replication_metrics import ReplicationMetrics
+from exactlog.journal.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.node.clock import SystemClock
+from tests.support.cancelling import cancel_after
 from tests.unit.journal.replicating import pointer_at, replicating, until
 
 
@@ -254,6 +257,30 @@ async def test_a_replicator_that_dies_around_a_purge_on_terms_loses_nothing_of_t
         assert replicator.parked == ()
 
     assert await stored(store, topic, "a") == (2, [1, 2])
+
+
+class AbsentStore(MemoryJournalStore):
+    """Takes nothing, and tells when it is asked to."""
+
+    def __init__(self):
+        super().__init__()
+        self.is_asked = asyncio.Event()
+
+    async def carry_out(self, key, steps):
+        self.is_asked.set()
+        raise Retriable("the store is away")
+
+
+async def test_a_replicator_can_be_stopped_at_every_turn_of_its_way_out_of_a_failure():
+    async with open_brokers("memory:") as brokers:  # on this loop: its answers take turns, not time
+        async with brokers() as client:
+            action = new_append([NewEvent(TextPayload("1"), seq_nr=1)], last_seq_nr=0)
+            await client.produce("orders", [encode_action(JournalKey("orders", "a"), action, timestamp_ms=1)])
+        for turns in range(60):
+            store, settings = AbsentStore(), ReplicatorSettings(group_prefix=f"{turns}-")
+            running = asyncio.create_task(Replicator(brokers, store, SystemClock(), settings=settings).run())
+            await store.is_asked.wait()
+            assert await cancel_after(running, turns)
 
 
 async def test_a_purge_on_terms_waits_behind_a_parked_record_of_another_journal(journals, log_url, store, topic):

@@ -9,6 +9,7 @@ from typing import Final, Self, TypeVar
 
 from exactlog import __version__
 from exactlog.client.ports import ClientSettings
+from exactlog.client.tasks import stop_task
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions, served_versions
 from exactlog.client.wire.refusals import check
@@ -121,8 +122,7 @@ class WireConnection:
     async def close(self) -> None:
         """Close the socket; whoever waits for an answer gets an `UnavailableError`."""
         self.give_up()
-        with contextlib.suppress(asyncio.CancelledError):
-            await self._receiving
+        await stop_task(self._receiving)
         with contextlib.suppress(OSError):
             await self._writer.wait_closed()
 

@@ -1,7 +1,6 @@
 """Being a member of a group: JoinGroup, SyncGroup, heartbeats, LeaveGroup (the classic protocol, assignor `range`)."""
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -10,6 +9,7 @@ import msgspec
 
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
+from exactlog.client.tasks import stop_task
 from exactlog.client.wire import range_assignor
 from exactlog.client.wire.cluster import Cluster, Lane
 from exactlog.client.wire.coordinators import Coordinators
@@ -301,9 +301,7 @@ class GroupMembership:
     async def _stop_beating(self) -> None:
         beating, self._beating = self._beating, None
         if beating is not None:
-            beating.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await beating
+            await stop_task(beating)
 
     def _lose(self, error_code: int) -> None:
         """The group goes on without us, or will: what was assigned is no longer ours."""

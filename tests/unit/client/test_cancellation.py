@@ -1,0 +1,36 @@
+"""Whenever a use of the client is cancelled, it ends as cancelled: whoever uses it in a loop can be stopped."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from exactlog.client.adapters import connect
+from exactlog.core.record.batch_builder import NewRecord
+from tests.support.cancelling import cancel_after
+from tests.unit.client.test_group_consumer import cluster_with, read
+from tests.unit.client.toy_broker import running
+
+
+async def produce(client):
+    await client.produce("orders", [NewRecord(b"x")])
+
+
+async def connect_again(client):
+    (await client._cluster.any_connection()).give_up()
+    await client.list_topics()
+
+
+async def with_a_client(cluster, use):
+    async with connect(f"kafka://127.0.0.1:{cluster.brokers[0].port}") as client:
+        await use(client)
+
+
+@pytest.mark.parametrize("use", [produce, connect_again, read])
+async def test_a_cancellation_is_lost_at_no_turn_of_the_event_loop(use):
+    for turns in itertools.count():
+        cluster = cluster_with()
+        async with running(cluster):
+            if not await cancel_after(asyncio.create_task(with_a_client(cluster, use)), turns):
+                break
+    assert turns > 10
