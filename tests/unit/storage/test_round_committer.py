@@ -673,3 +673,25 @@ async def test_a_partition_whose_version_the_disk_refuses_is_told_of_until_it_ha
 
     assert await served.committer.published() == []
     assert (partition.table.next_offset, other.table.next_offset) == (1, 1)
+
+
+async def test_work_between_rounds_returns_behind_the_end_of_the_round_before_it(serve, monkeypatch):
+    served = serve()
+    partition = served.make()
+    served.engine.is_gated = True
+    ask = served.append(partition, batch_of(b"a"))
+    await served.engine.begun()
+    submit = served.committer._thread.submit
+
+    def let_the_thread_overtake_the_loop(work):
+        monkeypatch.undo()
+        is_done = threading.Event()
+        submit(work)
+        submit(is_done.set)
+        served.engine.let_end()
+        assert is_done.wait(PATIENCE_S)
+
+    monkeypatch.setattr(served.committer._thread, "submit", let_the_thread_overtake_the_loop)
+    await served.committer.between_rounds(lambda: None)
+
+    assert ask.told is ErrorCode.NONE
