@@ -200,6 +200,11 @@ async def _uninterrupted(steps: Coroutine[Any, Any, None]) -> None:
             await asyncio.wait({task})
         except asyncio.CancelledError:
             is_cancelled = True
-    task.result()
+    try:
+        task.result()
+    except TransactionError as error:
+        if is_cancelled and error.retryable:  # else whoever was to stop would try again
+            raise asyncio.CancelledError from error
+        raise
     if is_cancelled:
         raise asyncio.CancelledError

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Final, Protocol
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
@@ -138,12 +139,7 @@ class ActionApplier:
     async def _apply_stretch(self, stretch: Sequence[ActionRecord]) -> None:
         at_a_time = asyncio.Semaphore(KEYS_AT_A_TIME)
         by_key = self._by_key(stretch)
-        outcomes = await asyncio.gather(
-            *(self._apply_key(key_id, actions, at_a_time) for key_id, actions in by_key.items()), return_exceptions=True
-        )
-        for outcome in outcomes:
-            if isinstance(outcome, BaseException):
-                raise outcome
+        await all_of(self._apply_key(key_id, actions, at_a_time) for key_id, actions in by_key.items())
 
     def _by_key(self, stretch: Sequence[ActionRecord]) -> dict[str, list[ActionRecord]]:
         """The actions of each journal, without those that wait.

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import Client, ConsumedRecord, GroupConsumer
+from exactlog.client.tasks import all_of
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -277,12 +278,7 @@ class _TopicReplicator:
         for found in self._unapplied:
             by_place[found.place].append(found.record)
         async with self._turn:
-            outcomes = await asyncio.gather(
-                *(self._partition(place).apply(records) for place, records in by_place.items()), return_exceptions=True
-            )
-        for outcome in outcomes:
-            if isinstance(outcome, BaseException):
-                raise outcome
+            await all_of(self._partition(place).apply(records) for place, records in by_place.items())
         now_ms = self._shared.clock.now_ms()
         for records in by_place.values():
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)

@@ -11,6 +11,7 @@ from uuid import uuid4
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord, Append, Mark
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
@@ -216,7 +217,9 @@ class Looker:
             self._metrics.spared[Spared.WAIT_FOR_MARK].inc(not is_marked.is_set())
             return held
 
-        end, held = await asyncio.gather(mark(), ask())
+        marking, asking = asyncio.create_task(mark()), asyncio.create_task(ask())
+        await all_of((marking, asking))
+        end, held = marking.result(), asking.result()
         sight = await self._without_scan(held, key, end=end)
         if sight is None and self._cache is not None and not is_near(held.offset, end):
             held = await self._held(key, place)  # the store may have gone on, and the cache forgotten what it has

@@ -148,7 +148,7 @@ class Wal(Generic[Payload]):
         async with contextlib.AsyncExitStack() as stack:
             if isinstance(self._where, str):
                 stack.push_async_callback(backend.close)
-            for region in list(self._regions):
+            for region in list(self._turns):  # those that are being opened too
                 stack.push_async_callback(self.close_region, region)
 
     # --- regions ---------------------------------------------------------------------------------------------

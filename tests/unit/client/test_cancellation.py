@@ -6,6 +6,8 @@ import itertools
 import pytest
 
 from exactlog.client.adapters import connect
+from exactlog.client.tasks import all_of
+from exactlog.core.model.errors import UnavailableError
 from exactlog.core.record.batch_builder import NewRecord
 from tests.support.cancelling import cancel_after
 from tests.unit.client.test_group_consumer import cluster_with, read
@@ -34,3 +36,11 @@ async def test_a_cancellation_is_lost_at_no_turn_of_the_event_loop(use):
             if not await cancel_after(asyncio.create_task(with_a_client(cluster, use)), turns):
                 break
     assert turns > 10
+
+
+@pytest.mark.parametrize("turns", range(1, 6))
+async def test_an_error_of_one_of_several_does_not_take_the_place_of_a_cancellation(turns):
+    async def fail():
+        raise UnavailableError("away")
+
+    assert await cancel_after(asyncio.create_task(all_of([fail(), asyncio.Event().wait()])), turns)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 import struct
 
 import pytest
@@ -14,7 +15,7 @@ from exactlog.core.codec.wire_types import Versions
 from exactlog.core.model.errors import DecodeError, UnavailableError, UnsupportedError
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
-from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, running
 from tests.unit.network.harness import answer_later, serving
@@ -193,3 +194,38 @@ async def test_nobody_listening_is_an_error_that_says_what_to_do():
             await WireConnection.open(address, SETTINGS)
     assert "exactlog serve" in refused.value.hint
     assert refused.value.retryable
+
+
+# --- closing with bytes on their way --------------------------------------------------------------------------
+
+
+@contextlib.asynccontextmanager
+async def narrow_connection():
+    """One whose socket holds a few kilobytes, and the other end, where nobody reads."""
+    ours, theirs = socket.socketpair()
+    ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+    with theirs:
+        yield WireConnection(Address("there", 1), HASTY, *await asyncio.open_connection(sock=ours)), theirs
+
+
+def request_of(kilobytes):
+    return MetadataRequest(topics=(MetadataRequestTopic(name="x" * 1_000),) * kilobytes)
+
+
+@pytest.mark.parametrize("kilobytes", [1, 40, 400])
+async def test_closing_does_not_wait_for_a_broker_that_reads_no_more(kilobytes):
+    async with narrow_connection() as (connection, _):
+        with pytest.raises(UnavailableError, match="no answer"):
+            await connection.request(request_of(kilobytes), MetadataResponse, version=1)
+        await connection.close()
+
+
+@pytest.mark.parametrize("kilobytes", [1, 40, 400])
+async def test_what_gets_no_answer_arrives_whole_though_its_sender_closes_at_once(kilobytes):
+    async with narrow_connection() as (connection, theirs):
+        with theirs.makefile("rb") as stream:
+            reading = asyncio.create_task(asyncio.to_thread(stream.read))
+            for _ in range(3):
+                await connection.send_unanswered(request_of(kilobytes), version=1)
+            await connection.close()
+            assert (await reading).count(b"x" * 1_000) == 3 * kilobytes

@@ -289,6 +289,26 @@ async def test_a_block_that_is_cancelled_while_it_begins_leaves_nothing_open(cli
     assert client.asked == TAKEN_BACK
 
 
+@pytest.mark.parametrize("step", ["begin", "deliver", "positions", "send_offsets", "commit"])
+async def test_work_is_not_run_again_for_whoever_was_cancelled_during_the_step_that_failed(client, step):
+    client.fail(step, AbortableError)
+    failing = getattr(client, step)
+
+    async def cancel_and_fail(*arguments, **options):
+        setattr(client, step, failing)
+        task.cancel()
+        await failing(*arguments, **options)
+
+    setattr(client, step, cancel_and_fail)
+    block = Transaction(client, timeout_ms=TIMEOUT_MS, retries=1)
+    task = asyncio.create_task(block.run(lambda txn: txn.send("invoices", b"v")))
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+    assert client.asked.count("begin") == 1
+    assert client.asked[-2:] == TAKEN_BACK
+
+
 def test_a_block_cannot_run_its_body_again(client):
     with pytest.raises(ConfigError, match="cannot be run again"):
         SyncTransaction(client, timeout_ms=TIMEOUT_MS, retries=1).__enter__()

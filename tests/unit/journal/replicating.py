@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
+from exactlog.client.tasks import stop_task
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.brokers import open_brokers
 from exactlog.journal.replicator import Replicator, ReplicatorSettings
@@ -25,8 +26,7 @@ async def replicating(log_url, store, topic, *, settings=QUICK, skipped=()):
         try:
             yield replicator
         finally:
-            running.cancel()
-            await asyncio.wait([running])
+            await stop_task(running)
 
 
 async def until(condition):

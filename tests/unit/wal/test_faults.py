@@ -6,6 +6,7 @@ import pytest
 
 from exactlog.core.model.errors import UnavailableError
 from exactlog.wal import MemoryBackend, RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal.region_opening import RegionOpening
 from tests.unit.wal.failing_backend import CrashedError, FailingBackend
 
 NAMESPACE = "ts"
@@ -232,6 +233,21 @@ async def test_whoever_is_cancelled_does_not_take_a_write_back(failing, region):
 
     assert await region.write(3, [b"b"]) >= 1
     assert [payload for _, payload in await payloads_of(region, 3)][-1] == b"b"
+
+
+async def test_a_region_that_is_being_opened_is_closed_with_its_log(monkeypatch):
+    open_at_once = RegionOpening.open
+
+    async def open_a_turn_later(self):
+        await asyncio.sleep(0)
+        return await open_at_once(self)
+
+    monkeypatch.setattr(RegionOpening, "open", open_a_turn_later)
+    async with opened(MemoryBackend()) as wal:
+        opening = asyncio.create_task(wal.open_region(1, create=True))
+        await asyncio.sleep(0)
+
+    assert not (await opening).is_usable
 
 
 async def test_a_fenced_owner_stays_fenced(failing, region):

@@ -112,6 +112,7 @@ class WireConnection:
             UnavailableError: the connection was lost.
         """
         self._write(request, version=version)
+        self._writer.transport.set_write_buffer_limits(0)  # all of it is with the system before anybody may close
         await self._drain()
 
     def give_up(self) -> None:
@@ -217,7 +218,7 @@ class WireConnection:
         if self._lost is not None:
             return
         self._lost = reason
-        self._writer.close()
+        self._writer.transport.abort()  # to close would wait for a broker that reads no more
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
             if not answer.done():

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from exactlog.client.ports import EARLIEST, ClientSettings, ConsumedRecord, DamagedBatchError, IsolationLevel
+from exactlog.client.tasks import all_of
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import WireConnection
@@ -189,7 +190,7 @@ class Reading:
             except ExactlogError as error:
                 failures[place] = error
         answers = (self._fetch_from(leader_id, places) for leader_id, places in by_leader.items())
-        for leader_fetched, leader_failures in await asyncio.gather(*answers):
+        for leader_fetched, leader_failures in await all_of(answers):
             fetched |= leader_fetched
             failures |= leader_failures
         self._judge(fetched, failures)

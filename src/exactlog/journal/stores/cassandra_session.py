@@ -9,6 +9,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
 from exactlog.journal.stores.cassandra_place import CassandraPlace
@@ -147,10 +148,7 @@ class CassandraSession:
         Raises:
             Retriable: one of them was not.
         """
-        outcomes = await asyncio.gather(*map(self.execute, statements), return_exceptions=True)
-        for outcome in outcomes:
-            if isinstance(outcome, BaseException):
-                raise outcome
+        await all_of(map(self.execute, statements))
 
     async def execute_once(self, cql: str, parameters: Sequence[object] = ()) -> Sequence[Row]:
         """A statement that is not tried again: of a schema, or a conditional one.

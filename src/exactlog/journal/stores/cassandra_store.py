@@ -10,13 +10,13 @@ that it changes nothing of what the next one has written. Pointers are not left 
 conditional statements, which a node decides.
 """
 
-import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import date
 from typing import Final, Self
 from uuid import UUID
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
@@ -145,8 +145,8 @@ class CassandraJournalStore:
     async def located_head(self, key: JournalKey) -> tuple[int, HeadRow | None]:
         """The head row and its segment; where there is none, the segment that it would be written to."""
         segments = self._head_segments(key)
-        found = await asyncio.gather(
-            *(self._session.execute(self._tables.bound("head", key.topic, segment, key.id)) for segment in segments)
+        found = await all_of(
+            self._session.execute(self._tables.bound("head", key.topic, segment, key.id)) for segment in segments
         )
         for segment, rows in zip(segments, found, strict=True):
             if rows:
@@ -165,7 +165,7 @@ class CassandraJournalStore:
             ahead = [self._pages(key, segment, within) for segment in segments[at : at + together]]
             at += together
             is_empty = True
-            for first_page, pages in zip(await asyncio.gather(*map(anext, ahead)), ahead, strict=True):
+            for first_page, pages in zip(await all_of(map(anext, ahead)), ahead, strict=True):
                 is_empty = is_empty and not first_page
                 for row in counted.of(first_page):
                     yield row
@@ -178,7 +178,7 @@ class CassandraJournalStore:
         """The ids of all journals of a topic that have a head row."""
         for segments in _together(await self._head_segments_of(topic)):
             asked = (self._session.execute(self._tables.bound("ids", topic, segment)) for segment in segments)
-            for segment, rows in zip(segments, await asyncio.gather(*asked), strict=True):
+            for segment, rows in zip(segments, await all_of(asked), strict=True):
                 for (key_id,) in rows:
                     if await self._is_first(JournalKey(topic, key_id), segment):
                         yield key_id
@@ -187,7 +187,7 @@ class CassandraJournalStore:
         """The journals of a topic whose last day is this one or was before."""
         for segments in _together(await self._head_segments_of(topic)):
             asked = (self._session.execute(self._tables.bound("due", topic, segment, through)) for segment in segments)
-            for segment, rows in zip(segments, await asyncio.gather(*asked), strict=True):
+            for segment, rows in zip(segments, await all_of(asked), strict=True):
                 for row in rows:
                     found = due_of(topic, row)
                     if await self._is_first(found.key, segment):

@@ -59,8 +59,13 @@ class SqliteThread:
             DamageError: the file is no database.
             ExactlogError: what `open_connection` raises besides.
         """
+        self._opened.set_running_or_notify_cancel()
         self._thread.start()
-        await asyncio.wrap_future(self._opened)
+        try:
+            await asyncio.wrap_future(self._opened)
+        except asyncio.CancelledError:
+            await self.close()
+            raise
 
     async def ask(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
         """What `work` gives, done in the thread. A coroutine that is cancelled meanwhile may have had it done.

@@ -180,6 +180,22 @@ async def test_who_was_cancelled_before_it_was_its_turn_has_nothing_done(path):
     assert done == ["other"]
 
 
+async def test_who_is_cancelled_while_the_file_is_opened_leaves_it_closed(path):
+    may_open = threading.Event()
+    connection = sqlite3.connect(path, check_same_thread=False)
+    writer = SqliteThread("here", lambda: may_open.wait() and connection, is_writer=True)
+    starting = asyncio.create_task(writer.start())
+    await asyncio.sleep(0)
+    starting.cancel()
+    await asyncio.sleep(0)
+    may_open.set()
+
+    with pytest.raises(asyncio.CancelledError):
+        await starting
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        connection.cursor()
+
+
 async def test_closing_waits_for_what_was_asked(path):
     async with SqliteJournalStore(path) as store:
         asked = [
