@@ -227,9 +227,14 @@ class OffsetsMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.taken)
     @rule()
     def refuse_round(self):
+        """What is forgotten is what was told to have failed. A round that only moves the log start fails nobody."""
+        told = []
+        self.runner.when_committed(told.append)
         taken, self.taken = self.taken, None
         self.rounds.finish(taken, [StorageRefused("no space left", 0)] * len(taken))
-        del self.decided[self.committed :]
+        assert told or not any(write.size_bytes for _, write in taken)
+        if told:
+            del self.decided[self.committed :]
 
     @rule()
     def settle(self):

@@ -303,7 +303,7 @@ def test_what_is_not_right_is_refused_where_the_reader_of_single_records_refuses
         rows = None
     else:
         in_order = all(
-            each == sorted(set(each)) and batch.header.base_offset <= min(each) and max(each) < batch.header.next_offset
+            each == sorted({offset for offset in each if batch.header.base_offset <= offset < batch.header.next_offset})
             for each, batch in zip(offsets, broken, strict=True)
         )
         rows = rows if in_order else None

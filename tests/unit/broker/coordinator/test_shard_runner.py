@@ -257,6 +257,22 @@ async def test_a_rewrite_that_the_disk_refuses_changes_nothing(directory, shard,
     assert again.machine.head == {f"name-{number}": number for number in range(20)} | {"one": 2}
 
 
+async def test_a_refused_move_of_the_log_start_fails_nobody_who_waits_behind_it(directory, shard, monkeypatch):
+    monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 1)
+    shard.put("a", 1)
+    shard.rounds.run()
+    moving = shard.rounds.take()
+    waiter = shard.put("a", 2)
+
+    shard.rounds.finish(moving, [StorageRefused("no space left", 0)])
+    assert (waiter.told, shard.partition.log_start_offset) == ([], 0)
+
+    shard.rounds.run()
+    assert waiter.told == [2]
+    directory.restart()
+    assert (await Shard(directory, directory.open()).load()).machine.committed == {"a": 2}
+
+
 async def test_a_decision_that_cannot_be_written_down_fails_alone(directory):
     shard = await Shard(directory, directory.make()).load()
 
