@@ -2,6 +2,7 @@
 
 import gc
 import os
+import signal
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -75,6 +76,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "same_on_either: --engine changes nothing of it; set by path")
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # after `&` in a script: children would ignore it too
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START
     ApacheKafka.usual_properties = {"log.initial.task.delay.ms": ONE_DAY_MS}  # records of tests are old: no retention
