@@ -63,10 +63,14 @@ class ParkingLot:
         return parked is not None and parked.offset <= offset
 
     def park(self, key_id: str | None, offset: int, reason: str) -> ParkedRecord:
-        """Park a record; of a journal the first one counts."""
-        parked = ParkedRecord(self._place, offset, key_id, reason)
+        """Park a record, and return the one that its journal waits behind: the first in the log.
+
+        That need not be the first to be found, for a whole poll is decoded before any of it is carried out.
+        """
         key: str | int = offset if key_id is None else key_id
-        return self._parked.setdefault(key, parked)
+        if key not in self._parked or offset < self._parked[key].offset:
+            self._parked[key] = ParkedRecord(self._place, offset, key_id, reason)
+        return self._parked[key]
 
     def restore(self, parked: Iterable[ParkedRecord] = ()) -> None:
         """Nothing is parked but these records: where a partition is read again, the rest is found again."""

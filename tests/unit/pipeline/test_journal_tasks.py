@@ -6,13 +6,13 @@ from datetime import UTC, datetime
 
 import pyarrow as pa
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, encode_action
-from exactlog.core.journal.expectation import Expectation
+from exactlog.core.journal.expectation import ANY, NO_STREAM, Expectation
 from exactlog.core.journal.keys import JournalKey, record_id_of
 from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.record_format import Record
@@ -32,11 +32,12 @@ from exactlog.pipeline.journal_topics import check_places
 from exactlog.pipeline.journal_worker import StoreAddress, store_of_worker
 from exactlog.pipeline.source import Extent
 from exactlog.pipeline.stream_offsets import OtherLogError
-from exactlog.testing.journal_store_contract.action_script import ActionScript
-from tests.support.journal_replication import LOGS, PARTITION, TOPIC, written
+from exactlog.testing.journal_store_contract.action_script import ActionScript, seq_nrs
+from tests.support.journal_replication import IDS, LOGS, PARTITION, TOPIC, written
 
 PLACE = TopicPartition(TOPIC, PARTITION)
 NOW_MS = 1_700_000_000_000
+QUIET_BATCH = {"offsets": 2, "chunk": 100, "dies_after": None, "is_retried": False}
 BATCHES = st.lists(
     st.fixed_dictionaries(
         {
@@ -129,24 +130,34 @@ def record_of(action, offset):
     return Record(offset, made.timestamp_ms, made.key, made.value, tuple(made.headers))
 
 
+def unreadable(record):
+    return replace(record, headers=((ACTION_HEADER, b"not json"),))
+
+
 def contents(store):
     return store._heads, {key: rows for key, rows in store._rows.items() if any(rows.values())}, store._pointers
 
 
 @given(log=LOGS, batches=BATCHES, poison=st.sets(st.integers(0, 25), max_size=2), spread=st.integers(1, 3))
+@example(  # a purge that has to wait, and behind it what its journal does next, and a record that cannot be read
+    log=[("b", ("mark",), ANY), ("a", ("purge",), NO_STREAM), ("a", ("delete", 1), ANY), ("a", ("mark",), ANY)],
+    batches=[QUIET_BATCH],
+    poison={0, 3},
+    spread=1,
+)
 def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batches, poison, spread):
     """`spread` leaves offsets between the actions, as markers and aborted records do."""
     records = []
     for at, action in enumerate(written(log)):
         record = record_of(action, at * spread)
-        records.append(replace(record, headers=((ACTION_HEADER, b"not json"),)) if at in poison else record)
+        records.append(unreadable(record) if at in poison else record)
     end = len(records) * spread
 
     async def run():
         job = Job(records)
         for batch in batches:
             await job.run(batch, end=min(job.position + batch["offsets"], end))
-        await job.run({"offsets": 0, "chunk": 100, "dies_after": None, "is_retried": False}, end=end)
+        await job.run(QUIET_BATCH, end=end)
         whole = MemoryJournalStore(segment_size=2)
         replicator = job.replicator(whole)
         if records:
@@ -154,6 +165,38 @@ def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batch
             await replicator._applier.move_to(end)
         assert contents(job.store) == contents(whole)
         assert job.parked == replicator.parking.parked
+
+    asyncio.run(run())
+
+
+DAMAGES = {
+    "none": lambda record: record,
+    "header": unreadable,  # shows when a poll is decoded
+    "payload": lambda record: replace(record, value=b"no events"),  # shows later, when it is carried out
+}
+
+
+@given(log=st.lists(st.tuples(st.sampled_from(IDS), st.sampled_from(list(DAMAGES))), max_size=12), batches=BATCHES)
+@example(log=[("a", "payload"), ("a", "none"), ("a", "header")], batches=[])
+def test_a_journal_waits_at_its_first_bad_record_whichever_is_found_first(log, batches):
+    records, first_bad, replicated = [], {}, {key_id: [] for key_id in IDS}
+    for offset, (key_id, damage) in enumerate(log):
+        action = ActionScript(JournalKey(TOPIC, key_id), partition=PARTITION).append(offset + 1)
+        records.append(DAMAGES[damage](record_of(action, offset)))
+        if damage != "none":
+            first_bad.setdefault(key_id, offset)
+        if key_id not in first_bad:
+            replicated[key_id].append(offset + 1)
+    done_before = min(first_bad.values(), default=len(log))
+
+    async def run():
+        job = Job(records)
+        for batch in batches:
+            await job.run(batch, end=min(job.position + batch["offsets"], len(log)))
+        await job.run(QUIET_BATCH, end=len(log))
+        assert job.pointer == (done_before - 1 if done_before else None)
+        assert {parked.key_id: parked.offset for parked in job.parked} == first_bad
+        assert {key_id: await seq_nrs(job.store, JournalKey(TOPIC, key_id)) for key_id in IDS} == replicated
 
     asyncio.run(run())
 
