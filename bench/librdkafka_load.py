@@ -17,7 +17,6 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
 REQUEST_SECONDS = 20
-FLUSH_SECONDS = 60
 SILENCE_SECONDS = 5
 RECORDS_BETWEEN_POLLS = 1024
 RECORDS_AT_ONCE = 10_000
@@ -50,8 +49,16 @@ def produce(broker: str, topic: str, *, records: int, value: bytes, batch_bytes:
         if number % RECORDS_BETWEEN_POLLS == 0:
             producer.poll(0)
     producer.produce(topic, value, on_delivery=lambda error, _message: failed.append(error) if error else None)
-    unsent = producer.flush(FLUSH_SECONDS)
+    unsent = drain(producer)
     return outcome(records, len(value), time.perf_counter() - began, errors=len(failed) + unsent)
+
+
+def drain(producer: Producer) -> int:
+    """Wait for as long as records are delivered, however slowly; how many are left when that ends."""
+    left = len(producer)
+    while 0 < (still_left := producer.flush(SILENCE_SECONDS)) < left:
+        left = still_left
+    return still_left
 
 
 def consume(broker: str, topic: str, *, records: int, value_bytes: int, isolation: str) -> dict[str, Any]:
