@@ -103,6 +103,12 @@ class Job:
         await replicator.catch_up(self.position)
         self.pointer, self.parked = replicator.pointer, replicator.parking.parked
 
+    async def run_all(self, batches, *, end):
+        """These micro-batches, and one more for what they leave."""
+        for batch in batches:
+            await self.run(batch, end=min(self.position + batch["offsets"], end))
+        await self.run(QUIET_BATCH, end=end)
+
     async def run(self, batch, *, end):
         self.store.steps_left = batch["dies_after"]
         try:
@@ -155,9 +161,7 @@ def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batch
 
     async def run():
         job = Job(records)
-        for batch in batches:
-            await job.run(batch, end=min(job.position + batch["offsets"], end))
-        await job.run(QUIET_BATCH, end=end)
+        await job.run_all(batches, end=end)
         whole = MemoryJournalStore(segment_size=2)
         replicator = job.replicator(whole)
         if records:
@@ -191,9 +195,7 @@ def test_a_journal_waits_at_its_first_bad_record_whichever_is_found_first(log, b
 
     async def run():
         job = Job(records)
-        for batch in batches:
-            await job.run(batch, end=min(job.position + batch["offsets"], len(log)))
-        await job.run(QUIET_BATCH, end=len(log))
+        await job.run_all(batches, end=len(log))
         assert job.pointer == (done_before - 1 if done_before else None)
         assert {parked.key_id: parked.offset for parked in job.parked} == first_bad
         assert {key_id: await seq_nrs(job.store, JournalKey(TOPIC, key_id)) for key_id in IDS} == replicated
