@@ -19,7 +19,7 @@ from exactlog.client.ports import LATEST, Client
 from exactlog.core.journal.read_plan import ReadPath
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal import NO_STREAM, Appended, Journal, Journals, JournalSettings, ReadBarrier
-from exactlog.journal.closing import closing
+from exactlog.journal.log.closing import closing
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store
 

@@ -56,7 +56,7 @@ class RunningSpark(TalkingProgram):
 
 def why_without_spark() -> str | None:
     """Why the stage cannot run here; None where it can."""
-    from exactlog.pipeline.spark_requirements import (  # noqa: PLC0415  looks for extras
+    from exactlog.pipeline.spark.spark_requirements import (  # noqa: PLC0415  looks for extras
         require_java,
         require_lakehouse,
         require_spark,

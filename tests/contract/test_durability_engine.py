@@ -7,7 +7,7 @@ import pytest
 
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.deltalog.table_state import TableState
-from exactlog.storage.round import (
+from exactlog.storage.engines.port import (
     ForeignVersion,
     GroupWrite,
     NameRefused,

@@ -4,11 +4,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import Committed
+from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage import journal_engine
-from exactlog.storage.table_audit import audit_table
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.verify.partition import audit_table
 from tests.support.partitions import JOURNAL, ROOT, DataDirectory, batch_of, sequenced, values_of
 
 CONFIG = TopicConfig(segment_bytes=500, file_delete_delay_ms=0)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.testing import FailingFilesystem, Operation
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.descriptors import open_descriptors

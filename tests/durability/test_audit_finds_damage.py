@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from exactlog.core.deltalog.version_cleanup import PackPlan
 from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import LEADER_EPOCH_POSITION, MAGIC_POSITION, iter_headers
-from exactlog.storage.audit_findings import Severity
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.packing import pack
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import pack
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
-from exactlog.storage.vacuum import vacuum
+from exactlog.storage.verify.findings import Severity
+from exactlog.storage.verify.partition import audit_table
 from exactlog.testing import Broker, Crashed, FailingFilesystem
 from tests.support.audits import CONFIG, SEGMENTS, audit, commit_name, content_of, damage, flip, put, written
 from tests.support.partitions import (

@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
 from tests.support.by_hand import put_version_in_place
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.storage.audit_findings import Severity
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.verify.findings import Severity
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.compacted_tables import (
     COMPACT,

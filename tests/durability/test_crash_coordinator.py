@@ -23,8 +23,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.settings import FlushMode
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.group_runtime import Marker, Waiting
 from tests.support.partitions import DataDirectory
 from tests.support.rounds_by_hand import RoundsByHand

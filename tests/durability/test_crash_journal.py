@@ -17,12 +17,12 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage import journal_engine
-from exactlog.storage.journal_engine import JournalEngine
-from exactlog.storage.round import StorageRefused, Stored, SyncFailed
-from exactlog.storage.whole_files import SyncFailedError
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.operation_log import STEPS
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.port import StorageRefused, Stored, SyncFailed
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.operation_log import STEPS
 from tests.support.partitions import ROOT, DataDirectory, batch_of, copy_of, values_of
 
 CONFIG = TopicConfig(segment_bytes=600, index_interval_bytes=150, file_delete_delay_ms=0)

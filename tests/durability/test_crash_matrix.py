@@ -16,17 +16,17 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import Committed
+from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage import journal_engine
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode
-from exactlog.storage.table_reader import TableReader
-from exactlog.storage.vacuum import vacuum
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.operation_log import STEPS
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.operation_log import STEPS
+from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.partitions import (
     DELTA_LOG,
     DIRECTORY,

@@ -10,12 +10,12 @@ import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage import journal_engine
-from exactlog.storage.audit_findings import Kind
+from exactlog.storage.engines import commit_journal_engine as journal_engine
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.storage.verify.findings import Kind
+from exactlog.storage.verify.partition import audit_table
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.partitions import (
     DIRECTORY,
     DataDirectory,

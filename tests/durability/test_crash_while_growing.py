@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from exactlog.broker.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.catalog import Catalog
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.partitions import DataDirectory, batch_of, values_of
 

@@ -19,7 +19,7 @@ from exactlog.testing import FailingFilesystem, check
 from exactlog.testing.faults import points
 from exactlog.testing.history_format import Place
 from exactlog.testing.workload import Workload
-from exactlog.testing.workload_calls import FetchOffsets, FindEnd
+from exactlog.testing.workloads.calls import FetchOffsets, FindEnd
 from tests.support.dying_brokers import BETWEEN_PARTITIONS, Death, DyingBroker, DyingSystem, ServedDyingBroker
 from tests.support.kill_workload import run
 

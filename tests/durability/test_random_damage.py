@@ -7,8 +7,8 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.record.batch_format import crc_is_valid, iter_headers
 from exactlog.core.record.record_format import decode_records
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.partitions import (
     DELTA_LOG,
     DIRECTORY,

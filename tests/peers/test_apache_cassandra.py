@@ -25,7 +25,7 @@ from exactlog.core.journal.keys import JournalKey, SeqRange  # noqa: E402
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload  # noqa: E402
 from exactlog.core.journal.rows import DeleteRows, PutHead  # noqa: E402
 from exactlog.core.model.ids import TopicPartition  # noqa: E402
-from exactlog.journal.stores.cassandra_place import CassandraPlace  # noqa: E402
+from exactlog.journal.stores.cassandra_location import CassandraPlace  # noqa: E402
 from exactlog.journal.stores.cassandra_schema import OURS, TRACKS, AddColumn, CassandraSchema  # noqa: E402
 from exactlog.journal.stores.cassandra_session import CassandraSession, DriverException  # noqa: E402
 from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: E402

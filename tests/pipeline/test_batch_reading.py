@@ -14,8 +14,8 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import explain
 from exactlog.pipeline.schema import COLUMN_NAMES
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.vacuum import vacuum
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.testing import Broker
 from tests.support.generated_logs import CONFIG, PLACES, write_log
 from tests.support.naive_reader import NaiveTable, naive_rows

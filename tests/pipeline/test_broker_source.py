@@ -11,10 +11,10 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError, OffsetOutOf
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.pipeline.broker_source import BrokerSource
-from exactlog.pipeline.read_options import ReadOptions
-from exactlog.pipeline.source import Slice
-from exactlog.pipeline.stream_offsets import OtherLogError
+from exactlog.pipeline.read.broker_source import BrokerSource
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing import Broker
 from tests.support.stream_queries import StreamQuery
 

@@ -11,11 +11,13 @@ from deltalake import DeltaTable
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline import delta_export, export_delta, export_parquet, parquet_export
-from exactlog.pipeline.export_columns import ValueSchemaError
-from exactlog.pipeline.export_plan import RecordsLostError
-from exactlog.pipeline.export_run import ExportConflictError, SchemaDiffersError
-from exactlog.pipeline.read_options import InvalidOptionError
+from exactlog.pipeline import export_delta, export_parquet
+from exactlog.pipeline.export import delta as delta_export
+from exactlog.pipeline.export import parquet as parquet_export
+from exactlog.pipeline.export.columns import ValueSchemaError
+from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
+from exactlog.pipeline.export.plan import RecordsLostError
+from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import NaiveTable, naive_rows

@@ -7,13 +7,13 @@ import pytest
 
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.parking import SkippedRecord
-from exactlog.journal.replication_metrics import ReplicationMetrics
+from exactlog.journal.replication.quarantine import SkippedRecord
+from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
 from exactlog.pipeline import ReplicationSettings, replicate_journals
-from exactlog.pipeline.journal_checkpoint import OtherQueryError
-from exactlog.pipeline.journal_tasks import OtherReplicatorError
-from exactlog.pipeline.stream_offsets import OtherLogError
+from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
+from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
+from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing import Broker
 from tests.support.journal_streams import (
     SEGMENT_SIZE,

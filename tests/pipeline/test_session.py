@@ -15,7 +15,7 @@ from exactlog.pipeline.errors import (
     SparkRefusedError,
     WorkerFailedError,
 )
-from exactlog.pipeline.spark_session import SETTINGS, SessionRunningError
+from exactlog.pipeline.spark.spark_session import SETTINGS, SessionRunningError
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
 
@@ -90,7 +90,7 @@ def test_a_session_that_cannot_start_says_why_in_one_sentence(config, told):
     done = run_program(
         f"""
         from exactlog.pipeline import session
-        from exactlog.pipeline.spark_session import SparkStartError
+        from exactlog.pipeline.spark.spark_session import SparkStartError
         try:
             session("local[1]", config={config!r})
         except SparkStartError as error:

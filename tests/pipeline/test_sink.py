@@ -18,15 +18,15 @@ from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, write_exactly_once
-from exactlog.pipeline.read_options import InvalidOptionError
-from exactlog.pipeline.record_rows import InvalidRowError
-from exactlog.pipeline.sink_transaction import (
+from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.encode import InvalidRowError
+from exactlog.pipeline.write.sink_transaction import (
     SharedPartitionError,
     TakenOverError,
     TransactionTimedOutError,
     TwoQueriesError,
 )
-from exactlog.pipeline.write_options import InvalidColumnsError
+from exactlog.pipeline.write.write_options import InvalidColumnsError
 from exactlog.testing import Broker
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer

@@ -6,7 +6,7 @@ from pyspark.errors import PySparkException
 from exactlog.core.model.errors import NotFoundError, VersionUnknownError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import explain, profile, register_tables
-from exactlog.pipeline.partition_profile import COUNTS
+from exactlog.pipeline.jobs.partition_profile import COUNTS
 from exactlog.testing import Broker
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import NaiveTable, naive_rows

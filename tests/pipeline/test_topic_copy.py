@@ -5,8 +5,8 @@ import pytest
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline import copy_topics
-from exactlog.pipeline.read_options import InvalidOptionError
-from exactlog.pipeline.topic_copy import CopyLoopError
+from exactlog.pipeline.jobs.topic_copy import CopyLoopError
+from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker, ErrorCode
 from tests.support.transactions import BrokerWriter
 from tests.support.written_topics import committed_in

@@ -9,15 +9,15 @@ import pytest
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import NotFoundError
-from exactlog.journal.stores.cassandra_place import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraPlace
 from exactlog.journal.stores.cassandra_session import CassandraSession
 from exactlog.journal.stores.cassandra_store import CassandraJournalStore
 from exactlog.journal.stores.errors import NewerSchemaError
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
-from exactlog.pipeline.upkeep_export import export_journals
-from exactlog.pipeline.upkeep_purge import purge_expired
-from exactlog.pipeline.upkeep_store_verify import verify_store
-from exactlog.pipeline.upkeep_stores import open_share, shares_of
+from exactlog.pipeline.event_journal.export import export_journals
+from exactlog.pipeline.event_journal.purge import purge_expired
+from exactlog.pipeline.event_journal.store_scan import open_share, shares_of
+from exactlog.pipeline.event_journal.verify import verify_store
 from exactlog.testing import Broker
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply
 from tests.support.journal_zones import Zone, check_two_zones, create_topic

@@ -10,10 +10,10 @@ from exactlog.client.adapters import connect
 from exactlog.core.model.errors import NotFoundError, UnsupportedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.errors import NewerSchemaError
-from exactlog.pipeline import upkeep_regions
-from exactlog.pipeline.upkeep_compact import CompactedTopic, compact_store
-from exactlog.pipeline.upkeep_regions import clean_regions
-from exactlog.pipeline.upkeep_store_verify import verify_store
+from exactlog.pipeline.event_journal.compact import CompactedTopic, compact_store
+from exactlog.pipeline.event_journal.verify import verify_store
+from exactlog.pipeline.jobs import clean_wal as upkeep_regions
+from exactlog.pipeline.jobs.clean_wal import clean_regions
 from exactlog.testing import Broker
 from exactlog.wal import RegionFenced, Wal
 from tests.support.replicated_store import log_ends, replicate, rows_in, write_journals

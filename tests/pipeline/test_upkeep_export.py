@@ -14,10 +14,10 @@ from exactlog.core.model.errors import DecodeError, DirectoryLockedError, NotFou
 from exactlog.journal.stores.errors import NewerSchemaError
 from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.journal.stores.store_url import journal_store
-from exactlog.pipeline import upkeep_export
-from exactlog.pipeline.export_plan import LogReplacedError
-from exactlog.pipeline.export_run import ExportConflictError, TargetError
-from exactlog.pipeline.upkeep_export import export_journals
+from exactlog.pipeline.event_journal import export as upkeep_export
+from exactlog.pipeline.event_journal.export import export_journals
+from exactlog.pipeline.export.driver import ExportConflictError, TargetError
+from exactlog.pipeline.export.plan import LogReplacedError
 from exactlog.testing import Broker
 from exactlog.testing.journal_store_contract.action_script import rows_of
 from tests.support.replicated_store import replicate, rows_in, write_journals

@@ -11,10 +11,10 @@ from exactlog.core.model.errors import ConfigError, DirectoryLockedError, NotFou
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.log.compaction import CompactionRun, compact_partition, partitions_at
 from exactlog.pipeline import compact_log
-from exactlog.storage.data_directory_audit import audit_data_directory
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import find_tables, open_table
+from exactlog.storage.deltalog.table_reader import find_tables, open_table
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_client import Topic as RawTopic

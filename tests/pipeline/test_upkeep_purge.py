@@ -14,9 +14,9 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.journal import Journals
 from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
-from exactlog.pipeline import upkeep_purge
-from exactlog.pipeline.export_plan import LogReplacedError
-from exactlog.pipeline.upkeep_purge import purge_expired
+from exactlog.pipeline.event_journal import purge as upkeep_purge
+from exactlog.pipeline.event_journal.purge import purge_expired
+from exactlog.pipeline.export.plan import LogReplacedError
 from exactlog.testing import Broker
 from tests.support.replicated_store import NO_CACHE, ids_in, log_ends, replicate, rows_in, write_journals
 

@@ -12,12 +12,12 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.stores.errors import NewerSchemaError
-from exactlog.pipeline import upkeep_verify
-from exactlog.pipeline.export_plan import LogReplacedError
-from exactlog.pipeline.upkeep_store_verify import verify_store
-from exactlog.pipeline.upkeep_verify import verify_log
-from exactlog.storage.data_directory_audit import audit_data_directory
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.pipeline.event_journal.verify import verify_store
+from exactlog.pipeline.export.plan import LogReplacedError
+from exactlog.pipeline.jobs import verify_log as upkeep_verify
+from exactlog.pipeline.jobs.verify_log import verify_log
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory
 from exactlog.testing import Broker
 from tests.support.replicated_store import replicate, rows_in, write_journals
 from tests.support.transactions import BrokerWriter

@@ -12,9 +12,9 @@ from exactlog.core.log.aborted_index_format import (
     encode_aborted_transaction,
     find_aborted_in_range,
 )
-from exactlog.storage.aborted_index import AbortedIndex
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.open_files import OpenFiles
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.segments.aborted_index import AbortedIndex
 
 SEGMENT = f"{0:020d}.log"
 

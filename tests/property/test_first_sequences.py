@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.broker import first_sequences
-from exactlog.broker.first_sequences import FirstSequences
+from exactlog.broker.state import first_sequences
+from exactlog.broker.state.first_sequences import FirstSequences
 
 KEYS = st.sampled_from(["a", "b", "c"])
 EPOCHS = st.integers(0, 2)

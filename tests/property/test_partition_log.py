@@ -6,8 +6,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.partition_log import Appended, AppendRefused
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.partition.partition_log import Appended, AppendRefused
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import (
     DataDirectory,

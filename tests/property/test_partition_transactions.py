@@ -7,11 +7,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.log.producer_state import NO_SEQUENCE
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.audit_findings import Severity
-from exactlog.storage.partition_log import Appended, AppendRefused
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.partition.partition_log import Appended, AppendRefused
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
+from exactlog.storage.verify.findings import Severity
+from exactlog.storage.verify.partition import audit_table
 from tests.support.partitions import (
     DIRECTORY,
     DataDirectory,

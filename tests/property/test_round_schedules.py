@@ -9,12 +9,12 @@ from random import Random
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import Committed
+from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.model.error_code import NO_ERROR
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
+from exactlog.storage.verify.partition import audit_table
 from exactlog.testing import FailingFilesystem
 from tests.support.partitions import ORDERS, Ask, DataDirectory, batch_of, sequenced, state_of
 from tests.support.stepped_committer import SteppedCommitter

@@ -27,7 +27,7 @@ from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
 from exactlog.storage.settings import FlushMode
 from tests.support.group_runtime import Waiting
 from tests.support.partitions import DataDirectory

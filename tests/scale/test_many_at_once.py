@@ -14,7 +14,7 @@ from demo.served_broker import ServedBroker
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.raw_client import RawClient, batch_of, encode_request, fetch_request, frame
 

@@ -15,9 +15,9 @@ import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.round import ForeignVersion, StorageRefused, Stored
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.port import ForeignVersion, StorageRefused, Stored
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.architecture.tree import PROJECT
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DataDirectory, batch_of, batches_of, remove_checkpoints, state_of, values_of
@@ -293,7 +293,7 @@ def test_a_read_finds_no_unconfirmed_offsets(filled):
 
 KILLED_BETWEEN = """
 import os, signal, sys
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DataDirectory, batch_of
 

@@ -21,7 +21,7 @@ from exactlog.log.errors import (
     PartitionStoppedError,
     TransactionEndedError,
 )
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.by_hand import put_version_in_place
 from tests.support.partitions import DELTA_LOG, DIRECTORY, DataDirectory, batch_of, batches_of
 

@@ -16,7 +16,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.testing import Broker
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.denying_authorizer import DenyingAuthorizer, broker_with

@@ -9,7 +9,7 @@ from exactlog.core.deltalog.commit_format import DeltaCommit, Operation, decode_
 from exactlog.core.deltalog.log_path import CommitName, parse_delta_log_name
 from exactlog.core.record.batch_format import decode_header, place
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
+from exactlog.storage.verify.partition import audit_table
 from tests.support.partitions import DELTA_LOG, DIRECTORY, FIRST_MS, DataDirectory, copy_of, replace_file, sequenced
 
 CONFIG = TopicConfig(

@@ -5,10 +5,10 @@ from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.log.compaction import CompactionPlace, compact_partition
 from exactlog.node.clock import SystemClock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.journal_redo import JournaledTail
-from exactlog.storage.table_audit import audit_table
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.commit_journal_replay import JournaledTail
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.partition import audit_table
 
 COMPACT = TopicConfig(
     overrides={"cleanup.policy": "compact"}, cleanup_policy=("compact",), segment_bytes=1_500, index_interval_bytes=300

@@ -1,6 +1,6 @@
 """A file system that notes what is done to another one, and lets a test step in before each operation."""
 
-from exactlog.testing.operation_log import Operation, OperationLog
+from exactlog.testing.fs.operation_log import Operation, OperationLog
 
 
 class CountingFilesystem(OperationLog):

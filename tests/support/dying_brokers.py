@@ -11,15 +11,15 @@ from demo.served_broker import NotReadyError, ServedBroker
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.node.node import Node
-from exactlog.storage.audit_findings import Kind
-from exactlog.storage.catalog import CATALOG_NAME, Catalog
-from exactlog.storage.data_directory_audit import audit_data_directory
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_audit import audit_table
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory
+from exactlog.storage.verify.findings import Kind
+from exactlog.storage.verify.partition import audit_table
 from exactlog.testing import Broker, FailingFilesystem
 from exactlog.testing.broker import BrokerNotRunningError
 from exactlog.testing.faults import armed
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.testing.fs.ordered_failures import Crashed
 from exactlog.testing.workload_wire import WireSystem
 from tests.support.partitions import copy_of
 

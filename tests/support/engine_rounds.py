@@ -1,11 +1,11 @@
 """Rounds for a durability engine, made by hand, and what is on the disk after them."""
 
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.journal import Journal
-from exactlog.storage.journal_engine import JournalEngine
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.round import CommitWrite, GroupWrite, PartitionWrite, SegmentWrite, Stored
+from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.engines.port import CommitWrite, GroupWrite, PartitionWrite, SegmentWrite, Stored
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.unit.core.deltalog.histories import History
 

@@ -3,7 +3,7 @@
 import tempfile
 
 from exactlog.node.node import Node
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.testing import Broker, FailingFilesystem
 from tests.support.raw_client import RawClient
 

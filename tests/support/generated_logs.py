@@ -8,10 +8,10 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.packing import find_pack, pack
-from exactlog.storage.partition_log import AppendRefused
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import find_pack, pack
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.partition.partition_log import AppendRefused
 from tests.support.partitions import DataDirectory
 
 PLACES = (TopicPartition("orders", 0), TopicPartition("orders", 1), TopicPartition("payments", 0))

@@ -6,7 +6,7 @@ from collections import defaultdict
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.table_reader import find_tables, open_table
+from exactlog.storage.deltalog.table_reader import find_tables, open_table
 
 PATIENCE_S = 60
 

@@ -1,6 +1,6 @@
 """The rounds of a file of the commit journal whose bytes are all there."""
 
-from exactlog.core.deltalog.journal_format import HEADER_BYTES, decode_file_header, scan_rounds
+from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, decode_file_header, scan_rounds
 
 
 def find_rounds(content, header):

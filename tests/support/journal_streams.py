@@ -16,10 +16,10 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqRange
 from exactlog.core.journal.read_plan import Stretch
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.journal.action_log import ActionLog
-from exactlog.journal.brokers import open_brokers
+from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.metrics import JournalMetrics
-from exactlog.journal.replicator import Replicator
+from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript
 from tests.support.naive_journal import journal_after

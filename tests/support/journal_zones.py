@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from exactlog.core.model.ids import TimestampMs
 from exactlog.journal import Journals
 from exactlog.pipeline import replicate_journals
-from exactlog.pipeline.upkeep_purge import purge_expired
+from exactlog.pipeline.event_journal.purge import purge_expired
 from tests.support.journal_streams import StandingClock, actions_in, check_model, contents_at
 from tests.support.replicated_store import NO_CACHE, replicate, write_journals
 

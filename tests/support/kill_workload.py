@@ -3,7 +3,7 @@
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import PlaceOffset
 from exactlog.testing.workload import GROUP, _Run
-from exactlog.testing.workload_roles import Auditor, TransactionalWriter
+from exactlog.testing.workloads.roles import Auditor, TransactionalWriter
 
 WITHOUT_OFFSETS = 0.4
 

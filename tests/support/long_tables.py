@@ -2,10 +2,10 @@
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import CheckpointName, CommitName, CompactedName, parse_delta_log_name
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.packing import find_pack, pack
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import find_pack, pack
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.partitions import DELTA_LOG, DIRECTORY, DataDirectory, batch_of, copy_of, state_of
 
 CONFIG = TopicConfig(segment_bytes=700, index_interval_bytes=200)

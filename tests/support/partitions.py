@@ -4,8 +4,8 @@ from collections import deque
 from uuid import UUID
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import AppendTerms
-from exactlog.core.deltalog.journal_format import JOURNAL_DIRECTORY
+from exactlog.core.deltalog.append_conditions import AppendTerms
+from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
@@ -13,17 +13,17 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.record.record_format import decode_records
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.journal import Journal
-from exactlog.storage.journal_engine import JournalEngine
-from exactlog.storage.journal_redo import redo_journal, remove_redone
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.partition_log import AppendRefused
+from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.engines.port import SyncFailed
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.partition.partition_log import AppendRefused
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.round import SyncFailed
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.whole_files import SyncFailedError
 
 TOPIC_ID = UUID("0b2f6c1e-6a3f-4f0e-9f57-3c1d2e4a5b60")
 ORDERS = TopicPartition("orders", 0)

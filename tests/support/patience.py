@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import force_setattr
 
 from exactlog.client import ClientSettings
-from exactlog.core.transaction import parking
+from exactlog.core.transaction import deferred_requests as parking
 
 
 @contextmanager

@@ -4,7 +4,7 @@ from collections import deque
 from functools import partial
 
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.settings import FlushMode
 
 STEPS_TO_REST_MAX = 1_000

@@ -5,7 +5,7 @@ import asyncio
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.partition_log import AppendRefused
+from exactlog.storage.partition.partition_log import AppendRefused
 from tests.support.partitions import FIRST_MS, batch_of
 
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Coroutine
 
 from msgspec import Struct
 
-from exactlog.broker.answer_faults import AnswerFaults, Call
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Answer, Handler
 from exactlog.broker.apis.api_versions import refuse_version
+from exactlog.broker.faults.response_faults import AnswerFaults, Call
 from exactlog.broker.request_context import AnswerForm, AnswerSlot, RequestContext, abandon_requests, context_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder

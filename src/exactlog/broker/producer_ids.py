@@ -7,7 +7,7 @@ from concurrent.futures import Executor
 from typing import Final
 
 from exactlog.core.model.ids import ProducerId
-from exactlog.storage.catalog import Catalog
+from exactlog.storage.catalog.catalog import Catalog
 
 _logger = logging.getLogger(__name__)
 

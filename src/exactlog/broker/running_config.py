@@ -11,7 +11,7 @@ from exactlog.core.config.broker_configs import BrokerConfig, LayeredBrokerConfi
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
-from exactlog.storage.catalog import BrokerScope, Catalog
+from exactlog.storage.catalog.catalog import BrokerScope, Catalog
 
 
 class RunningConfig:

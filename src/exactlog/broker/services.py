@@ -8,19 +8,19 @@ from msgspec.structs import force_setattr
 
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
-from exactlog.broker.fetch_budget import FetchBudget
-from exactlog.broker.fetch_sessions import Sessions
-from exactlog.broker.first_sequences import FirstSequences
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
+from exactlog.broker.state.fetch_budget import FetchBudget
+from exactlog.broker.state.fetch_sessions import Sessions
+from exactlog.broker.state.first_sequences import FirstSequences
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.core.protocol.messages.api_versions import ApiVersion
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.group_commit.committer import RoundCommitter
 
 _FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools print ids in
 

@@ -9,7 +9,7 @@ import click
 from exactlog import __version__
 from exactlog.cli.errors import InvalidUsageError, OperatingSystemError, error_line, error_text
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
-from exactlog.cli.output import OutputClosed, discard_output, flush_output
+from exactlog.cli.formats.output import OutputClosed, discard_output, flush_output
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 

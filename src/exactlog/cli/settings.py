@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.output import OutputFormat, is_terminal
+from exactlog.cli.formats.output import OutputFormat, is_terminal
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from exactlog.client.adapters import ClientUrlError, connect
     from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, IsolationLevel
-    from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Unavailable
+    from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
     from exactlog.core.model.ids import TopicPartition
     from exactlog.core.record.batch_builder import NewRecord
 
@@ -36,7 +36,7 @@ __all__ = [
 _HOMES = {
     "exactlog.client.adapters": ("ClientUrlError", "connect"),
     "exactlog.client.ports": ("EARLIEST", "LATEST", "Client", "ClientSettings", "IsolationLevel"),
-    "exactlog.core.deltalog.append_terms": ("Committed", "Conflicted", "PayloadDiffers", "Unavailable"),
+    "exactlog.core.deltalog.append_conditions": ("Committed", "Conflicted", "PayloadDiffers", "Unavailable"),
     "exactlog.core.model.ids": ("TopicPartition",),
     "exactlog.core.record.batch_builder": ("NewRecord",),
 }

@@ -33,7 +33,7 @@ from exactlog.client.transactions import (
     TransactionPart,
 )
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import (
     BrokerId,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
-    from exactlog.journal.replicator import Replicator, ReplicatorSettings
+    from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
     from exactlog.journal.settings import JournalSettings, ReadBarrier
     from exactlog.journal.subscription import SubscribedEvent
     from exactlog.journal.typed_events import EventCodec, TypedEvents
@@ -82,7 +82,7 @@ _HOMES = {
     "exactlog.journal.event_record": ("Envelope", "EventRecord", "Snapshot"),
     "exactlog.journal.journal": ("Journal",),
     "exactlog.journal.journals": ("Journals",),
-    "exactlog.journal.replicator": ("Replicator", "ReplicatorSettings"),
+    "exactlog.journal.replication.replicator": ("Replicator", "ReplicatorSettings"),
     "exactlog.journal.settings": ("JournalSettings", "ReadBarrier"),
     "exactlog.journal.subscription": ("SubscribedEvent",),
     "exactlog.journal.typed_events": ("EventCodec", "TypedEvents"),

@@ -29,13 +29,13 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError, UnavailableError
-from exactlog.journal.action_log import ActionLog
-from exactlog.journal.closing import closing
 from exactlog.journal.event_record import event_record_of
+from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.closing import closing
 from exactlog.journal.metrics import JournalMetrics
-from exactlog.journal.reading import EventReader
+from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.view import Known, Looker, is_near
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.sight import Known, Looker, is_near
 from exactlog.journal.typed_events import EventCodec
 
 

@@ -20,6 +20,7 @@ from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset
 from exactlog.journal.appending import Draft, outcome_unknown
+from exactlog.journal.entity import Entity, load_entity
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -29,8 +30,7 @@ from exactlog.journal.event_record import (
     json_text_of,
 )
 from exactlog.journal.parts import Parts
-from exactlog.journal.sight import Known
-from exactlog.journal.writing import Entity, load_entity
+from exactlog.journal.read.view import Known
 
 State = TypeVar("State")
 

@@ -9,21 +9,21 @@ from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.model.clock import Clock
-from exactlog.journal.action_log import ActionLog
 from exactlog.journal.appending import Appender
-from exactlog.journal.brokers import Connect, open_brokers
-from exactlog.journal.head_cache import HeadCache
+from exactlog.journal.blocking import WaitingJournals, open_waiting
+from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.brokers import Connect, open_brokers
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.open_journals import OpenJournals
 from exactlog.journal.parts import Parts
-from exactlog.journal.reading import EventReader
-from exactlog.journal.replicator import Replicator
+from exactlog.journal.read.head_cache import HeadCache
+from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.view import Looker
+from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
-from exactlog.journal.sight import Looker
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.journal.typed_events import EventCodec, TypedEvents
-from exactlog.journal.waiting import WaitingJournals, open_waiting
 from exactlog.node.clock import SystemClock
 
 

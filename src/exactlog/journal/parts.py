@@ -7,13 +7,13 @@ from exactlog.client.ports import Client
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.model.clock import Clock
-from exactlog.journal.action_log import ActionLog
 from exactlog.journal.appending import Appender
-from exactlog.journal.brokers import Connect
 from exactlog.journal.event_record import Snapshot
-from exactlog.journal.reading import EventReader
+from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.brokers import Connect
+from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.view import Looker
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.sight import Looker
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.typed_events import EventCodec
 

@@ -13,8 +13,8 @@ from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.state import JournalState, taken_from
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.closing import closing
 from exactlog.journal.event_record import EventRecord, event_record_of
+from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
 
 _START = Offset(0)

@@ -27,8 +27,8 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Appender, Draft
+from exactlog.journal.read.view import Known, Looker
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.sight import Known, Looker
 
 _STABLE_PAUSE_S: Final = 0.005
 _END_ATTEMPTS_MAX: Final = 5

@@ -10,7 +10,7 @@ Explained in docs/table.md.
 """
 
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record

@@ -14,7 +14,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import Unavailable
+from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.clock import Clock
@@ -25,21 +25,21 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import is_internal
 from exactlog.log.inline_background import InlineBackground
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
-from exactlog.log.table_place import DEFAULTS, TablePlace, place_of_table, read_catalog
+from exactlog.log.table_location import DEFAULTS, TablePlace, place_of_table, read_catalog
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
-from exactlog.storage.compaction import Compaction, CompactionRules
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.filesystem import Filesystem, OsFilesystem
-from exactlog.storage.journal_redo import JournaledTail, RedoneJournal, redo_journal
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.overlay_filesystem import OverlayFilesystem
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.deltalog.table_reader import TableReader, find_tables
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal, redo_journal
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.maintenance.compaction import Compaction, CompactionRules
+from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.segment import SegmentFiles
+from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader, find_tables
 
 _COMPACT = "compact"
 

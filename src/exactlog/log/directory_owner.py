@@ -19,18 +19,18 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.inline_background import InlineBackground
-from exactlog.log.table_place import DEFAULTS, parse_directory_name, place_of_table, read_catalog
+from exactlog.log.table_location import DEFAULTS, parse_directory_name, place_of_table, read_catalog
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.filesystem import Filesystem, OsFilesystem
-from exactlog.storage.journal_redo import redo_journal
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 
 _FIRST_EPOCH: Final = 0
 

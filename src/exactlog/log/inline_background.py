@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 from typing import TypeVar
 
-from exactlog.storage.whole_files import SyncFailedError
+from exactlog.storage.fs.atomic_write import SyncFailedError
 
 _logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Final, Literal, Self, TypedDict, Unpack
 
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import AppendTerms, Committed, Unavailable
+from exactlog.core.deltalog.append_conditions import AppendTerms, Committed, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -18,10 +18,10 @@ from exactlog.core.record.record_format import Record
 from exactlog.log.directory_owner import Claim, claim_partition
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, ReadOnlyError, TransactionEndedError
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
-from exactlog.log.table_place import parse_directory_name
+from exactlog.log.table_location import parse_directory_name
 from exactlog.log.table_writer import Outcome, TableWriter
-from exactlog.storage.filesystem import Filesystem, OsFilesystem
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 
 Isolation = Literal["read_committed", "read_uncommitted"]
 

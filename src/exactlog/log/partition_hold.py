@@ -13,7 +13,7 @@ from typing import Self
 from msgspec import Struct
 
 from exactlog.core.model.errors import UnavailableError
-from exactlog.storage.directory_lock import read_owner
+from exactlog.storage.fs.directory_lock import read_owner
 
 
 class DirectoryHolder(Struct, frozen=True):

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import (
+from exactlog.core.deltalog.append_conditions import (
     AppendTerms,
     Committed,
     Conflicted,
@@ -25,11 +25,11 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, PartitionStoppedError
-from exactlog.storage.compaction import Compaction, CompactionSource
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.partition_log import AppendRefused, PartitionLog
-from exactlog.storage.pending_versions import TableChange
-from exactlog.storage.round import DurabilityEngine, StorageRefused, SyncFailed
+from exactlog.storage.engines.port import DurabilityEngine, StorageRefused, SyncFailed
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.maintenance.compaction import Compaction, CompactionSource
+from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
+from exactlog.storage.partition.pending_versions import TableChange
 
 Outcome = Committed | Conflicted | Superseded | PayloadDiffers | Unavailable
 """What may come of an append."""

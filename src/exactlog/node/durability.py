@@ -10,20 +10,20 @@ from concurrent.futures import Executor
 from functools import partial
 
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import TopicRegistry
-from exactlog.core.deltalog.journal_format import JOURNAL_DIRECTORY
+from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.filesystem import Filesystem
-from exactlog.storage.journal import Journal
-from exactlog.storage.journal_engine import JournalEngine
-from exactlog.storage.journal_redo import redo_journal, remove_redone
-from exactlog.storage.journal_upkeep import JournalUpkeep
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.round_committer import RoundCommitter
-from exactlog.storage.whole_files import SyncFailedError
+from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.group_commit.commit_journal_cleaner import JournalUpkeep
+from exactlog.storage.group_commit.committer import RoundCommitter
 
 _logger = logging.getLogger(__name__)
 

@@ -11,20 +11,20 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from exactlog.broker.answer_faults import AnswerFaults
 from exactlog.broker.api_table import ADVERTISED_VERSIONS
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
-from exactlog.broker.fetch_budget import FetchBudget
-from exactlog.broker.fetch_sessions import Sessions
+from exactlog.broker.faults.response_faults import AnswerFaults
+from exactlog.broker.maintenance import Upkeep
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.services import Address, BrokerServices, random_topic_id
+from exactlog.broker.state.fetch_budget import FetchBudget
+from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import TopicRegistry
-from exactlog.broker.upkeep import Upkeep
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
@@ -35,14 +35,14 @@ from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
 from exactlog.node.clock import SystemClock
 from exactlog.node.durability import Durability
-from exactlog.storage.background import BackgroundWork
-from exactlog.storage.boot_id import note_boot
-from exactlog.storage.catalog import CATALOG_NAME, Catalog
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
-from exactlog.storage.open_files import OpenFiles
+from exactlog.storage.catalog.boot_id import note_boot
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
+from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.round_committer import RoundCommitter
 from exactlog.storage.settings import FlushMode
 
 _logger = logging.getLogger(__name__)

@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from exactlog.pipeline.data_source import ExactlogDataSource
-    from exactlog.pipeline.delta_export import export_delta
     from exactlog.pipeline.errors import explain
+    from exactlog.pipeline.event_journal.compact import compact_store
+    from exactlog.pipeline.event_journal.driver import ReplicationSettings
+    from exactlog.pipeline.event_journal.export import export_journals
+    from exactlog.pipeline.event_journal.purge import purge_expired
+    from exactlog.pipeline.event_journal.replicate import replicate_journals
+    from exactlog.pipeline.event_journal.verify import verify_store
     from exactlog.pipeline.exactly_once import exactly_once_sink, write_exactly_once
-    from exactlog.pipeline.journal_driver import ReplicationSettings
-    from exactlog.pipeline.journal_replication import replicate_journals
-    from exactlog.pipeline.parquet_export import export_parquet
-    from exactlog.pipeline.spark_session import register, session
-    from exactlog.pipeline.tables import profile, register_tables
-    from exactlog.pipeline.topic_copy import copy_topics
-    from exactlog.pipeline.upkeep_compact import compact_store
-    from exactlog.pipeline.upkeep_export import export_journals
-    from exactlog.pipeline.upkeep_log_compact import compact_log
-    from exactlog.pipeline.upkeep_purge import purge_expired
-    from exactlog.pipeline.upkeep_regions import clean_regions
-    from exactlog.pipeline.upkeep_store_verify import verify_store
-    from exactlog.pipeline.upkeep_verify import verify_log
+    from exactlog.pipeline.export.delta import export_delta
+    from exactlog.pipeline.export.parquet import export_parquet
+    from exactlog.pipeline.jobs.clean_wal import clean_regions
+    from exactlog.pipeline.jobs.compact_log import compact_log
+    from exactlog.pipeline.jobs.tables import profile, register_tables
+    from exactlog.pipeline.jobs.topic_copy import copy_topics
+    from exactlog.pipeline.jobs.verify_log import verify_log
+    from exactlog.pipeline.spark.spark_session import register, session
 
 __all__ = [
     "ExactlogDataSource",
@@ -50,24 +50,24 @@ __all__ = [
 
 _HOMES = {
     "ExactlogDataSource": "exactlog.pipeline.data_source",
-    "ReplicationSettings": "exactlog.pipeline.journal_driver",
-    "clean_regions": "exactlog.pipeline.upkeep_regions",
-    "compact_log": "exactlog.pipeline.upkeep_log_compact",
-    "compact_store": "exactlog.pipeline.upkeep_compact",
-    "copy_topics": "exactlog.pipeline.topic_copy",
+    "ReplicationSettings": "exactlog.pipeline.event_journal.driver",
+    "clean_regions": "exactlog.pipeline.jobs.clean_wal",
+    "compact_log": "exactlog.pipeline.jobs.compact_log",
+    "compact_store": "exactlog.pipeline.event_journal.compact",
+    "copy_topics": "exactlog.pipeline.jobs.topic_copy",
     "exactly_once_sink": "exactlog.pipeline.exactly_once",
     "explain": "exactlog.pipeline.errors",
-    "export_delta": "exactlog.pipeline.delta_export",
-    "export_journals": "exactlog.pipeline.upkeep_export",
-    "export_parquet": "exactlog.pipeline.parquet_export",
-    "profile": "exactlog.pipeline.tables",
-    "purge_expired": "exactlog.pipeline.upkeep_purge",
-    "register": "exactlog.pipeline.spark_session",
-    "register_tables": "exactlog.pipeline.tables",
-    "replicate_journals": "exactlog.pipeline.journal_replication",
-    "session": "exactlog.pipeline.spark_session",
-    "verify_log": "exactlog.pipeline.upkeep_verify",
-    "verify_store": "exactlog.pipeline.upkeep_store_verify",
+    "export_delta": "exactlog.pipeline.export.delta",
+    "export_journals": "exactlog.pipeline.event_journal.export",
+    "export_parquet": "exactlog.pipeline.export.parquet",
+    "profile": "exactlog.pipeline.jobs.tables",
+    "purge_expired": "exactlog.pipeline.event_journal.purge",
+    "register": "exactlog.pipeline.spark.spark_session",
+    "register_tables": "exactlog.pipeline.jobs.tables",
+    "replicate_journals": "exactlog.pipeline.event_journal.replicate",
+    "session": "exactlog.pipeline.spark.spark_session",
+    "verify_log": "exactlog.pipeline.jobs.verify_log",
+    "verify_store": "exactlog.pipeline.event_journal.verify",
     "write_exactly_once": "exactlog.pipeline.exactly_once",
 }
 

@@ -33,19 +33,19 @@ class ExactlogDataSource(DataSource):
 
     def reader(self, schema: "StructType") -> DataSourceReader:
         """See `DataSource`."""
-        from exactlog.pipeline.batch_reader import open_batch_reader  # noqa: PLC0415  what is not asked for stays out
+        from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  what is not asked for stays out
 
         return open_batch_reader(schema, self.options)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         """See `DataSource`."""
-        from exactlog.pipeline.stream_reader import StreamReader  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.read.stream_reader import StreamReader  # noqa: PLC0415  what is not asked for is not loaded
 
         return StreamReader(schema, self.options)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
         """See `DataSource`."""
-        from exactlog.pipeline.batch_writer import BatchWriter  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  what is not asked for is not loaded
 
         return BatchWriter(schema, self.options, overwrite)
 
@@ -55,6 +55,6 @@ class ExactlogDataSource(DataSource):
         overwrite: bool,  # noqa: FBT001  Spark's signature
     ) -> DataSourceStreamWriter:
         """See `DataSource`."""
-        from exactlog.pipeline.stream_writer import StreamWriter  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.write.stream_writer import StreamWriter  # noqa: PLC0415  what is not asked for is not loaded
 
         return StreamWriter(schema, self.options, overwrite)

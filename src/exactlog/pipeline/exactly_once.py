@@ -15,10 +15,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from exactlog.client.ports import Client
-from exactlog.pipeline.client_thread import ClientThread
 from exactlog.pipeline.errors import explain
-from exactlog.pipeline.partition_rows import partitions_of_keys
-from exactlog.pipeline.sink_transaction import (
+from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.partitioner import partitions_of_keys
+from exactlog.pipeline.write.sink_transaction import (
     CONTACT_SETTINGS,
     QUERY_PROPERTY,
     BatchId,
@@ -26,8 +26,8 @@ from exactlog.pipeline.sink_transaction import (
     is_recorded,
     newest_recorded,
 )
-from exactlog.pipeline.task_writer import check_attempt
-from exactlog.pipeline.write_options import (
+from exactlog.pipeline.write.task_writer import check_attempt
+from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     WriteOptions,
     check_columns,

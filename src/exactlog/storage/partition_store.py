@@ -27,10 +27,10 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, TimestampMs, TopicPartition
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.background import Background
-from exactlog.storage.checkpointer import Checkpointer
-from exactlog.storage.committed_log import OpenedLog
-from exactlog.storage.delta_head import NO_CHANGE, DeltaHead
+from exactlog.storage.deltalog.checkpointer import Checkpointer
+from exactlog.storage.deltalog.packing import PackingProgress
+from exactlog.storage.deltalog.table_owner import find_owner
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal
 from exactlog.storage.fault_points import (
     CREATE_AFTER_RENAME,
     CREATE_BEFORE_RENAME,
@@ -39,18 +39,18 @@ from exactlog.storage.fault_points import (
     DELETE_BEFORE_RENAME,
     RECOVERY_BEFORE_PUBLISH,
 )
-from exactlog.storage.filesystem import Filesystem
-from exactlog.storage.group import Group
-from exactlog.storage.journal_redo import JournaledTail, RedoneJournal
-from exactlog.storage.log_recovery import RecoveredLog, recover
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.packing import PackingProgress
-from exactlog.storage.partition_log import PartitionLog
-from exactlog.storage.pending_versions import TableChange
-from exactlog.storage.segment import SegmentFiles
+from exactlog.storage.fs.atomic_write import publish_new, remove_tree
+from exactlog.storage.fs.background import Background
+from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.partition.committed_log import OpenedLog
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.pending_versions import TableChange
+from exactlog.storage.partition.version_chain import NO_CHANGE, DeltaHead
+from exactlog.storage.partition.write_group import Group
+from exactlog.storage.recovery.log_recovery import RecoveredLog, recover
+from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode, LogSettings, recorded_flush_mode
-from exactlog.storage.table_owner import find_owner
-from exactlog.storage.whole_files import publish_new, remove_tree
 
 _logger = logging.getLogger(__name__)
 

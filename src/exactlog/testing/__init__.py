@@ -7,15 +7,15 @@ package, into every run.
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from exactlog.broker.answer_faults import Fault
+    from exactlog.broker.faults.response_faults import Fault
     from exactlog.core.model.error_code import ErrorCode
     from exactlog.testing.async_broker import AsyncBroker
     from exactlog.testing.broker import Broker, BrokerNotRunningError
     from exactlog.testing.clock import MovableClock
-    from exactlog.testing.failing_filesystem import FailingFilesystem
+    from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+    from exactlog.testing.fs.operation_log import Operation
+    from exactlog.testing.fs.ordered_failures import Crashed
     from exactlog.testing.loop_thread import StandsStillError
-    from exactlog.testing.operation_log import Operation
-    from exactlog.testing.ordered_failures import Crashed
 
 __all__ = [
     "AsyncBroker",
@@ -34,12 +34,12 @@ _HOMES = {
     "AsyncBroker": "exactlog.testing.async_broker",
     "Broker": "exactlog.testing.broker",
     "BrokerNotRunningError": "exactlog.testing.broker",
-    "Crashed": "exactlog.testing.ordered_failures",
+    "Crashed": "exactlog.testing.fs.ordered_failures",
     "ErrorCode": "exactlog.core.model.error_code",
-    "FailingFilesystem": "exactlog.testing.failing_filesystem",
-    "Fault": "exactlog.broker.answer_faults",
+    "FailingFilesystem": "exactlog.testing.fs.failing_filesystem",
+    "Fault": "exactlog.broker.faults.response_faults",
     "MovableClock": "exactlog.testing.clock",
-    "Operation": "exactlog.testing.operation_log",
+    "Operation": "exactlog.testing.fs.operation_log",
     "StandsStillError": "exactlog.testing.loop_thread",
 }
 

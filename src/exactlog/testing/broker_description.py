@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 
 from exactlog.broker.services import BrokerServices
-from exactlog.broker.topic_registry import NotOpenYet, Stopped, Topic, UnknownTopicOrPartition
+from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, Topic, UnknownTopicOrPartition
 from exactlog.core.group.requests import GroupOverview
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
 
 TOPICS_MAX = 10
 PARTITIONS_MAX = 8

@@ -13,9 +13,12 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
 
-from exactlog.testing import check_offsets, check_reads, check_records, check_transactions
-from exactlog.testing.check_facts import Facts, gather
-from exactlog.testing.check_findings import Finding, Kind, Report
+from exactlog.testing.checker import offsets as check_offsets
+from exactlog.testing.checker import reads as check_reads
+from exactlog.testing.checker import records as check_records
+from exactlog.testing.checker import transactions as check_transactions
+from exactlog.testing.checker.facts import Facts, gather
+from exactlog.testing.checker.findings import Finding, Kind, Report
 from exactlog.testing.history import History, load
 from exactlog.testing.history_format import HistoryError
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from exactlog.broker.answer_faults import AnswerFaults, Fault
+from exactlog.broker.faults.response_faults import AnswerFaults, Fault
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

@@ -16,9 +16,9 @@ import msgspec
 
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import Place
-from exactlog.testing.workload_calls import Answer, Call, Session, System
-from exactlog.testing.workload_roles import Auditor, Copier, PlainWriter, Reader, TransactionalWriter, take_over
-from exactlog.testing.workload_workers import Pause, Steps
+from exactlog.testing.workloads.calls import Answer, Call, Session, System
+from exactlog.testing.workloads.roles import Auditor, Copier, PlainWriter, Reader, TransactionalWriter, take_over
+from exactlog.testing.workloads.workers import Pause, Steps
 
 GROUP = "copiers"
 INTERNAL = (Place("__consumer_offsets", 0),)

@@ -23,11 +23,11 @@ from exactlog.core.protocol.headers import (
 )
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
-from exactlog.testing.workload_calls import (
+from exactlog.testing.workloads.calls import (
     Answer,
     Call,
 )
-from exactlog.testing.workload_requests import Reply, coordinators_of, request_of
+from exactlog.testing.workloads.requests import Reply, coordinators_of, request_of
 
 _TIMEOUT_S: Final = 30
 _SIZE: Final = struct.Struct(">i")

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.conformance.clients.face import Sent
 from tests.support.compacted_tables import COMPACT, compact_at

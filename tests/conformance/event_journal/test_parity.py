@@ -24,7 +24,7 @@ from exactlog.core.journal.new_actions import NewEvent, new_append
 from exactlog.core.journal.payload import TextPayload
 from exactlog.core.journal.rows import WriteRows
 from exactlog.journal import ForkedJournalError
-from exactlog.journal.replicator import ReplicatorSettings
+from exactlog.journal.replication.replicator import ReplicatorSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from tests.conformance.event_journal.scripts import (
     CACHED,

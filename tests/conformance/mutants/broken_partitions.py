@@ -8,8 +8,9 @@ from msgspec.structs import replace
 from exactlog.core.log import producer_state
 from exactlog.core.log.producer_state import ProducerStates
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage import committed_log, partition_store
-from exactlog.storage.committed_log import CommittedLog
+from exactlog.storage import partition_store
+from exactlog.storage.partition import committed_log
+from exactlog.storage.partition.committed_log import CommittedLog
 from tests.conformance.mutants.mutant_registry import OURS, every, mutant, wrap
 
 # --- the last stable offset -----------------------------------------------------------------------------------------

@@ -33,7 +33,7 @@ def slow_opening(faulty):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(PartitionStore, "open", open_late)
-        patch.setattr("exactlog.broker.partition_lookup.OPENING_WAIT_S", 0)
+        patch.setattr("exactlog.broker.topics.partition_lookup.OPENING_WAIT_S", 0)
         faulty.broker.restart()
         try:
             yield

@@ -5,8 +5,8 @@ import pytest
 from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_format import decode_header
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
 from tests.support.raw_admin import (
     APPEND,

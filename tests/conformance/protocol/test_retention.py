@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values, sequenced
 from tests.support.watching import wait_until

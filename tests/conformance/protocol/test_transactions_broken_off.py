@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.model.error_code import NO_ERROR
 from exactlog.core.model.topic_name import TRANSACTION_STATE
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.testing.faults import armed
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.isolated_reader import COMMITTED, read_on, values

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from exactlog.broker.delayed_fetch import DelayedFetch, Watched
+from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
 from exactlog.broker.request_context import RequestContext, abandon_requests
 from exactlog.broker.timers import Timers
 from exactlog.core.model.errors import DamageError

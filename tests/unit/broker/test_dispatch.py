@@ -7,8 +7,9 @@ import threading
 import pytest
 from msgspec.structs import replace
 
-from exactlog.broker import dispatch, partition_lookup
+from exactlog.broker import dispatch
 from exactlog.broker.api_table import API_TABLE
+from exactlog.broker.topics import partition_lookup
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest

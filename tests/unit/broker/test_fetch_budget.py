@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.broker.fetch_budget import FetchBudget
+from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, base_offsets, batch_of
 

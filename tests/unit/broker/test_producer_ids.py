@@ -10,7 +10,7 @@ from exactlog.broker.apis import init_producer_id
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
-from exactlog.storage.catalog import CatalogRefusedError
+from exactlog.storage.catalog.catalog import CatalogRefusedError
 
 
 class FakeCatalog:

@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from exactlog.broker.request_names import RequestNames, names_of
+from exactlog.broker.faults.request_names import RequestNames, names_of
 from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
 from exactlog.core.protocol.messages.create_topics import (
     CreatableReplicaAssignment,

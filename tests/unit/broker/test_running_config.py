@@ -9,7 +9,7 @@ from exactlog.broker.running_config import RunningConfig
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
-from exactlog.storage.catalog import BrokerScope, Catalog, CatalogRefusedError
+from exactlog.storage.catalog.catalog import BrokerScope, Catalog, CatalogRefusedError
 
 STARTED_WITH = BrokerConfig(retention_ms=1)
 

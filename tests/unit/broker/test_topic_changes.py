@@ -7,16 +7,16 @@ import uuid
 
 import pytest
 
-from exactlog.broker.topic_registry import NotOpenYet, TopicRegistry, UnknownTopicOrPartition
-from exactlog.broker.upkeep import retention_of
+from exactlog.broker.maintenance import retention_of
+from exactlog.broker.topics.topic_registry import NotOpenYet, TopicRegistry, UnknownTopicOrPartition
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.catalog import CatalogRefusedError
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.catalog.catalog import CatalogRefusedError
+from exactlog.storage.partition.partition_log import PartitionLog
 
 CONFIG = TopicConfig()
 SHORT = {"retention.ms": "7"}

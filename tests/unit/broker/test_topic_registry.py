@@ -7,13 +7,13 @@ import uuid
 
 import pytest
 
-from exactlog.broker.topic_registry import NotOpenYet, Stopped, TopicRegistry, UnknownTopicOrPartition
+from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, TopicRegistry, UnknownTopicOrPartition
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.catalog import CatalogRefusedError, CatalogTopic, TopicState
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.catalog.catalog import CatalogRefusedError, CatalogTopic, TopicState
+from exactlog.storage.partition.partition_log import PartitionLog
 
 CONFIG = TopicConfig()
 

@@ -5,13 +5,13 @@ import uuid
 
 import pytest
 
-from exactlog.broker import upkeep
+from exactlog.broker import maintenance as upkeep
 from exactlog.core.config.topic_configs import validate_topic_config
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
-from exactlog.storage.waiting import until_settled
+from exactlog.storage.partition.waiters import until_settled
 
 AT_ONCE_MAX = 4
 PARTITIONS = 5 * AT_ONCE_MAX + 2

@@ -8,7 +8,7 @@ import pytest
 from exactlog.cli.commands import produce as produce_command
 from exactlog.cli.commands.produce import Manner, Terms, append_lines
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Unavailable
+from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError
 
 

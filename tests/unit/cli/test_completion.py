@@ -5,8 +5,8 @@ import sys
 import click
 import pytest
 
-from exactlog.cli import completion_names
-from exactlog.cli.completion_names import complete_groups, complete_topics, complete_transactional_ids
+from exactlog.cli.arguments import completion_names
+from exactlog.cli.arguments.completion_names import complete_groups, complete_topics, complete_transactional_ids
 from exactlog.cli.main import cli
 from exactlog.cli.settings import Settings
 

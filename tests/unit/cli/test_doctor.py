@@ -7,10 +7,10 @@ from importlib import metadata
 
 import pytest
 
-from exactlog.cli import machine_checks
-from exactlog.cli.broker_checks import check_address, check_cluster
-from exactlog.cli.findings import Verdict
-from exactlog.cli.machine_checks import (
+from exactlog.cli.diagnostics import machine_checks
+from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
+from exactlog.cli.diagnostics.findings import Verdict
+from exactlog.cli.diagnostics.machine_checks import (
     check_clock,
     check_disk,
     check_filesystem,

@@ -1,7 +1,7 @@
 import pytest
 
-from exactlog.cli.durations import format_duration, is_duration, parse_duration_ms
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.formats.durations import format_duration, is_duration, parse_duration_ms
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from exactlog.cli import line_source
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.line_source import read_line_chunks
+from exactlog.cli.formats import line_source
+from exactlog.cli.formats.line_source import read_line_chunks
 
 
 async def all_lines(stream):

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.transactions import BrokerWriter

@@ -3,9 +3,9 @@
 import pytest
 
 from exactlog.cli.exit_codes import ExitCode
-from exactlog.core.deltalog.journal_format import print_journal_name
-from exactlog.storage import journal_engine
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.core.deltalog.commit_journal_format import print_journal_name
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.partitions import DataDirectory, batch_of, batches_of, values_of
 
 SEGMENT = f"{0:020d}.log"

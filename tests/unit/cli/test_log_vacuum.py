@@ -5,9 +5,9 @@ import os
 import pytest
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
 from tests.support.partitions import DataDirectory, batch_of
 from tests.support.watching import wait_published

@@ -8,8 +8,8 @@ import pytest
 
 from exactlog import __version__
 from exactlog.cli import main as main_module
+from exactlog.cli.formats.output import write_line
 from exactlog.cli.main import COMMANDS, cli, main
-from exactlog.cli.output import write_line
 from exactlog.cli.settings import Command, Group, LazyGroup, Settings
 from exactlog.core.model.errors import DirectoryLockedError
 
@@ -193,7 +193,7 @@ import sys
 import click
 from exactlog.cli.main import cli, main
 from exactlog.cli.settings import Command
-from exactlog.cli.output import write_line
+from exactlog.cli.formats.output import write_line
 import types
 @click.command(cls=Command)
 def flood():

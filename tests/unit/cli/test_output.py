@@ -5,7 +5,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.cli.output import OutputClosed, cell, flush_output, table_lines, write_line, write_object, write_rows
+from exactlog.cli.formats.output import (
+    OutputClosed,
+    cell,
+    flush_output,
+    table_lines,
+    write_line,
+    write_object,
+    write_rows,
+)
 
 ROWS = [{"topic": "orders", "partitions": 3, "internal": False}, {"topic": "a", "partitions": 12, "internal": True}]
 COLUMNS = ["topic", "partitions", "internal"]

@@ -2,8 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.positions import (
+from exactlog.cli.arguments.positions import (
     AsOfTime,
     AsOfVersion,
     AtOffset,
@@ -13,6 +12,7 @@ from exactlog.cli.positions import (
     parse_as_of,
     parse_position,
 )
+from exactlog.cli.errors import InvalidUsageError
 
 NOW_MS = 1_700_000_000_000
 

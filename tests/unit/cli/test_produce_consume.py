@@ -7,7 +7,7 @@ import pytest
 from exactlog.cli import client as client_module
 from exactlog.cli.commands.produce import Manner, acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
-from exactlog.cli.output import RowPrinter
+from exactlog.cli.formats.output import RowPrinter
 from exactlog.client.ports import ProducedRecord
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError

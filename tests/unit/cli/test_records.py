@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.records import (
+from exactlog.cli.formats.records import (
     RECORD_FIELDS,
     RECORD_HEADING,
     encode_bytes,

@@ -20,8 +20,8 @@ from exactlog.cli.commands.serve import (
     serve_until_asked,
 )
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.formats.output import OutputClosed
 from exactlog.cli.main import main
-from exactlog.cli.output import OutputClosed
 from exactlog.cli.settings import Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import DirectoryLockedError

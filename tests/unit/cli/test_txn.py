@@ -5,7 +5,7 @@ import pytest
 from exactlog.cli import client as client_module
 from exactlog.cli.commands import txn_watch
 from exactlog.cli.commands.txn_watch import changes, follow, picture
-from exactlog.cli.transaction_rows import shown_transaction, transaction_row
+from exactlog.cli.formats.transaction_rows import shown_transaction, transaction_row
 from exactlog.client.groups import CommittedOffset, GroupListing
 from exactlog.client.ports import IsolationLevel, ListedOffset, TopicListing
 from exactlog.client.produced import ProducerIdentity

@@ -7,7 +7,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.client.adapters import connect
 from exactlog.client.ports import EARLIEST, HIGH_WATERMARK, LATEST, ClientSettings, IsolationLevel
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     KafkaError,

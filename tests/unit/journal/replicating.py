@@ -7,8 +7,8 @@ from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.brokers import open_brokers
-from exactlog.journal.replicator import Replicator, ReplicatorSettings
+from exactlog.journal.log.brokers import open_brokers
+from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.node.clock import SystemClock
 
 QUICK = ReplicatorSettings(

@@ -14,12 +14,13 @@ from exactlog.core.journal.payload import TextPayload
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
-from exactlog.journal import Journals, partition_replicator
-from exactlog.journal.brokers import open_brokers
-from exactlog.journal.parking import SkippedRecord
-from exactlog.journal.partition_replicator import ActionApplier, PartitionReplicator
-from exactlog.journal.replication_metrics import ReplicationMetrics
-from exactlog.journal.replicator import Replicator, ReplicatorSettings
+from exactlog.journal import Journals
+from exactlog.journal.log.brokers import open_brokers
+from exactlog.journal.replication import partition_replicator
+from exactlog.journal.replication.partition_replicator import ActionApplier, PartitionReplicator
+from exactlog.journal.replication.quarantine import SkippedRecord
+from exactlog.journal.replication.replication_metrics import ReplicationMetrics
+from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.node.clock import SystemClock
 from tests.support.cancelling import cancel_after

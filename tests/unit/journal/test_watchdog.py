@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, closing
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from exactlog.journal.watchdog import Watchdog
+from exactlog.journal.log.watchdog import Watchdog
 
 LIMIT_S = 10
 SECONDS = st.integers(0, 2 * LIMIT_S)

@@ -16,8 +16,8 @@ from exactlog.core.journal.payload import TextPayload
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import NO_STREAM, Conflict, Journals, JournalSettings
-from exactlog.journal import head_cache as head_cache_module
 from exactlog.journal.metrics import Spared
+from exactlog.journal.read import head_cache as head_cache_module
 from tests.unit.journal.replicating import pointer_at, replicating
 
 ENTITIES = 40

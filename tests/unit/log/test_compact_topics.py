@@ -16,8 +16,8 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.log import compact_topics, open_partition
 from exactlog.log.compaction import CompactionRun, compact_partition, partitions_at
 from exactlog.log.partition_hold import PartitionHold, holder_of
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.testing import Broker
 from tests.support.compacted_tables import committed, findings_of, newest_by_key
 from tests.support.isolated_reader import read_on

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from exactlog.core.deltalog.commit_format import decode_commit, encode_commit
 from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import TableReader
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.compacted_tables import (
     COMPACT,
     NOW_MS,

@@ -2,11 +2,11 @@
 
 import pytest
 
-from exactlog.core.deltalog.journal_format import print_journal_name
+from exactlog.core.deltalog.commit_journal_format import print_journal_name
 from exactlog.core.model.errors import DamageError
 from exactlog.log import Committed, open_partition
-from exactlog.storage.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from tests.support.file_trees import files_below
 from tests.support.partitions import (
     DELTA_LOG,

@@ -35,8 +35,8 @@ from exactlog.log.errors import (
     TransactionEndedError,
 )
 from exactlog.storage import fault_points
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import open_table
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker, FailingFilesystem
 from tests.support.other_processes import opens_elsewhere
 from tests.support.partitions import ManualClock

@@ -8,7 +8,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError
 from exactlog.network.server import ListenError
 from exactlog.node.node import Node
-from exactlog.storage.catalog import Catalog
+from exactlog.storage.catalog.catalog import Catalog
 
 
 async def start_and_stop(config):

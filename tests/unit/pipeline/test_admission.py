@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.pipeline.admission import admit, fair_shares
-from exactlog.pipeline.source import Slice
+from exactlog.pipeline.read.admission import admit, fair_shares
+from exactlog.pipeline.read.source import Slice
 
 AMOUNTS = st.lists(st.integers(0, 50), max_size=8)
 

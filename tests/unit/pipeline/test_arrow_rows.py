@@ -14,10 +14,10 @@ from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.core.record.record_format import decode_records, encode_record
-from exactlog.pipeline import arrow_rows
-from exactlog.pipeline.arrow_rows import ROWS_MAX, read_rows
+from exactlog.pipeline.read import arrow_rows
+from exactlog.pipeline.read.arrow_rows import ROWS_MAX, read_rows
+from exactlog.pipeline.read.source import Slice, VisibleBatch
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, arrow_schema
-from exactlog.pipeline.source import Slice, VisibleBatch
 from tests.support.spark_schemas import schema_of
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -35,10 +35,10 @@ from exactlog.core.record.batch_format import BATCH_OVERHEAD, checksum, decode_h
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
 from exactlog.core.record.record_format import decode_records
 from exactlog.network import NetworkLimits, TcpServer
-from exactlog.pipeline import broker_source
-from exactlog.pipeline.broker_source import BrokerSource
-from exactlog.pipeline.read_options import ReadOptions
-from exactlog.pipeline.source import Extent, Slice
+from exactlog.pipeline.read import broker_source
+from exactlog.pipeline.read.broker_source import BrokerSource
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Extent, Slice
 from tests.unit.client.toy_broker import SETTINGS, ToyCluster, running
 from tests.unit.network.harness import ManualClock
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.pipeline import export_files
-from exactlog.pipeline.export_files import NO_DATE, decode_written, write_rows
+from exactlog.pipeline.export import tasks as export_files
+from exactlog.pipeline.export.tasks import NO_DATE, decode_written, write_rows
 
 UTC = dt.UTC
 SCHEMA = pa.schema(

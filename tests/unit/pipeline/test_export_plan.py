@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.export_plan import (
+from exactlog.pipeline.export.plan import (
     ExportedUpTo,
     LogPart,
     LogReplacedError,
@@ -14,7 +14,7 @@ from exactlog.pipeline.export_plan import (
     pack_into_tasks,
     remaining_part,
 )
-from exactlog.pipeline.source import Extent, Slice
+from exactlog.pipeline.read.source import Extent, Slice
 
 PLACE = TopicPartition("orders", 1)
 

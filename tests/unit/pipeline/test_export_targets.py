@@ -17,12 +17,13 @@ from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, StringType, StructType, TimestampType
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError
-from exactlog.pipeline import delta_export, parquet_export
-from exactlog.pipeline.export_columns import ExportColumns
-from exactlog.pipeline.export_files import decode_written, write_rows
-from exactlog.pipeline.export_plan import ExportedUpTo
-from exactlog.pipeline.export_run import ExportConflictError, SchemaDiffersError, TargetError, local_target
-from exactlog.pipeline.read_options import InvalidOptionError
+from exactlog.pipeline.export import delta as delta_export
+from exactlog.pipeline.export import parquet as parquet_export
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError, local_target
+from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.read.read_options import InvalidOptionError
 
 PLAIN = (
     StructType()

@@ -16,11 +16,12 @@ from exactlog.core.journal.expectation import ANY, NO_STREAM, Expectation
 from exactlog.core.journal.keys import JournalKey, record_id_of
 from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.record_format import Record
-from exactlog.journal.partition_replicator import PartitionReplicator
-from exactlog.journal.replication_metrics import ReplicationMetrics
+from exactlog.journal.replication.partition_replicator import PartitionReplicator
+from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from exactlog.pipeline.journal_checkpoint import OtherQueryError
-from exactlog.pipeline.journal_tasks import (
+from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
+from exactlog.pipeline.event_journal.store_cache import StoreAddress, store_of_worker
+from exactlog.pipeline.event_journal.tasks import (
     OtherReplicatorError,
     PartitionOrder,
     PartitionTask,
@@ -28,10 +29,9 @@ from exactlog.pipeline.journal_tasks import (
     decode_outcome,
     records_of,
 )
-from exactlog.pipeline.journal_topics import check_places
-from exactlog.pipeline.journal_worker import StoreAddress, store_of_worker
-from exactlog.pipeline.source import Extent
-from exactlog.pipeline.stream_offsets import OtherLogError
+from exactlog.pipeline.event_journal.topics import check_places
+from exactlog.pipeline.read.source import Extent
+from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing.journal_store_contract.action_script import ActionScript, seq_nrs
 from tests.support.journal_replication import IDS, LOGS, PARTITION, TOPIC, written
 

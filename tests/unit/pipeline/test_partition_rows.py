@@ -10,8 +10,8 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import decode_records
-from exactlog.pipeline.partition_rows import PartitionedRows, partitions_of_keys
-from exactlog.pipeline.record_rows import InvalidRowError, build_batch_of_rows
+from exactlog.pipeline.write.encode import InvalidRowError, build_batch_of_rows
+from exactlog.pipeline.write.partitioner import PartitionedRows, partitions_of_keys
 
 COUNTS = {"orders": 3, "payments": 5}
 keys = st.lists(st.one_of(st.none(), st.binary(max_size=40), st.binary(min_size=7, max_size=9)), max_size=60)

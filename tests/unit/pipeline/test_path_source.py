@@ -26,15 +26,15 @@ from exactlog.core.record.batch_format import (
     decode_header,
 )
 from exactlog.core.record.record_format import encode_record
-from exactlog.pipeline.arrow_rows import read_rows
-from exactlog.pipeline.path_source import PathSource
-from exactlog.pipeline.planning import plan_tasks
-from exactlog.pipeline.read_options import ReadOptions
+from exactlog.pipeline.read.arrow_rows import read_rows
+from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.planning import plan_tasks
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, arrow_schema
-from exactlog.pipeline.source import Slice
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import open_table
-from exactlog.storage.vacuum import vacuum
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum
 from tests.support.generated_logs import CONFIG, PLACES, write_log
 from tests.support.naive_reader import NaiveTable, naive_rows
 from tests.support.partitions import DataDirectory, batch_of

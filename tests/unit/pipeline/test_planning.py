@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from exactlog.pipeline.planning import narrow, pack, plan_tasks
-from exactlog.pipeline.source import Slice
+from exactlog.pipeline.read.planning import narrow, pack, plan_tasks
+from exactlog.pipeline.read.source import Slice
 
 
 class Log:

@@ -3,7 +3,7 @@
 import sys
 import venv
 
-from exactlog.pipeline.pyspark_daemon import installed_first, is_installed_for
+from exactlog.pipeline.spark.pyspark_daemon import installed_first, is_installed_for
 from tests.peers import PROJECT
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.pipeline.read_options import (
+from exactlog.pipeline.read.read_options import (
     READ_OPTION_NAMES,
     InvalidOptionError,
     ReadOptions,

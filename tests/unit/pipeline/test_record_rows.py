@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.pipeline.record_rows import (
+from exactlog.pipeline.write.encode import (
     InvalidRowError,
     build_batch_of_rows,
     concatenate,

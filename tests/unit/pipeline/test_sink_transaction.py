@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.transactions import SharedTransaction, TransactionDescription
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.sink_transaction import (
+from exactlog.pipeline.write.sink_transaction import (
     BatchId,
     Recorded,
     SharedPartitionError,
@@ -23,7 +23,7 @@ from exactlog.pipeline.sink_transaction import (
     one_owner_each,
     why_over,
 )
-from exactlog.pipeline.write_options import WriteOptions
+from exactlog.pipeline.write.write_options import WriteOptions
 
 OPTIONS = WriteOptions(bootstrap="a:1", topic="t", txn_app_id="copy", transaction_timeout_ms=60_000)
 SHARED = SharedTransaction("exactlog-sink-copy", 7, 3, 2)

@@ -9,7 +9,7 @@ import pytest
 
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.pipeline import session
-from exactlog.pipeline.spark_requirements import (
+from exactlog.pipeline.spark.spark_requirements import (
     JarMissingError,
     JavaMissingError,
     SparkMissingError,

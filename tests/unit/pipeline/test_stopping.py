@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from exactlog.pipeline.stopping import STOP_SIGNALS, StopOnSignal
+from exactlog.pipeline.spark.signals import STOP_SIGNALS, StopOnSignal
 
 
 @pytest.mark.parametrize("number", STOP_SIGNALS)

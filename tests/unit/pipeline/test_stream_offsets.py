@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.stream_offsets import (
+from exactlog.pipeline.read.stream_offsets import (
     OffsetRange,
     OtherLogError,
     Position,

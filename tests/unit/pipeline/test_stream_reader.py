@@ -16,15 +16,15 @@ from pyspark.sql.streaming.datasource import ReadAllAvailable, ReadMaxRows, Read
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import NotFoundError, UnsupportedError, VersionExpiredError, VersionUnknownError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.stream_offsets import (
+from exactlog.pipeline.read.stream_offsets import (
     OtherLogError,
     StreamOffsetError,
     StreamRecordsRemovedError,
     StreamVersionExpiredError,
 )
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.table_reader import TableReader, open_table
-from exactlog.storage.vacuum import vacuum
+from exactlog.storage.deltalog.table_reader import TableReader, open_table
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.testing import Broker
 from tests.support.partitions import TOPIC_ID, DataDirectory
 from tests.support.stream_queries import StreamQuery, through_json

@@ -6,11 +6,11 @@ from hypothesis import strategies as st
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.read_options import ReadOptions
-from exactlog.pipeline.source import Slice
-from exactlog.pipeline.stream_offsets import Position
-from exactlog.pipeline.stream_source import StreamedBroker, StreamedDirectory, open_stream_source
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.stream_offsets import Position
+from exactlog.pipeline.read.stream_source import StreamedBroker, StreamedDirectory, open_stream_source
+from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.partitions import ORDERS, DataDirectory, batch_of
 
 COUNTS = (1, 3, 2, 7, 1, 1, 5, 2, 40, 1, 1, 1, 6, 3)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.pipeline.tables import view_names
+from exactlog.pipeline.jobs.tables import view_names
 
 TOPIC_NAMES = st.text(alphabet="aB0._-", min_size=1, max_size=4)
 

@@ -14,9 +14,9 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.pipeline import sink_transaction, task_writer
-from exactlog.pipeline.record_rows import InvalidRowError
-from exactlog.pipeline.sink_transaction import (
+from exactlog.pipeline.write import sink_transaction, task_writer
+from exactlog.pipeline.write.encode import InvalidRowError
+from exactlog.pipeline.write.sink_transaction import (
     BatchId,
     Recorded,
     SharedPartitionError,
@@ -31,8 +31,8 @@ from exactlog.pipeline.sink_transaction import (
     begin,
     commit,
 )
-from exactlog.pipeline.task_writer import RetriedTaskError, check_attempt, run_task, write_rows
-from exactlog.pipeline.write_options import WriteOptions
+from exactlog.pipeline.write.task_writer import RetriedTaskError, check_attempt, run_task, write_rows
+from exactlog.pipeline.write.write_options import WriteOptions
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
 

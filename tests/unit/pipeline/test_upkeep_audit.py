@@ -3,8 +3,8 @@
 import pytest
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.data_directory_audit import audit_data_directory, audit_partitions
-from exactlog.storage.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory, audit_partitions
 from tests.support.generated_logs import write_log
 
 PLACES = tuple(TopicPartition("orders", number) for number in range(3))

@@ -10,7 +10,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DropHead, PutHead
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from exactlog.pipeline.upkeep_store_verify import Comparison
+from exactlog.pipeline.event_journal.verify import Comparison
 from tests.support.journal_replication import IDS, LOGS, PARTITION, TOPIC, apply_to_all, written
 
 PLACE = TopicPartition(TOPIC, PARTITION)

@@ -12,8 +12,8 @@ from exactlog.core.journal.segments import SEGMENTS
 from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.pipeline.upkeep_stores import Share, open_share, reachable_url, shares_of
-from exactlog.pipeline.upkeep_tasks import rounds_of
+from exactlog.pipeline.event_journal.store_scan import Share, open_share, reachable_url, shares_of
+from exactlog.pipeline.jobs.runner import rounds_of
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply
 
 TOPIC = "flights"

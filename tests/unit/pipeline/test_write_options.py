@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from exactlog.client.adapters import ClientUrlError
 from exactlog.core.codec.compression import Compression
-from exactlog.pipeline.read_options import InvalidOptionError
-from exactlog.pipeline.write_options import (
+from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.write_options import (
     COLUMN_TYPES,
     InvalidColumnsError,
     WriteOptions,

@@ -8,12 +8,12 @@ from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StructField, StructType
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.pipeline.batch_writer import BatchWriter
-from exactlog.pipeline.read_options import InvalidOptionError
-from exactlog.pipeline.sink_transaction import TaskFailure, TwoQueriesError
-from exactlog.pipeline.stream_writer import StreamWriter
-from exactlog.pipeline.task_writer import RetriedTaskError, TaskContextMissingError
-from exactlog.pipeline.write_options import InvalidColumnsError
+from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.batch_writer import BatchWriter
+from exactlog.pipeline.write.sink_transaction import TaskFailure, TwoQueriesError
+from exactlog.pipeline.write.stream_writer import StreamWriter
+from exactlog.pipeline.write.task_writer import RetriedTaskError, TaskContextMissingError
+from exactlog.pipeline.write.write_options import InvalidColumnsError
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_values, is_ongoing, recorded_offsets
 

@@ -10,12 +10,12 @@ from exactlog.core.log.aborted_index_format import (
 )
 from exactlog.core.log.index_format import TRAILER_SIZE
 from exactlog.core.model.errors import DamageError
-from exactlog.storage.audit_findings import summarise
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
-from exactlog.storage.table_repair import repair
-from exactlog.testing.failing_filesystem import FailingFilesystem
+from exactlog.storage.verify.findings import summarise
+from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.repair import repair
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DELTA_LOG, DIRECTORY, DataDirectory, remove_checkpoints, replace_file
 from tests.support.transactions import TransactionalWriter

@@ -5,12 +5,12 @@ import itertools
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Superseded
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import ORIGINS_PER_PARTITION_MAX, TXN_ID_LENGTH_MAX
-from exactlog.storage.partition_log import AppendRefused
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.partition.partition_log import AppendRefused
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, sequenced, state_of, values_of
 
@@ -224,7 +224,7 @@ def test_terms_that_make_no_sense_are_refused(disk, partition, terms):
 
 def test_origins_are_bounded(disk, partition, monkeypatch):
     assert ORIGINS_PER_PARTITION_MAX >= 1_000
-    monkeypatch.setattr("exactlog.core.deltalog.append_terms.ORIGINS_PER_PARTITION_MAX", 2)
+    monkeypatch.setattr("exactlog.core.deltalog.append_conditions.ORIGINS_PER_PARTITION_MAX", 2)
     disk.commit_on_terms(partition, batch_of(b"a"), origin_id=8)
     disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9)
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.storage.audit_delta_log import DeltaLogListing, is_half_written
+from exactlog.storage.deltalog.scan import DeltaLogListing, is_half_written
 from exactlog.testing import FailingFilesystem
 from tests.support.audits import (
     commit_name,

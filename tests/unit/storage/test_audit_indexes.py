@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from exactlog.core.log.index_format import encode_trailer
-from exactlog.storage.audit_findings import Severity
+from exactlog.storage.verify.findings import Severity
 from tests.support.audits import (
     CHECKPOINTS,
     SEGMENTS,

@@ -14,7 +14,7 @@ from exactlog.core.log.aborted_index_format import (
 from exactlog.core.log.index_format import TRAILER_SIZE
 from exactlog.core.model.ids import NO_SEQUENCE
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
-from exactlog.storage.audit_findings import Severity
+from exactlog.storage.verify.findings import Severity
 from tests.support.audits import (
     audit,
     checkpoint_name,

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from exactlog.storage.background import BackgroundWork
-from exactlog.storage.whole_files import SyncFailedError
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.background import BackgroundWork
 
 PATIENCE_S = 20
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from exactlog.storage import boot_id
-from exactlog.storage.boot_id import note_boot
-from exactlog.storage.catalog import Catalog
+from exactlog.storage.catalog import boot_id
+from exactlog.storage.catalog.boot_id import note_boot
+from exactlog.storage.catalog.catalog import Catalog
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
-from exactlog.storage.catalog import BrokerScope, Catalog, CatalogRefusedError, CatalogTopic, TopicState
+from exactlog.storage.catalog.catalog import BrokerScope, Catalog, CatalogRefusedError, CatalogTopic, TopicState
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import (

@@ -8,8 +8,8 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.catalog import Catalog, CatalogTopic, TopicState
-from exactlog.storage.data_directory_audit import audit_data_directory, decode_catalog
+from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
+from exactlog.storage.verify.data_directory import audit_data_directory, decode_catalog
 from exactlog.testing import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import FIRST_MS, ROOT, TOPIC_ID, DataDirectory, batch_of, replace_file

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from exactlog.core.deltalog.log_path import print_checkpoint_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import PACKS_OPEN_MAX
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import (

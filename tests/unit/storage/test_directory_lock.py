@@ -8,12 +8,12 @@ import sys
 import pytest
 
 from exactlog.core.model.errors import DirectoryLockedError
-from exactlog.storage.directory_lock import DirectoryLock
+from exactlog.storage.fs.directory_lock import DirectoryLock
 from tests.support.descriptors import open_descriptors
 
 HOLD = """
 import sys
-from exactlog.storage.directory_lock import DirectoryLock
+from exactlog.storage.fs.directory_lock import DirectoryLock
 lock = DirectoryLock(sys.argv[1])
 print("held", flush=True)
 sys.stdin.read()
@@ -21,7 +21,7 @@ sys.stdin.read()
 TRY = """
 import sys
 from exactlog.core.model.errors import DirectoryLockedError
-from exactlog.storage.directory_lock import DirectoryLock
+from exactlog.storage.fs.directory_lock import DirectoryLock
 try:
     DirectoryLock(sys.argv[1])
 except DirectoryLockedError as error:

@@ -18,7 +18,7 @@ from exactlog.storage.fault_points import (
     find,
     points,
 )
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DIRECTORY, ORDERS, TOPIC_ID, DataDirectory, batches_of

@@ -5,8 +5,8 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from exactlog.storage.files_engine import FilesEngine
-from exactlog.storage.round import GroupWrite, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.engines.port import GroupWrite, StorageRefused, Stored, SyncFailed
 from tests.support.engine_rounds import (
     DELTA_LOG,
     DIRECTORY,

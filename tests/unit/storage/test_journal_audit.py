@@ -6,13 +6,14 @@ from random import Random
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.journal_format import print_journal_name
+from exactlog.core.deltalog.commit_journal_format import print_journal_name
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage import journal_engine, overlay_filesystem
-from exactlog.storage.data_directory_audit import audit_data_directory, audit_partition
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.journal_redo import redo_journal
-from exactlog.testing.failing_filesystem import FailingFilesystem
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.fs import overlay_filesystem
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory, audit_partition
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.file_trees import files_below
 from tests.support.partitions import (

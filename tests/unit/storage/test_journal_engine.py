@@ -5,12 +5,12 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from exactlog.core.deltalog.journal_format import HEADER_BYTES, decode_file_header, print_journal_name
-from exactlog.storage import journal_engine as engine_module
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.journal_engine import JournalEngine
-from exactlog.storage.round import ForeignVersion, GroupWrite, NameRefused, StorageRefused, Stored, SyncFailed
-from exactlog.storage.whole_files import SyncFailedError
+from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, decode_file_header, print_journal_name
+from exactlog.storage.engines import commit_journal_engine as engine_module
+from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.port import ForeignVersion, GroupWrite, NameRefused, StorageRefused, Stored, SyncFailed
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.engine_rounds import (
     DELTA_LOG,

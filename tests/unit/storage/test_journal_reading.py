@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.core.deltalog.journal_format import JOURNAL_DIRECTORY, JournaledRound, print_journal_name
-from exactlog.storage import journal_reading
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.journal import Journal
-from exactlog.storage.journal_reading import count_torn_bytes
-from exactlog.storage.journal_redo import redo_journal
+from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY, JournaledRound, print_journal_name
+from exactlog.storage.engines import commit_journal_reader as journal_reading
+from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal_reader import count_torn_bytes
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.journal_rounds import end_of_rounds
 
 ROOT = "/data"

@@ -6,15 +6,15 @@ from uuid import UUID
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.journal_format import HEADER_BYTES, print_journal_name
+from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, print_journal_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage import journal_engine
-from exactlog.storage.journal_redo import redo_journal
-from exactlog.storage.round import StorageRefused
-from exactlog.storage.vacuum import vacuum
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.maintenance.vacuum import vacuum
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.file_trees import files_below
 from tests.support.journal_rounds import end_of_rounds
 from tests.support.journaled_partitions import (

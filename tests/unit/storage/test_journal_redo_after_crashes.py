@@ -6,12 +6,12 @@ from random import Random
 import pytest
 
 from exactlog.core.model.ids import TopicPartition
+from exactlog.storage.engines.port import Stored, SyncFailed
 from exactlog.storage.fault_points import JOURNAL_AFTER_WRITE
-from exactlog.storage.round import Stored, SyncFailed
+from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.whole_files import SyncFailedError
-from exactlog.testing.failing_filesystem import FailingFilesystem
-from exactlog.testing.ordered_failures import Crashed
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.journaled_partitions import (
     CONFIG,
     commit_path,

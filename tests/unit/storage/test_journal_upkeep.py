@@ -6,15 +6,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from exactlog.core.deltalog.journal_format import print_journal_name
+from exactlog.core.deltalog.commit_journal_format import print_journal_name
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.record.batch_format import decode_header
-from exactlog.storage import journal_engine, journal_remainder
-from exactlog.storage.journal_upkeep import FILE_AGE_MS_MAX, JournalUpkeep
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.engines import commit_journal_carryover as journal_remainder
+from exactlog.storage.engines import commit_journal_engine as journal_engine
+from exactlog.storage.group_commit.commit_journal_cleaner import FILE_AGE_MS_MAX, JournalUpkeep
+from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.settings import FlushMode
-from exactlog.testing.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.partitions import (
     JOURNAL,
     ORDERS,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
-from exactlog.storage.leftovers import remove_temporary, sweep_leftovers
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.segment import SegmentFiles
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.recovery.stray_files import remove_temporary, sweep_leftovers
+from exactlog.storage.segments.segment import SegmentFiles
 
 DIRECTORY = "/orders"
 TABLE = [f"{4:020d}.log", f"{8:020d}.g2.log"]

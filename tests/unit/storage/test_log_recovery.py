@@ -8,7 +8,7 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import decode_header, place
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.by_hand import put_version_in_place
 from tests.support.counting_filesystem import CountingFilesystem

@@ -10,11 +10,11 @@ from exactlog.core.deltalog.checkpoint_format import encode_checkpoint
 from exactlog.core.deltalog.commit_format import DecodedCommit, encode_commit
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.record.batch_format import decode_header, place
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.packing import PackingProgress, pack
-from exactlog.storage.table_reader import TableReader
-from exactlog.storage.vacuum import vacuum
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import PackingProgress, pack
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import checkpoint_path, commit_path, listing, packs
 from tests.support.partitions import DELTA_LOG, DIRECTORY, batch_of, copy_of

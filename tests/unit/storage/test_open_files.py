@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
-from exactlog.storage.open_files import OpenFiles
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.descriptors import open_descriptors
 

@@ -5,9 +5,9 @@ import math
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.storage.filesystem import MemoryFilesystem
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DIRECTORY, FIRST_MS, DataDirectory, batch_of
 

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.overlay_filesystem import OverlayFilesystem
-from exactlog.storage.whole_files import publish_new, replace
+from exactlog.storage.fs.atomic_write import publish_new, replace
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from tests.support.file_trees import files_below
 
 NAMES = ("a", "b", "c")

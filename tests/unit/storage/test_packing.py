@@ -9,12 +9,12 @@ import pytest
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.deltalog.version_cleanup import PackPlan
 from exactlog.core.model.errors import DamageError
-from exactlog.storage.delta_log_files import DeltaLogFiles
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import PackingProgress, find_pack, pack
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fault_points import PACK_AFTER_RENAME, PACK_BEFORE_RENAME, PACK_BEFORE_UNLINK
-from exactlog.storage.packing import PackingProgress, find_pack, pack
+from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
-from exactlog.storage.whole_files import SyncFailedError
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import (
@@ -161,7 +161,7 @@ def test_a_document_written_by_hand_becomes_a_line_of_the_same_version(filesyste
 def test_a_pack_of_any_size_is_written_in_portions(filesystem, monkeypatch):
     whole = copy_of(filesystem)
     pack_all(whole)
-    monkeypatch.setattr("exactlog.storage.pack_files._WRITE_BYTES", 1_000)
+    monkeypatch.setattr("exactlog.storage.deltalog.pack_files._WRITE_BYTES", 1_000)
     watched = CountingFilesystem(filesystem)
 
     pack_all(watched)

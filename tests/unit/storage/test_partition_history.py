@@ -10,9 +10,9 @@ from exactlog.core.deltalog.checkpoint_format import decode_checkpoint, encode_c
 from exactlog.core.deltalog.commit_format import decode_commit, encode_commit
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.log_recovery import recover
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.segment import SegmentFiles
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.recovery.log_recovery import recover
+from exactlog.storage.segments.segment import SegmentFiles
 from tests.support.partitions import (
     DELTA_LOG,
     DIRECTORY,

@@ -12,9 +12,9 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.partition_log import Appended, AppendRefused
-from exactlog.storage.round import ForeignVersion, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.port import ForeignVersion, StorageRefused, Stored, SyncFailed
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.partition.partition_log import Appended, AppendRefused
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import (
@@ -583,7 +583,7 @@ def test_other_modes_have_nothing_to_sync_later(flush_mode):
 
 @pytest.fixture(autouse=True)
 def polls_every_turn(monkeypatch):
-    monkeypatch.setattr("exactlog.storage.partition_log._RETIRE_POLL_S", 0)
+    monkeypatch.setattr("exactlog.storage.partition.partition_log._RETIRE_POLL_S", 0)
 
 
 async def some_turns():

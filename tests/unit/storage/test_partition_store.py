@@ -9,8 +9,8 @@ from exactlog.core.config.topic_configs import TopicConfig, validate_topic_confi
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import (

@@ -9,10 +9,10 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker, decode_marker_batch
-from exactlog.storage.partition_log import Appended, AppendRefused
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.partition.partition_log import Appended, AppendRefused
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.audits import put_version
 from tests.support.partitions import DIRECTORY, FIRST_MS, DataDirectory, batch_of, sequenced
 

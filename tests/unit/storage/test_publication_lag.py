@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
-from exactlog.storage import publication
+from exactlog.storage.partition import publication
 from exactlog.storage.settings import FlushMode
 from exactlog.testing import FailingFilesystem
 from tests.support.audits import commit_name

@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.storage.quiet_turn import BURST_S_MAX, QUIET_TURNS, QuietTurn
+from exactlog.storage.group_commit.linger import BURST_S_MAX, QUIET_TURNS, QuietTurn
 
 
 class StepLoop:

@@ -9,9 +9,9 @@ from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation, encode_commit
 from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import decode_header, place
-from exactlog.storage.log_recovery import recover
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.segment import SegmentFiles
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.recovery.log_recovery import recover
+from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FlushMode
 from tests.support.audits import newest_commit, put_version
 from tests.support.partitions import (

@@ -5,8 +5,8 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.removal import Retention, find_retained_start
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import (
     DELTA_LOG,

@@ -10,12 +10,12 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
-from exactlog.storage import round_committer
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.round import StorageRefused, SyncFailed
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.engines.port import StorageRefused, SyncFailed
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.group_commit import committer as round_committer
+from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.settings import FlushMode
-from exactlog.testing.failing_filesystem import FailingFilesystem
+from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import Ask, DataDirectory, ManualClock, batch_of, batches_of, decode_header, values_of
 
@@ -436,7 +436,7 @@ async def test_without_syncs_a_round_is_over_in_the_same_turn(serve, flush_mode)
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
 async def test_a_publication_the_disk_refuses_is_tried_again_and_holds_nobody_up(serve, flush_mode, monkeypatch):
-    monkeypatch.setattr("exactlog.storage.round_committer.REFUSED_RETRY_DELAY_MS", 0)
+    monkeypatch.setattr("exactlog.storage.group_commit.committer.REFUSED_RETRY_DELAY_MS", 0)
     served = serve(flush_mode)
     orders = served.make()
     engine_commit = served.disk.engine.commit

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from exactlog.storage.round_thread import RoundThread
+from exactlog.storage.group_commit.io_thread import RoundThread
 
 
 def test_work_is_done_in_order_on_one_thread_and_stopping_waits_for_it():

@@ -15,7 +15,7 @@ from exactlog.core.log.index_format import (
 from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.record_format import decode_records
-from exactlog.storage.log_reading import FoundRecord
+from exactlog.storage.segments.lookup import FoundRecord
 from tests.support.partitions import (
     DIRECTORY,
     FIRST_MS,

@@ -7,8 +7,8 @@ import pytest
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DataDirectory, ManualClock, batch_of, decode_header
 

@@ -10,12 +10,12 @@ from exactlog.core.deltalog.version_cleanup import PackPlan
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.model.limits import FINDINGS_PER_TABLE_MAX
 from exactlog.core.record.batch_format import CRC_POSITION, checksum
-from exactlog.storage.audit_findings import MEANINGS, Kind, Severity
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.packing import pack
+from exactlog.storage.deltalog.packing import pack
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_audit import audit_table
-from exactlog.storage.table_repair import StepKind
+from exactlog.storage.verify.findings import MEANINGS, Kind, Severity
+from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.repair import StepKind
 from exactlog.testing import FailingFilesystem
 from tests.architecture.tree import PROJECT
 from tests.support.audits import (

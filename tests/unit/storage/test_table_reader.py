@@ -11,9 +11,9 @@ from exactlog.core.deltalog.commit_format import DeltaCommit, Operation, decode_
 from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError, VersionUnknownError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.storage.filesystem import MemoryFilesystem, OsFilesystem
+from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader, find_tables, open_table
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import (
     DELTA_LOG,

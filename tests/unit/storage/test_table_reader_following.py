@@ -8,11 +8,11 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError, VersionUnknownError
-from exactlog.storage.delta_log_files import DeltaLogFiles
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.packing import find_pack, pack
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.packing import find_pack, pack
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import checkpoint_path, commit_path, pack_all, write_table
 from tests.support.partitions import DIRECTORY, DataDirectory, batch_of, copy_of, replace_file

@@ -9,8 +9,8 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.control_record_format import decode_marker
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
 from tests.support.audits import put_version
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DIRECTORY, DataDirectory, batch_of, replace_file

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from exactlog.core.deltalog.checkpoint_format import decode_checkpoint, encode_checkpoint
 from exactlog.core.deltalog.version_cleanup import PackPlan
-from exactlog.storage.audit_findings import make_finding, summarise
-from exactlog.storage.packing import pack
+from exactlog.storage.deltalog.packing import pack
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_repair import repair
+from exactlog.storage.verify.findings import make_finding, summarise
+from exactlog.storage.verify.repair import repair
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.audits import (
     BATCHES,

@@ -7,11 +7,11 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, InvariantError, VersionExpiredError
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fault_points import VACUUM_AFTER_UNLINK, VACUUM_BEFORE_UNLINK
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.table_reader import TableReader
-from exactlog.storage.vacuum import vacuum
-from exactlog.storage.whole_files import SyncFailedError
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import (

@@ -8,16 +8,16 @@ from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header, place
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.open_files import OpenFiles
-from exactlog.storage.segment import SegmentFiles
-from exactlog.storage.version_bytes import (
+from exactlog.storage.fs.filesystem import MemoryFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.segments.batch_scan import (
     UnusableBytesError,
     check_added_bytes,
     find_torn_batch,
     find_valid_tail,
     walk_batches,
 )
+from exactlog.storage.segments.segment import SegmentFiles
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import batch_of
 

@@ -4,8 +4,8 @@ import errno
 
 import pytest
 
-from exactlog.storage.filesystem import MemoryFilesystem
-from exactlog.storage.whole_files import SyncFailedError, publish_new, remove_tree, replace
+from exactlog.storage.fs.atomic_write import SyncFailedError, publish_new, remove_tree, replace
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 
 SYNCS = {"sync", "sync_directory"}

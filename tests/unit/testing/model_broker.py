@@ -8,7 +8,7 @@ from random import Random
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing.history_format import Batch, Place, PlaceOffset
-from exactlog.testing.workload_calls import (
+from exactlog.testing.workloads.calls import (
     AddOffsets,
     AddPartitions,
     Answer,

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from exactlog.testing import Crashed, FailingFilesystem, Operation
-from exactlog.testing.operation_log import STEPS
+from exactlog.testing.fs.operation_log import STEPS
 from tests.support.file_trees import files_below, make_directories, tree, written
 
 SEEDS = range(300)

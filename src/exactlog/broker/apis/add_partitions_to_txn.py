@@ -16,10 +16,10 @@ from functools import partial
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering, ask_shard
-from exactlog.broker.error_words import in_words_of
-from exactlog.broker.partition_lookup import closed_partitions, open_partitions
+from exactlog.broker.handling.coordinator_requests import Gathering, ask_shard
+from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode

@@ -10,7 +10,7 @@ Versions: 2 flexible.
 Not done: loggers, client metrics and groups have no configuration here: INVALID_REQUEST.
 """
 
-from exactlog.broker.config_alteration import Alteration, alter_all
+from exactlog.broker.handling.config_alteration import Alteration, alter_all
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.config_changes import replacing
 from exactlog.core.model.error_code import ErrorCode

@@ -8,9 +8,9 @@ POLICY_VIOLATION (too many partitions in one request), KAFKA_STORAGE_ERROR, TOPI
 Versions: 2 flexible.
 """
 
+from exactlog.broker.handling.topic_creation import check_is_not_internal, check_replicas
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_creation import check_is_not_internal, check_replicas
-from exactlog.broker.topic_registry import Topic
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

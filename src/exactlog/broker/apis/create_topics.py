@@ -10,14 +10,14 @@ Versions: 4 defaults for partitions and replicas; 5 the settings of the new topi
 7 its id.
 """
 
-from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_creation import (
+from exactlog.broker.handling.topic_creation import (
     check_is_not_internal,
     check_new_name,
     check_replicas,
     config_of_new_topic,
     create_topic,
 )
+from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.broker_configs import describe_broker_config
 from exactlog.core.config.topic_configs import TopicConfig, describe_topic_config
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType

@@ -12,8 +12,8 @@ Versions: 2 flexible.
 from collections import defaultdict
 from collections.abc import Coroutine
 
-from exactlog.broker.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
@@ -24,7 +24,7 @@ from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
 
 INVALID_LOW_WATERMARK = -1
 

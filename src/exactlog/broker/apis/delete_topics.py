@@ -8,9 +8,9 @@ Versions: 5 error messages; 6 by id.
 
 from collections import Counter
 
+from exactlog.broker.handling.topic_creation import check_is_not_internal
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_creation import check_is_not_internal
-from exactlog.broker.topic_registry import Topic
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

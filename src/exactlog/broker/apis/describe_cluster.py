@@ -6,7 +6,7 @@ Nobody is refused; the field of authorized operations says what whoever asks may
 Versions: 1 endpoint type (KIP-919); 2 fenced brokers (KIP-1073).
 """
 
-from exactlog.broker.authorized_operations import NOT_ASKED, cluster_authorized_operations
+from exactlog.broker.handling.authorized_operations import NOT_ASKED, cluster_authorized_operations
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_cluster import (

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering, Later, tell_decided
 from exactlog.broker.coordinator.groups import Runner
+from exactlog.broker.handling.coordinator_requests import Gathering, Later, tell_decided
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import GroupDescription

@@ -12,8 +12,8 @@ from collections import defaultdict
 from collections.abc import Coroutine, Iterable
 from pathlib import Path
 
-from exactlog.broker.partition_lookup import closed_partitions
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import closed_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
@@ -24,7 +24,7 @@ from exactlog.core.protocol.messages.describe_log_dirs import (
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
 
 MEMORY = "memory"
 UNKNOWN_BYTES = -1

@@ -8,8 +8,8 @@ LEADER_NOT_AVAILABLE.
 
 from collections.abc import Coroutine
 
-from exactlog.broker.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode

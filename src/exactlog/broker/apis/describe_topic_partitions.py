@@ -8,9 +8,9 @@ topic that is not asked for, or of a negative partition).
 
 from msgspec import Struct
 
-from exactlog.broker.authorized_operations import NOT_ASKED, authorized_operations
+from exactlog.broker.handling.authorized_operations import NOT_ASKED, authorized_operations
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_registry import Topic
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import PARTITIONS_DESCRIBED_PER_REQUEST_MAX

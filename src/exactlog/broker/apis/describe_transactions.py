@@ -12,7 +12,7 @@ from itertools import groupby
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering, read_when_committed
+from exactlog.broker.handling.coordinator_requests import Gathering, read_when_committed
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode

@@ -14,8 +14,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Final
 
-from exactlog.broker.asking import RequestWaiter
-from exactlog.broker.error_words import in_words_of
+from exactlog.broker.handling.coordinator_requests import RequestWaiter
+from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode

@@ -23,13 +23,13 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.broker.delayed_fetch import DelayedFetch, Watched
-from exactlog.broker.fetch_sessions import FetchScope, Partition, Read
-from exactlog.broker.leader_epochs import leader_epoch_error
-from exactlog.broker.partition_lookup import find_partition, open_partitions
+from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
+from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.refusal import Refusal, refuse
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_registry import Topic
+from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read
+from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.deltalog.leader_epochs import UNKNOWN_EPOCH_END
 from exactlog.core.log.fetch_session import PartitionKey
@@ -48,8 +48,8 @@ from exactlog.core.protocol.messages.fetch import (
     NodeEndpoint,
     PartitionData,
 )
-from exactlog.storage.committed_log import CommittedLog
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.committed_log import CommittedLog
+from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 

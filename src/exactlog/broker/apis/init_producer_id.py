@@ -13,8 +13,8 @@ new id; 4 PRODUCER_FENCED, before that INVALID_PRODUCER_EPOCH.
 
 import logging
 
-from exactlog.broker.asking import Later, RequestWaiter, ask_shard
-from exactlog.broker.error_words import in_words_of
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask_shard
+from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter

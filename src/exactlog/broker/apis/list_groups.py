@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering, tell_decided
+from exactlog.broker.handling.coordinator_requests import Gathering, tell_decided
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import GroupOverview
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType

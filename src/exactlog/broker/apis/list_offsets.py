@@ -15,9 +15,9 @@ import logging
 from collections import Counter
 from collections.abc import Coroutine
 
-from exactlog.broker.leader_epochs import leader_epoch_error
-from exactlog.broker.partition_lookup import closed_partitions, find_partition, open_partitions
+from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
@@ -30,8 +30,8 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from exactlog.storage.log_reading import FoundRecord
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.segments.lookup import FoundRecord
 
 _logger = logging.getLogger(__name__)
 

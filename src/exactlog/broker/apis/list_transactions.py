@@ -19,7 +19,7 @@ from exactlog.core.protocol.messages.list_transactions import (
 )
 from exactlog.core.transaction.requests import TransactionDescription
 from exactlog.core.transaction.states import TransactionState
-from exactlog.storage.waiting import until_settled
+from exactlog.storage.partition.waiters import until_settled
 
 _STATES = frozenset(state.kafka_name for state in TransactionState)
 

@@ -12,10 +12,14 @@ Versions: 0 takes an empty list as all topics; 1 null for all; 4 auto-creation c
 from collections.abc import Coroutine, Iterable
 from uuid import UUID
 
-from exactlog.broker.authorized_operations import NOT_ASKED, authorized_operations, cluster_authorized_operations
+from exactlog.broker.handling.authorized_operations import (
+    NOT_ASKED,
+    authorized_operations,
+    cluster_authorized_operations,
+)
+from exactlog.broker.handling.topic_creation import create_topic
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_creation import create_topic
-from exactlog.broker.topic_registry import Topic
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

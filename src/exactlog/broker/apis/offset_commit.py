@@ -10,8 +10,8 @@ a retention time; 6 leader epochs; 7 static members; 10 topic ids.
 
 from collections.abc import Sequence
 
-from exactlog.broker.asking import Later, RequestWaiter, ask
-from exactlog.broker.offset_lookup import OffsetsAsked
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.offset_lookup import OffsetsAsked
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, CommitRequest
 from exactlog.core.group.shard import GroupShard

@@ -13,8 +13,8 @@ from collections.abc import Set as AbstractSet
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering, Later, read_when_committed
 from exactlog.broker.coordinator.groups import Runner
+from exactlog.broker.handling.coordinator_requests import Gathering, Later, read_when_committed
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import CommittedOffset

@@ -25,17 +25,17 @@ from typing import Final, assert_never
 
 from msgspec import Struct
 
-from exactlog.broker.partition_lookup import find_partition, open_partitions
-from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topic_registry import Stopped, Topic
-from exactlog.broker.transactional_produce import (
+from exactlog.broker.handling.transactional_produce import (
     in_words_of_produce,
     refuse_transaction,
     transactional_producers,
     writer_of,
 )
+from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
+from exactlog.broker.topics.topic_registry import Stopped, Topic
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_terms import AppendTerms, Committed, Conflicted, PayloadDiffers, Superseded
+from exactlog.core.deltalog.append_conditions import AppendTerms, Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import DecodeError, InvariantError, KafkaError
@@ -53,7 +53,7 @@ from exactlog.core.protocol.messages.produce import (
 )
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
 from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
-from exactlog.storage.partition_log import Appended, AppendRefused, PartitionLog
+from exactlog.storage.partition.partition_log import Appended, AppendRefused, PartitionLog
 
 _logger = logging.getLogger(__name__)
 

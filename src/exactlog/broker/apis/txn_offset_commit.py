@@ -17,10 +17,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Later
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.coordinator.transaction_writes import Writer
-from exactlog.broker.offset_lookup import OffsetsAsked
+from exactlog.broker.handling.coordinator_requests import Later
+from exactlog.broker.handling.offset_lookup import OffsetsAsked
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, TransactionalCommitRequest
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -33,7 +33,7 @@ from exactlog.core.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from exactlog.storage.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import PartitionLog
 
 ABORTABLE_SINCE = 4
 ADDS_GROUP_SINCE = 5

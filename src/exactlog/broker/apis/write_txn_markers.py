@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.asking import Gathering
+from exactlog.broker.handling.coordinator_requests import Gathering
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import ProducerIdentity

@@ -10,7 +10,7 @@ from uuid import UUID
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import Topic, TopicRegistry
+from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -19,7 +19,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.group_commit.committer import RoundCommitter
 
 _logger = logging.getLogger(__name__)
 

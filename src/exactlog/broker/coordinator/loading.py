@@ -13,8 +13,8 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_format import BatchHeader, iter_headers
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import decode_records
-from exactlog.storage.partition_log import PartitionLog
-from exactlog.storage.waiting import until_settled
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.waiters import until_settled
 
 _READ_BYTES: Final = 1024 * 1024
 

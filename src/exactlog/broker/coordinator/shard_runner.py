@@ -20,9 +20,9 @@ from typing import Final, Generic
 
 from msgspec import Struct
 
-from exactlog.broker.coordinator.decided_records import AllForming, DecidedRecord, Forming, batches_of, encode_records
 from exactlog.broker.coordinator.machine import AnyMachine
-from exactlog.broker.coordinator.telling import NOT_TOLD, call_back, send_away, tell, waiters_of
+from exactlog.broker.coordinator.pending_records import AllForming, DecidedRecord, Forming, batches_of, encode_records
+from exactlog.broker.coordinator.waiters import NOT_TOLD, call_back, send_away, tell, waiters_of
 from exactlog.broker.timers import Timers
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import (
@@ -48,8 +48,8 @@ from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.batch_builder import build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.partition_log import Appended, AppendRefused, PartitionLog
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.partition.partition_log import Appended, AppendRefused, PartitionLog
 
 _logger = logging.getLogger(__name__)
 

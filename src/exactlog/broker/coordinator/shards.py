@@ -13,21 +13,21 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from exactlog.broker.coordinator.decided_records import AllForming, Forming
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.machine import AnyMachine
+from exactlog.broker.coordinator.pending_records import AllForming, Forming
 from exactlog.broker.coordinator.shard_runner import ShardRunner, expect_no_effect
-from exactlog.broker.partition_lookup import closed_partitions, open_partitions
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import Topic, TopicRegistry
+from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
+from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.coordinator_partition import coordinator_partition
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, InvariantError, KafkaError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.partition_log import PartitionLog
-from exactlog.storage.round_committer import RoundCommitter
+from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from exactlog.broker.timers import Timers
 from exactlog.core.model.clock import Clock
 from exactlog.core.transaction.requests import TransactionDescription
 from exactlog.core.transaction.transactions_export_format import encode_export
-from exactlog.storage.filesystem import Filesystem
-from exactlog.storage.whole_files import replace
+from exactlog.storage.fs.atomic_write import replace
+from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
 

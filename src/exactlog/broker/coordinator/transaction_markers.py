@@ -23,9 +23,9 @@ from exactlog.broker.coordinator.transaction_fault_points import (
     MARKER_AFTER_SOME,
     MARKER_BEFORE,
 )
-from exactlog.broker.partition_lookup import find_partition, open_partitions
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import TopicRegistry
+from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
@@ -35,8 +35,8 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.requests import WriteMarkers
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import PREPARE_ABORT, PREPARE_COMMIT
-from exactlog.storage.partition_log import AppendRefused, PartitionLog
-from exactlog.storage.waiting import until_settled
+from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
+from exactlog.storage.partition.waiters import until_settled
 
 _logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import LoadedShards
 from exactlog.broker.coordinator.transaction_markers import MarkerWriter
 from exactlog.broker.coordinator.transaction_writes import Held
-from exactlog.broker.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
@@ -31,8 +31,8 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX, TransactionEntry
 from exactlog.core.transaction.requests import ErrorAnswer
 from exactlog.core.transaction.shard import TransactionShard
-from exactlog.storage.partition_log import AppendRefused, PartitionLog
-from exactlog.storage.waiting import until_settled
+from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
+from exactlog.storage.partition.waiters import until_settled
 
 _logger = logging.getLogger(__name__)
 

@@ -23,8 +23,8 @@ from msgspec import Struct
 from exactlog.broker.coordinator.transaction_fault_points import ADD_AFTER_DATA, ADD_BEFORE_DATA
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
-from exactlog.storage.partition_log import PartitionLog
-from exactlog.storage.waiting import Settling
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.waiters import Settling
 
 _logger = logging.getLogger(__name__)
 

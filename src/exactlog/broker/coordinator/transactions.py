@@ -14,8 +14,8 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from exactlog.broker.coordinator.decided_records import NewestForming
 from exactlog.broker.coordinator.groups import GroupCoordinator
+from exactlog.broker.coordinator.pending_records import NewestForming
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.coordinator.transaction_fault_points import END_BEFORE_PREPARE
@@ -24,7 +24,7 @@ from exactlog.broker.coordinator.transaction_orphans import Orphans
 from exactlog.broker.coordinator.transaction_writes import Held, ToldOfAdd, TransactionWrites, Writer
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -46,8 +46,8 @@ from exactlog.core.transaction.requests import (
 )
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.timer_keys import TimeoutCheck
-from exactlog.storage.round_committer import RoundCommitter
-from exactlog.storage.waiting import Settling, WaitCallback
+from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.partition.waiters import Settling, WaitCallback
 
 _logger = logging.getLogger(__name__)
 

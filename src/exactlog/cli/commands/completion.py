@@ -3,7 +3,7 @@
 import click
 from click.shell_completion import get_completion_class
 
-from exactlog.cli.output import write_line
+from exactlog.cli.formats.output import write_line
 from exactlog.cli.settings import Command
 
 COMPLETE_VARIABLE = "_EXACTLOG_COMPLETE"

@@ -6,14 +6,14 @@ from collections.abc import AsyncIterator, Sequence
 import click
 from msgspec import Struct
 
+from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
+from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
+from exactlog.cli.arguments.offsets import ends_of, find_places, resolve
+from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.client import run_with_client
-from exactlog.cli.completion_names import complete_groups, complete_topics
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
-from exactlog.cli.isolation import ISOLATION_LEVELS, control_option, isolation_option
-from exactlog.cli.offsets import ends_of, find_places, resolve
-from exactlog.cli.output import OutputClosed, RowPrinter, flush_output
-from exactlog.cli.positions import Position, parse_position
-from exactlog.cli.records import record_printer, record_row
+from exactlog.cli.formats.output import OutputClosed, RowPrinter, flush_output
+from exactlog.cli.formats.records import record_printer, record_row
 from exactlog.cli.settings import Command, Settings
 from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition

@@ -8,17 +8,17 @@ from typing import Final
 
 import click
 
-from exactlog.cli.broker_checks import check_address, check_cluster
-from exactlog.cli.exit_codes import ExitCode
-from exactlog.cli.findings import Finding, Verdict, fail
-from exactlog.cli.machine_checks import (
+from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
+from exactlog.cli.diagnostics.findings import Finding, Verdict, fail
+from exactlog.cli.diagnostics.machine_checks import (
     check_clock,
     check_disk,
     check_open_files,
     check_packages,
     check_python,
 )
-from exactlog.cli.output import RowPrinter, cell
+from exactlog.cli.exit_codes import ExitCode
+from exactlog.cli.formats.output import RowPrinter, cell
 from exactlog.cli.settings import Command, Settings
 from exactlog.client.adapters import bootstrap_addresses, connect
 from exactlog.client.ports import ClientSettings

@@ -8,14 +8,14 @@ from typing import Final
 import click
 from msgspec import Struct
 
+from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
+from exactlog.cli.arguments.offsets import ends_of, find_places, resolve, starts_of
+from exactlog.cli.arguments.positions import Position, parse_position
+from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
-from exactlog.cli.completion_names import complete_groups, complete_topics
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.offsets import ends_of, find_places, resolve, starts_of
-from exactlog.cli.output import Row, write_line, write_object, write_rows
-from exactlog.cli.positions import Position, parse_position
+from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
-from exactlog.cli.targets import split_target
 from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.model.error_code import ErrorCode

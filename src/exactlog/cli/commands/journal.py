@@ -9,20 +9,20 @@ import msgspec
 
 from exactlog.cli.client import DEADLINE_MS, run_with_client
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.line_source import read_line_chunks
-from exactlog.cli.output import Row, RowPrinter, cell, write_object, write_rows
-from exactlog.cli.records import encode_bytes
+from exactlog.cli.formats.line_source import read_line_chunks
+from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
+from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings, split_assignment
 from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.keys import Place
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.brokers import open_brokers
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
-from exactlog.journal.parking import SkippedRecord
-from exactlog.journal.replicator import Replicator
+from exactlog.journal.log.brokers import open_brokers
+from exactlog.journal.replication.quarantine import SkippedRecord
+from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.node.clock import SystemClock

@@ -7,24 +7,24 @@ from pathlib import Path
 import click
 from msgspec import UNSET, Struct
 
+from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
+from exactlog.cli.arguments.positions import AsOfTime, AsOfVersion, parse_as_of
 from exactlog.cli.commands.log_audit import repair, verify
 from exactlog.cli.commands.log_compact import compact
 from exactlog.cli.errors import PartlyDoneError
-from exactlog.cli.isolation import ISOLATION_LEVELS, control_option, isolation_option
-from exactlog.cli.output import write_object, write_rows
-from exactlog.cli.positions import AsOfTime, AsOfVersion, parse_as_of
-from exactlog.cli.records import record_printer, record_row
+from exactlog.cli.formats.output import write_object, write_rows
+from exactlog.cli.formats.records import record_printer, record_row
 from exactlog.cli.settings import Group, Settings
 from exactlog.core.deltalog.commit_format import DeltaCommit
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.journal_redo import redo_journal
-from exactlog.storage.table_reader import TableReader, find_tables, open_table
-from exactlog.storage.vacuum import vacuum as vacuum_table
+from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.maintenance.vacuum import vacuum as vacuum_table
 
 _TABLE_COLUMNS = (
     "topic",

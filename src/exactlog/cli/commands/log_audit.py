@@ -10,18 +10,18 @@ import msgspec
 from msgspec.structs import replace
 
 from exactlog.cli.exit_codes import ExitCode
-from exactlog.cli.output import cell, encode_json, table_lines, write_line
+from exactlog.cli.formats.output import cell, encode_json, table_lines, write_line
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.model.errors import NotFoundError
-from exactlog.storage.audit_findings import AuditReport, Finding, TableReport
-from exactlog.storage.catalog import CATALOG_NAME
-from exactlog.storage.data_directory_audit import audit_data_directory, audit_partition
-from exactlog.storage.directory_lock import DirectoryLock
-from exactlog.storage.filesystem import OsFilesystem
-from exactlog.storage.journal_redo import redo_journal
-from exactlog.storage.table_repair import RepairReport, TableRepair
-from exactlog.storage.table_repair import repair as repair_found
+from exactlog.storage.catalog.catalog import CATALOG_NAME
+from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import audit_data_directory, audit_partition
+from exactlog.storage.verify.findings import AuditReport, Finding, TableReport
+from exactlog.storage.verify.repair import RepairReport, TableRepair
+from exactlog.storage.verify.repair import repair as repair_found
 
 _TABLE_COLUMNS = (
     "topic",

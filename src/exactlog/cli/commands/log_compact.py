@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from exactlog.cli.errors import PartlyDoneError
-from exactlog.cli.output import write_rows
+from exactlog.cli.formats.output import write_rows
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.model.errors import ExactlogError
 

@@ -10,15 +10,15 @@ import click
 import msgspec
 from msgspec import Struct
 
-from exactlog.cli.output import write_object, write_rows
-from exactlog.cli.positions import AsOfVersion, parse_as_of
+from exactlog.cli.arguments.positions import AsOfVersion, parse_as_of
+from exactlog.cli.formats.output import write_object, write_rows
 from exactlog.cli.settings import Group, Settings, import_command, split_assignment
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
-    from exactlog.pipeline.official_connector import Connector
-    from exactlog.pipeline.stopping import StopOnSignal
+    from exactlog.pipeline.read.kafka_connector import Connector
+    from exactlog.pipeline.spark.signals import StopOnSignal
 
 _WAREHOUSE = "spark.sql.warehouse.dir"
 _LOG_LEVELS = ("WARN", "INFO")
@@ -40,10 +40,10 @@ _TABLE_COLUMNS = (
 )
 _ELSEWHERE: Final = {
     "replicate-journal": "exactlog.cli.commands.pipeline_journal",
-    "compact": "exactlog.cli.commands.pipeline_upkeep",
-    "export-journals": "exactlog.cli.commands.pipeline_upkeep",
-    "purge-expired": "exactlog.cli.commands.pipeline_upkeep",
-    "verify": "exactlog.cli.commands.pipeline_upkeep",
+    "compact": "exactlog.cli.commands.pipeline_maintenance",
+    "export-journals": "exactlog.cli.commands.pipeline_maintenance",
+    "purge-expired": "exactlog.cli.commands.pipeline_maintenance",
+    "verify": "exactlog.cli.commands.pipeline_maintenance",
 }
 """Jobs of other modules, which are imported when they are called."""
 _EXPORT_COLUMNS = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
@@ -261,8 +261,8 @@ def copy(
 def running(settings: Settings, job: Job) -> "Iterator[tuple[SparkSession, StopOnSignal]]":
     """A session for a job, and whether it is to stop."""
     from exactlog.pipeline import session  # noqa: PLC0415  as above
-    from exactlog.pipeline.spark_session import is_running  # noqa: PLC0415
-    from exactlog.pipeline.stopping import StopOnSignal  # noqa: PLC0415
+    from exactlog.pipeline.spark.signals import StopOnSignal  # noqa: PLC0415
+    from exactlog.pipeline.spark.spark_session import is_running  # noqa: PLC0415
 
     was_running = is_running()
     settings.say("starting Spark")

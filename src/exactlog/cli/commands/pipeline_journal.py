@@ -10,7 +10,7 @@ from exactlog.cli.commands.pipeline import Job, connector_option, job_options, r
 from exactlog.cli.settings import Command, Settings
 
 if TYPE_CHECKING:
-    from exactlog.pipeline.official_connector import Connector
+    from exactlog.pipeline.read.kafka_connector import Connector
 
 _PARKED_COLUMNS = ("topic", "partition", "offset", "key_id", "reason")
 

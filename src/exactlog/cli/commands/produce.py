@@ -9,15 +9,15 @@ from msgspec import Struct
 
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
-from exactlog.cli.line_source import read_line_chunks
-from exactlog.cli.output import Row, RowPrinter, flush_output
-from exactlog.cli.records import ProducibleRecord, parse_record
+from exactlog.cli.formats.line_source import read_line_chunks
+from exactlog.cli.formats.output import Row, RowPrinter, flush_output
+from exactlog.cli.formats.records import ProducibleRecord, parse_record
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
 from exactlog.client.produced import ProducedRecord
 from exactlog.client.transactions import TransactionalProducer, TransactionPart
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord

@@ -15,7 +15,7 @@ import click
 from exactlog import __version__
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
-from exactlog.cli.output import flush_output, write_line
+from exactlog.cli.formats.output import flush_output, write_line
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError

@@ -7,10 +7,10 @@ from typing import Final
 import click
 from msgspec import Struct
 
+from exactlog.cli.arguments.completion_names import complete_topics
 from exactlog.cli.client import run_with_client
-from exactlog.cli.completion_names import complete_topics
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError
-from exactlog.cli.output import Row, write_line, write_object, write_rows
+from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings, split_assignment
 from exactlog.client.ports import (
     EARLIEST,

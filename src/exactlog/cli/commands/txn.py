@@ -7,16 +7,15 @@ from typing import Final
 import click
 from msgspec import Struct
 
+from exactlog.cli.arguments.completion_names import complete_topics, complete_transactional_ids
+from exactlog.cli.arguments.offsets import find_places
+from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.txn_abort import abort
 from exactlog.cli.commands.txn_watch import watch
-from exactlog.cli.completion_names import complete_topics, complete_transactional_ids
-from exactlog.cli.durations import parse_duration_ms
-from exactlog.cli.offsets import find_places
-from exactlog.cli.output import Row, write_line, write_object, write_rows
-from exactlog.cli.settings import Group, Settings
-from exactlog.cli.targets import split_target
-from exactlog.cli.transaction_rows import (
+from exactlog.cli.formats.durations import parse_duration_ms
+from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
+from exactlog.cli.formats.transaction_rows import (
     LIST_COLUMNS,
     list_transactions,
     now_ms,
@@ -24,6 +23,7 @@ from exactlog.cli.transaction_rows import (
     shown_transaction,
     transaction_row,
 )
+from exactlog.cli.settings import Group, Settings
 from exactlog.client.hanging_transactions import (
     WITHOUT_TRANSACTIONS,
     HeldPartition,

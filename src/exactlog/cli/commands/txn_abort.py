@@ -6,13 +6,13 @@ offset a marker is written into that partition alone: for a transaction that no 
 
 import click
 
+from exactlog.cli.arguments.completion_names import complete_transactional_ids
+from exactlog.cli.arguments.offsets import find_places
+from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
-from exactlog.cli.completion_names import complete_transactional_ids
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.offsets import find_places
-from exactlog.cli.output import Row, write_object
+from exactlog.cli.formats.output import Row, write_object
 from exactlog.cli.settings import Command, Settings
-from exactlog.cli.targets import split_target
 from exactlog.client.hanging_transactions import held_partitions, open_transactions
 from exactlog.client.ports import Client
 from exactlog.client.transactions import ONGOING

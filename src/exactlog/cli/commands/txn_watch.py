@@ -7,18 +7,18 @@ from typing import Final
 
 import click
 
+from exactlog.cli.arguments.completion_names import complete_transactional_ids
 from exactlog.cli.client import run_with_client
-from exactlog.cli.completion_names import complete_transactional_ids
-from exactlog.cli.durations import parse_duration_ms
-from exactlog.cli.output import Row, RowPrinter, cell, flush_output, is_terminal, table_lines, write_line
-from exactlog.cli.settings import Command, Settings
-from exactlog.cli.transaction_rows import (
+from exactlog.cli.formats.durations import parse_duration_ms
+from exactlog.cli.formats.output import Row, RowPrinter, cell, flush_output, is_terminal, table_lines, write_line
+from exactlog.cli.formats.transaction_rows import (
     LIST_COLUMNS,
     list_transactions,
     now_ms,
     shown_transaction,
     transaction_row,
 )
+from exactlog.cli.settings import Command, Settings
 from exactlog.client.ports import Client
 from exactlog.client.transactions import TransactionDescription
 from exactlog.core.deltalog.timestamps import format_timestamp

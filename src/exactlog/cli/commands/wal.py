@@ -9,8 +9,8 @@ import click
 
 from exactlog.cli.client import DEADLINE_MS
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.output import Row, RowPrinter, cell, write_line, write_object, write_rows
-from exactlog.cli.records import encode_bytes
+from exactlog.cli.formats.output import Row, RowPrinter, cell, write_line, write_object, write_rows
+from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings
 from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.cleaning import Cleaning

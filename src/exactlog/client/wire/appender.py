@@ -18,7 +18,7 @@ from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.refusals import as_error_code, refusal
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_terms import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     DecodeError,

@@ -16,12 +16,12 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.limits import TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
 from exactlog.core.transaction.adding import add_partitions
+from exactlog.core.transaction.deferred_requests import Parking
 from exactlog.core.transaction.draft import NO_ID_NOW, Draft
 from exactlog.core.transaction.ending import end_transaction
 from exactlog.core.transaction.entry import TransactionEntry, complete
 from exactlog.core.transaction.initialising import initialise_producer
 from exactlog.core.transaction.limits import TransactionLimits
-from exactlog.core.transaction.parking import Parking
 from exactlog.core.transaction.requests import (
     AddPartitionsRequest,
     EndRequest,

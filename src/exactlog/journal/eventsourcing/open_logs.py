@@ -28,13 +28,13 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.journal.brokers import Connect
-from exactlog.journal.closing import closing
+from exactlog.journal.blocking import WaitingJournals
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.journals import Journals
-from exactlog.journal.replicator import Replicator, ReplicatorSettings
+from exactlog.journal.log.brokers import Connect
+from exactlog.journal.log.closing import closing
+from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.settings import JournalSettings, ReadBarrier
-from exactlog.journal.waiting import WaitingJournals
 from exactlog.node.log_url import InDirectory, InMemory, log_place
 
 _log = logging.getLogger(__name__)

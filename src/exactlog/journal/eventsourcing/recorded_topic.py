@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
 from typing import Final
 
+from exactlog.journal.blocking import WaitingJournal, WaitingTransaction
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.eventsourcing.open_logs import LogShare, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
-from exactlog.journal.waiting import WaitingJournal, WaitingTransaction
 
 EVENTS: Final = "events"
 """The purpose of a recorder of the aggregates' own events."""

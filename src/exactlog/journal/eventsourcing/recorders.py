@@ -27,13 +27,13 @@ from eventsourcing.persistence import (
 )
 
 from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.journal.blocking import WaitingTransaction
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.eventsourcing.notification_format import decode_notification, encode_notification
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.eventsourcing.recorded_topic import EVENTS, NOTIFICATIONS, RESERVED, RecordedTopic
 from exactlog.journal.eventsourcing.subscription import JournalSubscription
 from exactlog.journal.transaction import PendingAppend
-from exactlog.journal.waiting import WaitingTransaction
 
 _log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
-from exactlog.journal.stores.cassandra_place import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraPlace
 from exactlog.journal.stores.errors import DriverMissingError
 
 try:

@@ -39,7 +39,7 @@ from exactlog.core.journal.rows import (
 )
 from exactlog.core.journal.segments import event_segments, head_segments
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.stores.cassandra_place import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraPlace
 from exactlog.journal.stores.cassandra_schema import CassandraSchema
 from exactlog.journal.stores.cassandra_session import CassandraSession
 from exactlog.journal.stores.cassandra_tables import (

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, unquote
 
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.cassandra_place import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraPlace
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore

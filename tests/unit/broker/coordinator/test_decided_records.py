@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
-from exactlog.broker.coordinator import decided_records
-from exactlog.broker.coordinator.decided_records import AllForming, NewestForming, batches_of, encode_records
+from exactlog.broker.coordinator import pending_records as decided_records
+from exactlog.broker.coordinator.pending_records import AllForming, NewestForming, batches_of, encode_records
 
 
 class Put(Struct, frozen=True):

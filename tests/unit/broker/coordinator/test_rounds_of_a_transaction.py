@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage import round_committer
+from exactlog.storage.group_commit import committer as round_committer
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import COMMIT, TransactionalProducer

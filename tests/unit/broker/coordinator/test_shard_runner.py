@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from exactlog.broker.coordinator import shard_runner
-from exactlog.broker.coordinator.decided_records import AllForming, NewestForming
 from exactlog.broker.coordinator.loading import load_shard
+from exactlog.broker.coordinator.pending_records import AllForming, NewestForming
 from exactlog.core.model.decisions import Answer, Decision
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
 from tests.support.partitions import DataDirectory
 from tests.support.shard_runtime import Numbers, Outcome, Put, Shard, Waiter
 

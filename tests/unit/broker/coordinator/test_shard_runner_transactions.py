@@ -7,7 +7,7 @@ from exactlog.core.model.decisions import Answer, Decision, ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.round import StorageRefused
+from exactlog.storage.engines.port import StorageRefused
 from tests.support.partitions import DataDirectory
 from tests.support.shard_runtime import Outcome, Put, Shard, Waiter
 

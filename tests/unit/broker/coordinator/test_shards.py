@@ -7,7 +7,7 @@ import pytest
 from exactlog.broker.coordinator import loading
 from exactlog.broker.coordinator.shards import LOAD_RETRY_DELAY_MS, UNASKED_LOAD_DELAY_MS, Shards
 from exactlog.broker.timers import Timers
-from exactlog.broker.topic_registry import NotOpenYet
+from exactlog.broker.topics.topic_registry import NotOpenYet
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import TopicPartition

@@ -8,7 +8,7 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.core.deltalog.journal_format import (
+from exactlog.core.deltalog.commit_journal_format import (
     ALIGNMENT,
     HEADER_BYTES,
     FileHeader,
@@ -112,7 +112,9 @@ def test_every_record_begins_at_a_multiple_of_the_alignment(written: list[Round]
 
 
 def test_the_example_of_the_page_is_what_is_written() -> None:
-    header, record = (bytes.fromhex(re.sub(r"\s", "", block)) for block in page_blocks("journal_format.md", "text"))
+    header, record = (
+        bytes.fromhex(re.sub(r"\s", "", block)) for block in page_blocks("commit_journal_format.md", "text")
+    )
     runs = (JournaledBytes("00000000000000000000.log", 0, 5, True),)
     partition = JournaledPartition("topic=orders-part=0", TOPIC_ID, runs, (JournaledCommit(1, 3),))
     example = Round(JournaledRound((partition,)), [b"bytes", b"{}\n"])

@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.transaction import parking
+from exactlog.core.transaction import deferred_requests as parking
 from exactlog.core.transaction.requests import EndRequest
 from tests.support.transaction_runtime import BILLS, ID, ORDERS, TransactionRuntime, identity
 

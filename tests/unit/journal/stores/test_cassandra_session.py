@@ -11,7 +11,7 @@ from cassandra.cluster import NoHostAvailable
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores import cassandra_session
-from exactlog.journal.stores.cassandra_place import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraPlace
 from exactlog.journal.stores.cassandra_session import TRIES_MAX, CassandraSession
 
 PLACE = CassandraPlace(contact_points=(("host", 9042),), keyspace="journal")

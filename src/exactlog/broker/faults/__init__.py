@@ -1,0 +1,1 @@
+"""Response faults that tests inject: errors, delays and dropped responses."""

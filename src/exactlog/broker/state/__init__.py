@@ -1,0 +1,1 @@
+"""In-memory state that spans requests: fetch sessions, the fetch budget and first sequences."""

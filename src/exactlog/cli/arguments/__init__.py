@@ -1,0 +1,1 @@
+"""Parsers and completion for command-line arguments."""

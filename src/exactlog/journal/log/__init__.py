@@ -1,0 +1,1 @@
+"""Access to the topics that hold the event journal's actions."""

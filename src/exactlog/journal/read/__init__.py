@@ -1,0 +1,1 @@
+"""Reads an entity by merging the store with the unreplicated tail of the log."""

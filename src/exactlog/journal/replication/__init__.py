@@ -1,0 +1,1 @@
+"""Replicates event journal topics into a store."""

@@ -1,0 +1,1 @@
+"""Spark jobs on event journals: replicate, purge, compact, export and verify."""

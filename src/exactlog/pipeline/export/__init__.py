@@ -1,0 +1,1 @@
+"""Exactly-once export of topics to Delta Lake and Parquet."""

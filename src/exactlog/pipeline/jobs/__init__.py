@@ -1,0 +1,1 @@
+"""Spark jobs on topics: copy, profile, verify, compact and WAL cleanup."""

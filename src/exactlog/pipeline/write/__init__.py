@@ -1,0 +1,1 @@
+"""The exactly-once sink: writes Spark rows to topics in one transaction."""

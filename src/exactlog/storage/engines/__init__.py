@@ -1,0 +1,1 @@
+"""Durability engines, which write and sync one group commit: the commit journal and plain files."""

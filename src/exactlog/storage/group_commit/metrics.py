@@ -1,0 +1,69 @@
+"""What is counted of rounds."""
+
+from collections.abc import Iterable, Sequence
+
+from exactlog.core.model.metrics import Registry
+from exactlog.storage.engines.port import NameRefused, PartitionWrite, StorageRefused, Stored, WriteOutcome
+
+_ROUND_SIZE_BOUNDS = [4.0**exponent for exponent in range(5, 14)]  # 1 KiB to 64 MiB
+_SYNC_SECONDS_BOUNDS = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0]
+
+
+class RoundMetrics:
+    """The counters and histograms of rounds and of what they publish."""
+
+    def __init__(self, metrics: Registry) -> None:
+        self._rounds = metrics.counter("exactlog_rounds_total", "Rounds carried out, whatever came of them.")
+        self._refused_rounds = metrics.counter(
+            "exactlog_rounds_refused_total", "Rounds that the disk refused to some partition: it is full, above all."
+        )
+        self._round_bytes = metrics.counter("exactlog_round_bytes_total", "Bytes of records written by rounds.")
+        self._round_sizes = metrics.histogram(
+            "exactlog_round_size_bytes", "Bytes of records that a round wrote.", bounds=_ROUND_SIZE_BOUNDS
+        )
+        self._sync_times = metrics.histogram(
+            "exactlog_fsync_seconds",
+            "How long a sync of record bytes took, or one of the commit journal.",
+            bounds=_SYNC_SECONDS_BOUNDS,
+        )
+        self._versions = metrics.counter("exactlog_delta_commits_total", "Delta commits published.")
+
+    def count_round(self, writes: Sequence[PartitionWrite], outcomes: Sequence[WriteOutcome]) -> None:
+        """A round has ended."""
+        size_bytes = versions = refused = 0
+        for write, outcome in zip(writes, outcomes, strict=True):
+            size_bytes += write.size_bytes
+            if write.has_documents:
+                versions += _versions_stored(write, outcome)
+            if not isinstance(outcome, Stored):
+                refused += isinstance(outcome, StorageRefused)
+        self._rounds.inc()
+        self._round_bytes.inc(size_bytes)
+        self._round_sizes.observe(size_bytes)
+        if versions:
+            self._versions.inc(versions)
+        if refused:
+            self._refused_rounds.inc()
+
+    def count_versions(self, write: PartitionWrite, outcome: WriteOutcome) -> None:
+        """A publication has ended for a partition."""
+        self._versions.inc(_versions_stored(write, outcome))
+
+    def observe_syncs(self, seconds: Iterable[float]) -> None:
+        """Syncs took so long."""
+        for each in seconds:
+            self._sync_times.observe(each)
+
+
+def _versions_stored(write: PartitionWrite, outcome: WriteOutcome) -> int:
+    match outcome:
+        case Stored():
+            stored = len(write.groups)
+        case StorageRefused(groups_stored=stored) | NameRefused(groups_stored=stored):
+            pass
+        case _:
+            stored = 0
+    count = 0
+    for group in write.groups[:stored]:
+        count += group.commit is not None
+    return count

@@ -1,0 +1,1 @@
+"""One open partition: pending writes, committed state, version publication and retention."""

@@ -1,0 +1,143 @@
+"""The head of a partition's log, which is what is decided: offsets are given, bytes wait or are on their way."""
+
+from exactlog.core.log.producer_state import ProducerEntry, ProducerStates
+from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, ProducerEpoch, ProducerId, TimestampMs
+from exactlog.core.record.batch_format import BatchHeader, decode_header, place, set_log_append_time
+from exactlog.core.record.control_record_format import TransactionMarker, build_marker
+from exactlog.storage.fs.filesystem import Buffer
+from exactlog.storage.partition.active_segment import HeadSegment
+from exactlog.storage.partition.append_outcome import Appended
+from exactlog.storage.partition.committed_log import CommittedLog
+from exactlog.storage.partition.pending_versions import PendingVersions
+from exactlog.storage.partition.write_group import Group
+from exactlog.storage.segments.segment import SegmentFiles
+from exactlog.storage.settings import LogSettings
+
+
+class LogHead:
+    """Gives batches their places and lets them join the forming group; a new one when what is decided is undone.
+
+    Attributes:
+        offset: what the next record gets.
+        producers: what the decided batches made of their producers.
+        open_group: the one that is forming; None where the next batch begins another.
+    """
+
+    __slots__ = (
+        "_directory",
+        "_files",
+        "_forming",
+        "_leader_epoch",
+        "_segment",
+        "_settings",
+        "_versions",
+        "offset",
+        "open_group",
+        "producers",
+    )
+
+    def __init__(
+        self,
+        committed: CommittedLog,
+        versions: PendingVersions,
+        settings: LogSettings,
+        *,
+        files: SegmentFiles,
+        directory: str,
+    ) -> None:
+        """Stand where `committed` does."""
+        self.offset = committed.end_offset
+        self.producers = ProducerStates(committed.producers.entries())
+        self.open_group: Group | None = None
+        self._forming: list[Group] = []
+        self._versions = versions
+        self._files = files
+        self._directory = directory
+        self._segment = HeadSegment(committed.active_segment(), settings)
+        self.apply(settings)
+
+    def apply(self, settings: LogSettings) -> None:
+        """Works under other settings of its topic from the next append on."""
+        self._settings = settings
+        self._leader_epoch = LeaderEpoch(settings.leader_epoch)
+        self._segment.apply(settings)
+
+    def append(self, header: BatchHeader, batch: memoryview, now_ms: int) -> Appended:
+        """Appends a batch of data on which all is decided.
+
+        Args:
+            header: of the batch.
+            batch: is written into: offset, epoch, and with LogAppendTime the time.
+            now_ms: the time.
+        """
+        append_time = NO_TIMESTAMP
+        if self._settings.log_append_time:
+            append_time = TimestampMs(now_ms)
+            set_log_append_time(batch, 0, timestamp_ms=append_time)
+            header = decode_header(batch)
+        base_offset = self.offset
+        placed = place(batch, header, base_offset, self._leader_epoch)
+        self._join(placed, batch, self.producers.replay(placed))
+        return Appended(base_offset, append_time)
+
+    def append_marker(
+        self, marker: TransactionMarker, producer_id: ProducerId, producer_epoch: ProducerEpoch, now_ms: int
+    ) -> tuple[Appended, int]:
+        """Appends the end of a producer's transaction, which nothing speaks against; its size in bytes as well."""
+        timestamp_ms, base_offset, append_time = TimestampMs(now_ms), self.offset, NO_TIMESTAMP
+        batch, header = build_marker(
+            marker, producer_id, producer_epoch, timestamp_ms, base_offset=base_offset, leader_epoch=self._leader_epoch
+        )
+        if self._settings.log_append_time:
+            append_time = timestamp_ms
+            set_log_append_time(batch, 0, timestamp_ms=append_time)
+            header = decode_header(batch)
+        producer, aborted = self.producers.replay_marker(header, marker)
+        group = self._join(header, batch, producer)
+        if aborted is not None:
+            group.aborted.append(aborted)
+        return Appended(base_offset, append_time), len(batch)
+
+    def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> Group:
+        """Puts a batch into the open group, or a new one; in a new segment, when it would not fit the old one."""
+        if not self._segment.has_room_for(header):
+            self.begin_segment(header.base_offset)
+        group = self.open_group
+        if group is None:
+            group = self._begin_group(header)
+        group.add(header, batch, producer)
+        group.first_undecided_offset = self.producers.first_undecided_offset
+        self._segment.position = group.end_position
+        self.offset = group.end_offset
+        return group
+
+    def _begin_group(self, header: BatchHeader) -> Group:
+        head = self._segment
+        group = Group(head.segment, position=head.position, base_offset=header.base_offset)
+        if group.is_new_segment:
+            head.begin(header)
+        self._versions.open().groups.append(group)
+        self._forming.append(group)
+        self.open_group = group
+        return group
+
+    @property
+    def is_forming(self) -> bool:
+        """Whether something waits for the next round."""
+        return bool(self._forming)
+
+    @property
+    def forming_bytes(self) -> int:
+        """How many bytes wait for the next round."""
+        return sum([group.size for group in self._forming])
+
+    def take_forming(self) -> list[Group]:
+        """What waits goes to a round: the open group, and those before it."""
+        taken, self._forming = self._forming, []
+        self.open_group = None
+        return taken
+
+    def begin_segment(self, base_offset: int) -> None:
+        """What comes next goes to a new segment."""
+        self._segment = HeadSegment(self._files.new(self._directory, base_offset=base_offset), self._settings)
+        self.open_group = None

@@ -1,0 +1,1 @@
+"""Recovery of a partition from its checkpoints, commit files and segments."""

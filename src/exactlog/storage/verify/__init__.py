@@ -1,0 +1,1 @@
+"""Verification and repair of a data directory (`exactlog log verify` and `repair`)."""

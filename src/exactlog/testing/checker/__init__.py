@@ -1,0 +1,1 @@
+"""The rules and data model behind `exactlog.testing.check`."""

@@ -1,0 +1,1 @@
+"""An in-memory file system that injects I/O errors and power cuts."""

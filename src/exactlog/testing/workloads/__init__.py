@@ -1,0 +1,1 @@
+"""The workers and requests behind `exactlog.testing.workload`."""
