@@ -1,4 +1,4 @@
-"""`docs/spark_jobs.md` does what it says: its code, from top to bottom, as one program beside a broker."""
+"""`docs/spark-jobs.md` does what it says: its code, from top to bottom, as one program beside a broker."""
 
 import pytest
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.peer
 def test_the_code_of_the_page_does_what_the_page_says(tmp_path):
     with skip_without_peer():
         require_tools("java")
-    text = (PROJECT / "docs" / "spark_jobs.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs" / "spark-jobs.md").read_text(encoding="utf-8")
     page = [block for block in blocks(text) if block.reason_not_to_run.startswith(HERE)]
     with Broker(data_dir=tmp_path / "data") as broker:
         done = run_page(page, tmp_path, broker)

@@ -14,7 +14,7 @@ VARIABLE = "EXACTLOG_COMMIT_ENGINE"
 BOTH_ENGINES = (
     "tests/bad_input/test_transaction_requests.py",
     "tests/conformance/protocol/test_answers_wait_for_durability.py",
-    "tests/conformance/protocol/test_append_terms.py",
+    "tests/conformance/protocol/test_conditional_appends.py",
     "tests/conformance/protocol/test_bad_disk.py",
     "tests/conformance/protocol/test_delete_records.py",
     "tests/conformance/protocol/test_incremental_alter_configs.py",
@@ -29,9 +29,8 @@ BOTH_ENGINES = (
     "tests/durability/test_readers_beside_a_writer.py",
     "tests/durability/test_sigkill.py",
     "tests/durability/test_transactions_killed.py",
-    "tests/seeds/test_ghost_transactions.py::test_a_ghost_is_never_seen",
-    "tests/seeds/test_seed_001",
-    "tests/seeds/test_seed_004_transactions.py",
+    "tests/conformance/protocol/test_ghost_transactions.py::test_a_ghost_is_never_seen",
+    "tests/conformance/protocol/test_transactions_end_to_end.py",
     "tests/unit/cli/test_log",
     "tests/unit/node/",
 )
@@ -43,13 +42,13 @@ Those that choose an engine themselves (`tests/contract`, the crash matrices of 
 SAME_ON_EITHER = (
     "tests/conformance/event_journal/test_journal_spec.py::test_the_answers_are_the_same_in_the_whole_matrix",
     "tests/durability/test_audit_finds_damage.py::test_every_single_bit",
-    "tests/durability/test_crash_journal.py",
+    "tests/durability/test_crash_commit_journal.py",
     "tests/durability/test_crash_matrix.py",
     "tests/durability/test_kill_matrix.py::test_deaths_one_after",
     "tests/durability/test_kill_matrix.py::test_sigkills_one_after",
     "tests/pipeline/test_sink_killed.py::test_two_hundred_micro_batches_to_apache_kafka",
     "tests/property/test_round_schedules.py",
-    "tests/unit/journal/test_long_head.py",
+    "tests/unit/journal/read/test_long_head.py",
 )
 """Long tests that `make test-long` runs once: they choose their engines themselves, or have no broker on a disk."""
 

@@ -66,8 +66,8 @@ CASES = {
         "test_marks_alone_move_the_pointer",
     ],
     "ConsumeTopic": [
-        "tests/unit/journal/test_replicator.py::test_a_store_that_fails_is_written_to_again",
-        "tests/unit/journal/test_replicator.py::test_partitions_go_from_one_replicator_to_another",
+        "tests/unit/journal/replication/test_replicator.py::test_a_store_that_fails_is_written_to_again",
+        "tests/unit/journal/replication/test_replicator.py::test_partitions_go_from_one_replicator_to_another",
     ],
     "Plugin": ["tests/conformance/event_journal/test_persistence_kit.py"],
     "Integration": ["test_the_whole_life_of_a_journal_whenever_it_is_replicated"],

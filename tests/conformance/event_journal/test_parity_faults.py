@@ -22,7 +22,11 @@ from tests.conformance.event_journal.scripts import CACHED, KEY_ID, OTHER_ID, an
 from tests.peers import PROJECT
 from tests.unit.journal.replicating import pointer_at, replicating, until
 
-UNIT, STORES, SEEDS = "tests/unit/journal/", "tests/unit/journal/stores/", "tests/seeds/test_seed_003_faults.py::"
+UNIT, STORES, SEEDS = (
+    "tests/unit/journal/",
+    "tests/unit/journal/stores/",
+    "tests/unit/core/journal/test_public_journal_faults.py::",
+)
 CONTRACT = "src/exactlog/testing/journal_store_contract/"
 FAULTS = {
     "#922": ["test_a_record_that_cannot_be_read_fails_its_journal_and_blinds_no_cache"],

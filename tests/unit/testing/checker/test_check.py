@@ -72,7 +72,9 @@ def test_every_kind_of_finding_stands_on_its_page():
 
 
 def test_every_kind_of_finding_has_a_test_by_hand():
-    tests = "".join(path.read_text() for path in Path(__file__).parent.glob("test_check_*.py"))
+    tests = "".join(
+        path.read_text() for path in Path(__file__).parent.glob("test_*.py") if path.name != "test_check.py"
+    )
 
     assert [kind for kind in check.Kind if f'"{kind}"' not in tests] == []
 

@@ -288,7 +288,7 @@ def test_two_programs_that_make_a_table_at_once_make_one(path):
         """
         import sys
         from pathlib import Path
-        from tests.unit.pipeline.test_export_targets import Delta
+        from tests.unit.pipeline.export.test_targets import Delta
         Delta().target(Path(sys.argv[1]))
         """
     )
@@ -305,7 +305,7 @@ KILLED = """
 import os, signal, sys
 from pathlib import Path
 from exactlog.pipeline import export_files, delta_export, parquet_export
-from tests.unit.pipeline.test_export_targets import Delta, Parquet, commit, upto, write
+from tests.unit.pipeline.export.test_targets import Delta, Parquet, commit, upto, write
 
 kind, path, at = {"Delta": Delta, "Parquet": Parquet}[sys.argv[1]], Path(sys.argv[2]), int(sys.argv[3])
 target = kind().target(path)
