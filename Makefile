@@ -48,28 +48,33 @@ demo-journal: $(VENV)/.run ## 4,043 aircraft as journals of events, with a store
 spark-jars: $(VENV)/.spark ## fetch the connectors of Spark to Kafka and Delta into .cache/spark-jars (needs JDK 17+, Maven)
 	@$(BIN)/python -m tests.peers.spark_jars
 
-##@ Prove
+##@ Test
 .PHONY: test
-test: static $(SPARK_CLASSES_IF_JAVA) ## everything, sampled; under 40 minutes on two cores
-	$(PYTEST) -n $(JOBS) --engine files -m both_engines $(ARGS) || test $$? -eq 5  # 5: ARGS leave none of them
-	$(PYTEST) -n $(JOBS) $(ARGS)
+test: static ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
-test-fast: static ## unit, property and architecture tests, static checks; under 3 minutes
-	$(PYTEST) -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
+test-fast: static ## static checks, and the unit, property and architecture tests of the quick tier
+	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
+
+.PHONY: test-full
+test-full: static $(SPARK_CLASSES_IF_JAVA) ## all clients, Apache Kafka, Cassandra, both engines (needs JDK 17+, Maven, Go)
+	$(PYTEST) -q -n $(JOBS) --full $(ARGS)
+	$(PYTEST) -q -n $(JOBS) --full --engine files -m both_engines $(ARGS) || test $$? -eq 5  # 5: ARGS selected none
 
 .PHONY: test-long
-test-long: static $(SPARK_CLASSES_IF_JAVA) ## the full matrices, with many more examples a property
-	HYPOTHESIS_PROFILE=ci $(PYTEST) -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
-	$(PYTEST) -n $(JOBS) --long $(ARGS)
+test-long: static $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
+	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
+	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
 .PHONY: check
-check: static ## format, lint, types, import contracts, coverage floors
+check: static ## static checks and coverage floors
 	$(PYTEST) -n $(JOBS) -q -m "not peer and not slow" --cov --cov-report= $(ARGS)
 	@$(BIN)/python tools/coverage_floors.py
 
+# mypy runs without its cache, because the cache misses a class that no longer satisfies a protocol.
 .PHONY: static
-static: $(VENV)/.dev # mypy anew each time: its cache misses a class that no longer fits a protocol
+static: $(VENV)/.dev ## formatting, lint, types and import contracts
 	$(BIN)/ruff format --check --quiet .
 	$(BIN)/ruff check --quiet .
 	$(BIN)/mypy --no-error-summary --no-incremental

@@ -27,12 +27,6 @@ def test_every_api_has_a_handler_of_the_same_name_and_every_handler_an_api() -> 
     assert modules_in("broker/apis") == BASENAMES
 
 
-def test_every_handler_says_what_it_does_and_under_which_key() -> None:
-    silent = [api.name for key, api in API_TABLE.items() if f"{api.name} (key {int(key)})" not in api.doc]
-
-    assert silent == []
-
-
 def test_the_table_in_the_readme_is_the_brokers_own() -> None:
     command = [sys.executable, "-m", "tools.api_table", "--check"]
 

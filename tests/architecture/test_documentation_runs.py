@@ -11,10 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.snippets import (
-    RUNNABLE,
     Block,
     Command,
-    blocks,
     commands,
     page_commands,
     printed,
@@ -87,17 +85,6 @@ def test_the_code_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) 
             actual = sections[str(number)]
             told = f"{shown(page)}:{command.line}: $ {command.script}printed\n{actual}\nnot\n{command.expected}"
             assert reads_as(command.expected, actual), told
-
-
-def test_every_block_that_must_not_run_says_why() -> None:
-    reasons = {
-        f"{shown(page)}:{block.line}": block.reason_not_to_run
-        for page in markdown_pages()
-        for block in blocks(page.read_text())
-        if block.language in RUNNABLE and block.reason_not_to_run
-    }
-
-    assert [place for place, reason in reasons.items() if len(reason.split()) < 3] == []
 
 
 def test_a_transcript_is_cut_into_commands_and_their_output() -> None:

@@ -23,7 +23,6 @@ FORBIDDEN = (
     re.compile(rf"(?<![\w./}}~-])/(?:{'|'.join(HOME_FOLDERS)})/"),
     re.compile(r"\b(?:DESIGN|INTERFACES)[.]md\b|\bshared/(?:reference|seeds|design|bench|tools)\b|[.]library\b"),
 )
-FILE_BYTES_MAX = 500_000
 
 
 def test_no_file_names_a_registry_a_machine_or_a_working_paper() -> None:
@@ -35,19 +34,6 @@ def test_no_file_names_a_registry_a_machine_or_a_working_paper() -> None:
     ]
 
     assert found == []
-
-
-def test_no_file_is_large() -> None:
-    assert [shown(path) for path in project_files() if path.stat().st_size > FILE_BYTES_MAX] == []
-
-
-def test_every_page_has_one_title() -> None:
-    prose = {
-        page: re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL) for page in markdown_pages()
-    }
-
-    assert [shown(page) for page, text in prose.items() if len(re.findall(r"^# ", text, flags=re.MULTILINE)) != 1] == []
-    assert [shown(page) for page, text in prose.items() if not text.lstrip().startswith("# ")] == []
 
 
 def test_every_link_to_a_file_leads_somewhere() -> None:

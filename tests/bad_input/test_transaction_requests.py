@@ -31,6 +31,8 @@ from tests.support.raw_client import RawClient, Topic, sequenced
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe
 from tests.support.transaction_steps import FLOWS, ends, no_markers, open_producer, settle, state_of
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 INVALID_REQUEST = ErrorCode.INVALID_REQUEST  # 42
 INVALID_EPOCH = ErrorCode.INVALID_PRODUCER_EPOCH  # 47

@@ -7,6 +7,8 @@ from exactlog.core.wal.region_topics import TOPIC_CONFIGS
 from exactlog.wal.ports import WriterFencedError
 from tests.contract.wal_backends import BACKENDS, backend_of, new_namespace
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 
 @pytest.fixture(params=BACKENDS)
 async def backend(request, tmp_path):

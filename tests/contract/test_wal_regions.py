@@ -9,6 +9,8 @@ from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.wal import Excluded, Included, Max, Min, RegionFenced, Wal
 from tests.contract.wal_backends import BACKENDS, backend_of, new_namespace
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 REGION = 42
 
 

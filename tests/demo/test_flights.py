@@ -12,7 +12,7 @@ from tests.peers import PROJECT
 
 MODULE = "demo.flights"
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.xdist_group("own_spark")]
 
 
 def programs_that_name(path: Path) -> list[str]:

@@ -8,6 +8,8 @@ from demo.group_reading import Committed
 from demo.story import DemoFailedError
 from exactlog.testing import Broker
 
+pytestmark = pytest.mark.xdist_group("own_spark")
+
 HOUR_MS = 3_600_000
 
 

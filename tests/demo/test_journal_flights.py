@@ -7,7 +7,7 @@ import pytest
 from tests.demo.running import run_demo
 from tests.peers.gate import in_ci
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.xdist_group("own_spark")]
 
 
 def test_every_aircraft_is_told_alike_with_and_without_its_store(tmp_path: Path) -> None:

@@ -7,6 +7,8 @@ import pytest
 
 from tests.peers import PROJECT
 
+pytestmark = pytest.mark.xdist_group("own_spark")
+
 TOLD = """
 import signal, sys
 from confluent_kafka import Producer

@@ -6,7 +6,7 @@ import pytest
 
 from tests.demo.running import run_demo
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.xdist_group("own_spark")]
 
 
 def test_every_flight_is_recovered_and_what_is_flushed_is_cleaned(tmp_path: Path) -> None:

@@ -33,6 +33,8 @@ from tests.support.partitions import (
 from tests.support.raw_client import RawClient
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 # --- every bit -------------------------------------------------------------------------------------------------
 
 
@@ -83,6 +85,7 @@ def test_any_bit_that_turns_over_is_found_in_its_file(data):
     assert name in {file for _, file in damage(filesystem)}
 
 
+@pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("log", sorted(LOGS))
 def test_every_single_bit_is_covered(log):

@@ -9,6 +9,8 @@ from tests.support.by_hand import put_version_in_place
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values
 from tests.support.watching import wait_published
 
+pytestmark = pytest.mark.both_engines
+
 
 @pytest.fixture(params=["files", "journal"])
 def engine(request):

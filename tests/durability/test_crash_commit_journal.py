@@ -25,6 +25,8 @@ from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.operation_log import STEPS
 from tests.support.partitions import ROOT, DataDirectory, batch_of, copy_of, values_of
 
+pytestmark = pytest.mark.same_on_either
+
 CONFIG = TopicConfig(segment_bytes=600, index_interval_bytes=150, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 4, "versions_keep": 3, "pack_versions": 4}
 KEYS = [TopicPartition("orders", 0), TopicPartition("orders", 1), TopicPartition("others", 0)]

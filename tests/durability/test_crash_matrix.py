@@ -39,6 +39,8 @@ from tests.support.partitions import (
     values_of,
 )
 
+pytestmark = pytest.mark.same_on_either
+
 CONFIG = TopicConfig(segment_bytes=420, index_interval_bytes=150, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 3, "versions_keep": 2, "pack_versions": 3}
 PRODUCERS = 3

@@ -7,6 +7,8 @@ from tests.support.faulty_broker import FaultyBroker
 from tests.support.idempotent_load import IdempotentLoad, consume
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 TOPIC = "orders"
 PARTITIONS = 3
 

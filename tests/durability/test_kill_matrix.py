@@ -181,6 +181,7 @@ def test_a_kill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_pa
     assert check_lives(tmp_path, how, [death], seed=death.at) == [death]
 
 
+@pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_deaths_one_after_the_other_leave_every_transaction_whole_or_not_at_all(tmp_path, seed):
@@ -286,6 +287,7 @@ def test_sigkill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_p
     assert check_served_lives(tmp_path, how, [death], seed=death.at) == [death]
 
 
+@pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_sigkills_one_after_the_other_leave_every_transaction_whole_or_not_at_all(tmp_path, seed):

@@ -11,7 +11,7 @@ from exactlog.core.model.errors import DirectoryLockedError
 from exactlog.log import open_partition
 from tests.support.idempotent_load import IdempotentLoad
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.both_engines]
 
 TOPIC = "orders"
 LOOKS = 40

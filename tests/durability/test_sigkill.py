@@ -13,7 +13,7 @@ PRODUCERS = 4
 SEGMENT_BYTES = 20_000
 """What six kills wait for is 70 kB a partition. How much more the producers get through depends on the machine."""
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.both_engines]
 
 
 def kill_again_and_again(tmp_path, *, times, flush_mode):

@@ -15,6 +15,8 @@ from tests.support.isolated_reader import COMMITTED, seen_in, values
 from tests.support.raw_client import ConnectionClosed, RawClient, Topic
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, sent_until_taken
 
+pytestmark = pytest.mark.both_engines
+
 GROUP = "readers"
 PARTITIONS = 2
 TRANSACTIONS_MAX = 2_000

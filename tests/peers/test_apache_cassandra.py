@@ -53,7 +53,7 @@ from tests.conformance.eventsourcing.test_recorders import (  # noqa: E402
 from tests.support.journal_replication import LOGS, POLLS, CrashingCoroutine, replicate, written  # noqa: E402
 from tests.unit.journal.replicating import pointer_at  # noqa: E402
 
-pytestmark = [pytest.mark.peer, pytest.mark.slow]
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("cassandra")]
 
 topics = (f"crashes-{number}" for number in itertools.count(1))
 keyspaces = (f"journal_{number}" for number in itertools.count(1))

@@ -5,7 +5,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from tests.peers.apache_kafka import ApacheKafka
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("kafka")]
 
 
 def test_a_record_sent_to_apache_kafka_comes_back(apache_kafka: ApacheKafka) -> None:

@@ -18,7 +18,7 @@ from tests.conformance.event_journal.test_journal_spec import check
 from tests.conformance.event_journal.worlds import WORLDS
 from tests.unit.journal.replicating import pointer_at, replicating
 
-pytestmark = [pytest.mark.peer, pytest.mark.slow]
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("kafka")]
 
 _numbers = itertools.count()
 UNCACHED, CACHED = JournalSettings(head_cache=False), JournalSettings()

@@ -10,7 +10,7 @@ from tests.peers import PROJECT
 from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.go_programs import build_go_program
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("kafka")]
 
 
 def test_a_program_whose_sources_did_not_change_is_not_built_again(loadgen: Path) -> None:

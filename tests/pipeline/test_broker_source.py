@@ -18,6 +18,8 @@ from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing import Broker
 from tests.support.stream_queries import StreamQuery
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 SETTINGS = ClientSettings(deadline_ms=60_000)
 
 

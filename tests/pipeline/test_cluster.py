@@ -18,7 +18,7 @@ from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows
 from tests.support.written_topics import committed_in
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
 PLACES = tuple(TopicPartition("orders", number) for number in range(6))
 JOB_SECONDS = 240

@@ -19,7 +19,7 @@ from tests.support.journal_streams import (
 from tests.support.replicated_store import rows_in
 from tests.support.spark_programs import SparkProgram
 
-pytestmark = [pytest.mark.peer, pytest.mark.slow]
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("own_spark")]
 
 TOPIC = "orders"
 PARTITIONS = 3

@@ -18,7 +18,7 @@ from tests.peers.spark_jars import spark_jars
 from tests.support.naive_reader import naive_rows
 from tests.support.transactions import BrokerWriter
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
 PROGRAM_SECONDS = 300
 

@@ -21,7 +21,7 @@ from tests.peers.toolchain import require_tools
 from tests.support.spark_programs import SparkProgram
 from tests.support.written_topics import committed_in, is_ongoing, recorded_offsets
 
-pytestmark = [pytest.mark.peer, pytest.mark.slow]
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("own_spark")]
 
 PARTITIONS = 4
 LINES = 15_000
@@ -200,6 +200,7 @@ def test_what_is_written_to_apache_kafka_while_everything_dies_equals_the_input(
         killing.check()
 
 
+@pytest.mark.same_on_either
 @pytest.mark.long
 def test_two_hundred_micro_batches_to_apache_kafka_while_everything_dies_equal_the_input(tmp_path):
     with apache_kafka_served(tmp_path) as (bootstrap, kill_broker):

@@ -19,6 +19,8 @@ from exactlog.testing import FailingFilesystem
 from tests.support.partitions import ORDERS, Ask, DataDirectory, batch_of, sequenced, state_of
 from tests.support.stepped_committer import SteppedCommitter
 
+pytestmark = pytest.mark.same_on_either
+
 WAYS = {
     "journal": {"is_journaled": True},
     "files": {},

@@ -25,6 +25,8 @@ from tests.conformance.differential.transaction import ABORT, ADDED_BEFORE, COMM
 from tests.conformance.differential.two_brokers import two_brokers
 from tests.support.raw_client import fetch_request, offsets_and_values
 
+pytestmark = pytest.mark.xdist_group("differential")
+
 LATEST = -1
 VERSION = 5
 """Of EndTxn, with an epoch for each transaction."""

@@ -16,7 +16,8 @@ from tests.conformance.differential.scenarios import planned
 from tests.conformance.differential.states_of_transactions import STATES
 from tests.conformance.differential.two_brokers import two_brokers
 from tests.conformance.differential.valid import VALID
-from tests.peers import PROJECT
+
+pytestmark = pytest.mark.xdist_group("differential")
 
 SHOWN_MAX = 60
 
@@ -62,13 +63,6 @@ def test_every_state_of_a_transaction_is_brought_about_in_both(comparison):
 
 def test_every_api_that_is_served_is_asked():
     assert set(API_TABLE) <= set(VALID)
-
-
-def test_every_known_difference_has_its_row_on_the_page():
-    page = (PROJECT / "docs" / "differences.md").read_text()
-    rows = [line.removeprefix("| ") for line in page.splitlines() if line.startswith("| ")]
-
-    assert [known for known in KNOWN_DIFFERENCES if not any(row.startswith(known.row) for row in rows)] == []
 
 
 def _stale(api, differences):

@@ -8,6 +8,8 @@ from exactlog.eos import FatalError, OutcomeUnknownError, RebalancedError, trans
 from exactlog.testing import Broker
 from tests.conformance.eos.faces import ALL, FACES, PATIENCE_S, Judge
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 
 @pytest.fixture(params=["exactlog"])
 def broker_name(request):

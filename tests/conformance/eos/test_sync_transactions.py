@@ -9,6 +9,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FencedError, transaction_sync
 from tests.conformance.eos.faces import ALL, PATIENCE_S, QUIET, ConfluentFace, Shop
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 
 @pytest.fixture(params=[ConfluentFace.name])
 def face(bootstrap):

@@ -8,6 +8,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FatalError, FencedError, RebalancedError, transaction
 from tests.conformance.eos.faces import ALL, PATIENCE_S
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 NOTHING = [-1001, -1001]
 
 

@@ -125,6 +125,7 @@ async def test_the_answers_are_the_same_in_every_world(broker, log_url, world):
     await check(broker, log_url, world)
 
 
+@pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("split", SPLITS, ids=lambda split: "+".join(str(len(group)) for group in split) or "none")
 async def test_the_answers_are_the_same_in_the_whole_matrix(broker, log_url, split):

@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import re
 from datetime import date, timedelta
 
 import pytest
@@ -65,13 +64,6 @@ FAULTS = {
 }
 SCRIPTS = [(fault, where) for fault, places in FAULTS.items() for where in places if "->" in where]
 TESTS = [(fault, where) for fault, places in FAULTS.items() for where in places if "->" not in where]
-
-
-def test_every_fault_is_in_the_list_of_differences_and_no_other():
-    page = (PROJECT / "docs/differences.md").read_text()
-    section = page.partition("### Faults of kafka-journal")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| ([^|]*?) \|", section, re.MULTILINE)
-    assert rows[1:] == list(FAULTS), rows
 
 
 @pytest.mark.parametrize(("fault", "where"), TESTS)

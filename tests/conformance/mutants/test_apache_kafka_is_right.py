@@ -6,6 +6,8 @@ from exactlog.testing import check
 from exactlog.testing.workload import Workload, run
 from exactlog.testing.workload_wire import WireSystem
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 
 @pytest.mark.peer
 @pytest.mark.parametrize("version", [1, 2])

@@ -25,6 +25,8 @@ from tests.support.raw_client import (
 from tests.support.raw_groups import commit
 from tests.support.watching import RequestCount
 
+pytestmark = pytest.mark.both_engines
+
 _producer_ids = itertools.count(1)
 
 

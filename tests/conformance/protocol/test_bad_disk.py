@@ -11,6 +11,8 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRe
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import ConnectionClosed, batch_of, offsets_and_values, sequenced
 
+pytestmark = pytest.mark.both_engines
+
 
 @pytest.fixture
 def faulty():

@@ -22,6 +22,8 @@ from tests.support.raw_client import (
 )
 from tests.support.watching import RequestCount
 
+pytestmark = pytest.mark.both_engines
+
 CREATION = 0
 """The delta version of a partition that nothing was appended to."""
 

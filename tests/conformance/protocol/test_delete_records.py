@@ -18,6 +18,8 @@ from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import BY_NAME, RawClient, Topic, batch_of, offsets_and_values, produce_request
 from tests.support.watching import RequestCount
 
+pytestmark = pytest.mark.both_engines
+
 EARLIEST = -2
 HIGH_WATERMARK = -1
 
@@ -137,6 +139,7 @@ def story(raw):
     return answers
 
 
+@pytest.mark.xdist_group("kafka")
 @pytest.mark.peer
 def test_apache_kafka_tells_the_same(raw, apache_kafka):
     with RawClient(apache_kafka.port) as apache:

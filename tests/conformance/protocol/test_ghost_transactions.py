@@ -75,6 +75,7 @@ class Story:
 LEVELS = [(FLOWS[0], 1), (FLOWS[0], 2), (FLOWS[1], 2)]
 
 
+@pytest.mark.both_engines
 @pytest.mark.slow
 @pytest.mark.parametrize(("flow", "level"), LEVELS, ids=[f"{flow} at level {level}" for flow, level in LEVELS])
 @pytest.mark.parametrize(

@@ -25,6 +25,8 @@ from tests.support.raw_admin import (
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.watching import wait_published, wait_until
 
+pytestmark = pytest.mark.both_engines
+
 EVERY_VERSION = range(2)
 EARLIEST = -2
 POLICY = "cleanup.policy"

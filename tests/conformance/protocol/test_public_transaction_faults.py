@@ -22,6 +22,8 @@ from tests.support.raw_client import ConnectionClosed, RawClient, sequenced
 from tests.support.raw_groups import fetch_offset
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe, write_marker
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 MARKERS = "txn.end.after_prepare"
 

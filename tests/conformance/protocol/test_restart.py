@@ -10,6 +10,8 @@ from exactlog.core.record.batch_format import decode_header
 from exactlog.testing import Broker
 from tests.support.raw_client import BY_NAME, RawClient, batch_of, offsets_and_values, produce_request, sequenced
 
+pytestmark = pytest.mark.both_engines
+
 LATEST, EARLIEST = -1, -2
 
 

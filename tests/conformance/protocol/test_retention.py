@@ -11,6 +11,8 @@ from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values, sequenced
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 EARLIEST = -2
 HOUR_MS = 3_600_000
 CONFIG = {

@@ -8,6 +8,8 @@ from tests.support.isolated_reader import COMMITTED, UNCOMMITTED
 from tests.support.raw_client import RawClient
 from tests.support.transactions import BrokerWriter
 
+pytestmark = pytest.mark.both_engines
+
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 SOME_TIME = 1_700_000_000_000
 

@@ -22,6 +22,8 @@ from tests.support.raw_transactions import (
     write_marker,
 )
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 LAST_COORDINATOR_EPOCH = 2**31 - 1
 

@@ -17,6 +17,8 @@ from tests.support.raw_transactions import (
     describe,
 )
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 STATE = "*__transaction_state*"
 WRITES = ("write_at",)

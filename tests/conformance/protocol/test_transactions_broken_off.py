@@ -11,6 +11,8 @@ from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 WAYS = {"journal": {"commit.engine": "journal"}, "files": {"commit.engine": "files"}, "none": {"flush.mode": "none"}}
 
 

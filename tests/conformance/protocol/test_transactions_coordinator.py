@@ -30,6 +30,8 @@ from tests.support.raw_transactions import (
     write_marker,
 )
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 NOBODY = Topic("nobody", None)
 

@@ -14,6 +14,8 @@ from tests.support.raw_transactions import COMMIT, WITHOUT_IMPLICIT_ADD, Transac
 from tests.support.transaction_steps import ENDED, state_of
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 BYTES_MAX = 100_000
 IN_FLIGHT_MAX = 64

@@ -24,6 +24,8 @@ from tests.support.raw_transactions import (
 )
 from tests.support.transaction_steps import FLOWS, ends, no_markers, open_producer, settle, state_of, visible
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 TV1, TV2 = FLOWS
 FENCED = {ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED}

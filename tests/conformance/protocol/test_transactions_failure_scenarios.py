@@ -27,6 +27,8 @@ from tests.support.transactional_clients import (
     consume,
 )
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 TV1, TV2 = FLOWS
 FENCED = {ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED}

@@ -18,6 +18,8 @@ from tests.support.raw_groups import fetch_offset
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe, produced, write_marker
 from tests.support.transaction_steps import FLOWS, all_batches, ends, open_producer, settle, state_of, visible
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 TV1, TV2 = FLOWS
 MAPPING = ErrorCode.INVALID_PRODUCER_ID_MAPPING

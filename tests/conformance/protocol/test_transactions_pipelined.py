@@ -15,6 +15,8 @@ from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import WITHOUT_IMPLICIT_ADD, TransactionalProducer, describe, produced
 from tests.support.transaction_steps import settle
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 ADD, COMMIT, ABORT = "add", True, False
 ENGINES = {

@@ -9,7 +9,7 @@ from tests.support.isolated_reader import COMMITTED, aborted_of, read_on, values
 from tests.support.raw_client import batch_of, sequenced
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, produced, sent_until_taken
 
-pytestmark = pytest.mark.usefixtures("patient_parking")
+pytestmark = [pytest.mark.usefixtures("patient_parking"), pytest.mark.both_engines]
 
 
 @pytest.fixture

@@ -31,6 +31,8 @@ from tests.support.raw_transactions import (
 from tests.support.transaction_steps import FLOWS, ends, no_markers, open_producer, settle, state_of, visible
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 TV1, TV2 = FLOWS
 

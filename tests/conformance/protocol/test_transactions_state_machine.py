@@ -27,6 +27,8 @@ from tests.support.transaction_steps import (
     visible,
 )
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 TV1, TV2 = FLOWS
 S = TransactionState

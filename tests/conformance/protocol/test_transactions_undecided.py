@@ -23,6 +23,8 @@ from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer,
 from tests.support.transaction_steps import ENDED, no_markers, state_of
 from tests.support.watching import wait_until
 
+pytestmark = pytest.mark.both_engines
+
 NONE = ErrorCode.NONE
 SHARDS = 2
 UNDECIDED = "exactlog_transactions_undecided"

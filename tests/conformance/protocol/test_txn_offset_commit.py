@@ -38,7 +38,7 @@ VERSIONS = range(7)
 ADDS_GROUP_SINCE = 5
 STABLE_SINCE = 7
 
-pytestmark = pytest.mark.usefixtures("patient_parking")
+pytestmark = [pytest.mark.usefixtures("patient_parking"), pytest.mark.both_engines]
 
 
 @pytest.fixture

@@ -34,6 +34,8 @@ from exactlog.core.protocol.messages.produce import (
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 SETTINGS = ClientSettings(deadline_ms=60_000)
 EXACTLOG = (sys.executable, "-m", "exactlog.cli.main")
 PATIENCE_S = 60

@@ -5,6 +5,8 @@ import pytest
 from exactlog.testing import Broker
 from tests.support.watching import wait_published
 
+pytestmark = pytest.mark.both_engines
+
 
 @pytest.fixture
 def partition(exactlog_broker, exactlog_topic):

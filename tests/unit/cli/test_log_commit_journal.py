@@ -8,6 +8,8 @@ from exactlog.storage.engines import commit_journal_engine as journal_engine
 from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.partitions import DataDirectory, batch_of, batches_of, values_of
 
+pytestmark = pytest.mark.both_engines
+
 SEGMENT = f"{0:020d}.log"
 JOURNALED = {"is_journaled": True, "checkpoint_interval": 3}
 

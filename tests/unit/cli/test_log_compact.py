@@ -11,6 +11,8 @@ from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.transactions import BrokerWriter
 
+pytestmark = pytest.mark.both_engines
+
 KEYED = "topic=keyed-part=0"
 COLUMNS = {
     "topic",

@@ -12,6 +12,8 @@ from exactlog.testing import Broker
 from tests.support.partitions import DataDirectory, batch_of
 from tests.support.watching import wait_published
 
+pytestmark = pytest.mark.both_engines
+
 VERSIONS = 12
 
 

@@ -9,6 +9,8 @@ from exactlog.cli.exit_codes import ExitCode
 from exactlog.testing import Broker
 from tests.support.watching import wait_published
 
+pytestmark = pytest.mark.both_engines
+
 SEGMENT = f"{0:020d}.log"
 
 

@@ -21,6 +21,8 @@ from exactlog.core.protocol.messages.produce import ProduceResponse
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.testing import Broker
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 SETTINGS = ClientSettings(deadline_ms=60_000)
 
 

@@ -14,6 +14,8 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.testing import Broker
 
+pytestmark = pytest.mark.xdist_group("kafka")
+
 SETTINGS = ClientSettings(deadline_ms=60_000)
 EAGER = MemberSettings(heartbeat_interval_ms=50)
 PARTITIONS = range(4)

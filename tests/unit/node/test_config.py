@@ -8,6 +8,8 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.node.clock import SystemClock
 from exactlog.node.config import BrokerConfig, load_config
 
+pytestmark = pytest.mark.both_engines
+
 
 @pytest.fixture
 def file(tmp_path):

@@ -12,6 +12,8 @@ from tests.support.journal_rounds import find_rounds
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values
 from tests.support.watching import wait_published, wait_until
 
+pytestmark = pytest.mark.both_engines
+
 CONFIG = {"commit.engine": "journal", "connections.max.idle.ms": 2**31 - 1, "retention.ms": -1}
 CLOSED = "topic=closed-part=0"
 

@@ -10,6 +10,8 @@ from exactlog.network.server import ListenError
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import Catalog
 
+pytestmark = pytest.mark.both_engines
+
 
 async def start_and_stop(config):
     node = Node(config)

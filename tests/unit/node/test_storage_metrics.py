@@ -7,6 +7,8 @@ from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.watching import wait_published, wait_until
 
+pytestmark = pytest.mark.both_engines
+
 SYNCS_OF_A_VERSION = {"files": 1, "journal": 2}
 """Of its segment; or of the journal, by its round and by its publication."""
 

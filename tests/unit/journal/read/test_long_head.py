@@ -23,6 +23,8 @@ from exactlog.node.clock import SystemClock
 from tests.peers import PROJECT
 from tests.unit.journal.replicating import QUICK, pointer_at, replicating
 
+pytestmark = pytest.mark.same_on_either
+
 EVENTS, EVENTS_LONG = 100_000, 5_000_000
 PER_APPEND = 100
 PRODUCED_TOGETHER = 20
