@@ -28,7 +28,7 @@ ATTEMPTS = [
 
 def named_in(*titles):
     """The APIs in the first column of the tables under these titles."""
-    page = (PROJECT / "KNOWN_GAPS.md").read_text()
+    page = (PROJECT / "docs" / "compatibility.md").read_text()
     sections = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", page, flags=re.MULTILINE | re.DOTALL))
     rows = re.findall(
         r"^\| (?!API )([A-Z]\w+(?:, \w+)*) \|", "".join(sections[title] for title in titles), flags=re.MULTILINE

@@ -81,7 +81,7 @@ def test_names_differ(exactlog_topic, exactlog_group):
 
 
 def test_the_tests_of_the_documentation_pass(run_suite):
-    page = (PROJECT / "docs" / "embedding.md").read_text()
+    page = (PROJECT / "docs" / "testing-your-app.md").read_text()
     examples = [block.text for block in blocks(page) if "def test_" in block.text]
 
     assert f"{len(examples)} passed" in run_suite("\n\n".join(examples))

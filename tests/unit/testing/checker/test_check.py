@@ -66,7 +66,7 @@ def test_a_history_that_contradicts_itself_is_refused(tmp_path, events, message)
 
 
 def test_every_kind_of_finding_stands_on_its_page():
-    page = (PROJECT / "docs" / "checking.md").read_text()
+    page = (PROJECT / "docs" / "testing-your-app.md").read_text()
 
     assert [kind for kind in check.Kind if f"| `{kind}` |" not in page] == []
 
