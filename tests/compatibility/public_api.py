@@ -1,0 +1,67 @@
+"""Lists the public interface of exactlog, one entry per line.
+
+`python -m tests.compatibility.public_api > tests/compatibility/released_api.txt` records a release.
+"""
+
+import importlib
+import inspect
+
+import click
+
+from exactlog.cli.main import cli
+from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
+from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
+
+MODULES = """
+    exactlog exactlog.client exactlog.core.model.errors exactlog.eos exactlog.journal exactlog.journal.eventsourcing
+    exactlog.log exactlog.pipeline exactlog.testing exactlog.testing.check exactlog.testing.faults
+    exactlog.testing.history exactlog.testing.journal_store_contract exactlog.testing.pytest_plugin
+    exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal
+"""
+
+
+def signature_of(value):
+    """Return the signature without annotations and with `...` for each default, or None if Python cannot find one."""
+    try:
+        parameters = inspect.signature(value).parameters.values()
+    except (TypeError, ValueError):
+        return None
+    return inspect.Signature(
+        [p.replace(annotation=p.empty, default=p.empty if p.default is p.empty else ...) for p in parameters]
+    )
+
+
+def python_entries():
+    def entry(path, value):
+        return f"python {path}{signature_of(value) or ''}".replace("Ellipsis", "...")
+
+    for module in map(importlib.import_module, MODULES.split()):
+        defined = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
+        for name in getattr(module, "__all__", [name for name in defined if not name.startswith("_")]):
+            value = getattr(module, name)
+            yield entry(f"{module.__name__}:{name}", value)
+            for base in value.__mro__ if inspect.isclass(value) else ():
+                for member in vars(base) if base.__module__.startswith("exactlog") else ():
+                    if not member.startswith("_"):
+                        found = getattr(value, member)
+                        yield entry(f"{module.__name__}:{name}.{member}", found if inspect.isroutine(found) else None)
+
+
+def command_entries(command=cli, path="command exactlog"):
+    yield path
+    for option in command.params:
+        if isinstance(option, click.Option):
+            yield from (f"{path} {flag}" for flag in (*option.opts, *option.secondary_opts))
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            yield from command_entries(command.get_command(context, name), f"{path} {name}")
+
+
+def setting_entries():
+    for kind, keys in (("broker", BROKER_CONFIG_KEYS), ("topic", TOPIC_CONFIG_KEYS)):
+        yield from (f"setting {kind} {name}" for key in keys for name in (key.name, *key.aliases))
+
+
+if __name__ == "__main__":
+    print(*sorted({*python_entries(), *command_entries(), *setting_entries()}), sep="\n")

@@ -1,0 +1,68 @@
+"""Programs keep working: everything in `released_api.txt` still exists and accepts the calls that it accepted."""
+
+import pkgutil
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.public_api import command_entries, setting_entries, signature_of
+
+RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
+
+
+def parse_signature(parameters):
+    return signature_of(eval(f"lambda {parameters}: None"))
+
+
+def rejects_an_old_call(old, new):
+    """Whether `new` rejects, or assigns to other parameters, the shortest or the longest calls that `old` accepts."""
+    named = [p for p in old.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+    for passed in (named, [p for p in named if p.default is p.empty]):
+        for by_keyword in (False, True):
+            positional = [
+                p.name
+                for p in passed
+                if p.kind is p.POSITIONAL_ONLY or (p.kind is not p.KEYWORD_ONLY and not by_keyword)
+            ]
+            try:
+                new.bind(*positional, **{p.name: None for p in passed if p.name not in positional})
+            except TypeError:
+                return True
+            if list(new.parameters)[: len(positional)] != positional:
+                return True
+    return False
+
+
+def test_released_commands_flags_and_settings_exist():
+    current = {*command_entries(), *setting_entries()}
+
+    assert [line for line in RELEASED if not line.startswith("python ") and line not in current] == []
+
+
+def test_released_python_names_exist_and_accept_the_released_calls():
+    broken = []
+    for line in RELEASED:
+        if line.startswith("python "):
+            path, has_signature, parameters = line.removeprefix("python ").partition("(")
+            current = signature_of(pkgutil.resolve_name(path))
+            if has_signature and current and rejects_an_old_call(parse_signature(parameters[:-1]), current):
+                broken.append(f"{line} is now {current}")
+
+    assert broken == []
+
+
+@pytest.mark.parametrize(
+    ("new", "is_broken"),
+    [
+        ("a, b=..., *, c=...", False),
+        ("a, b=..., d=..., *, c=..., e=...", False),
+        ("a, b=...", True),
+        ("a, b, *, c=...", True),
+        ("a, d=..., b=..., *, c=...", True),
+        ("a, *, b=..., c=...", True),
+        ("x, b=..., *, c=...", True),
+        ("a, b=..., *, c=..., d", True),
+    ],
+)
+def test_signature_comparison_allows_additions_only(new, is_broken):
+    assert rejects_an_old_call(parse_signature("a, b=..., *, c=..."), parse_signature(new)) is is_broken
