@@ -1,12 +1,15 @@
 """An event loop in a thread of its own, and twins of what is awaited: who hands work to it waits for the result."""
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+
+from exactlog.core.model.errors import ExactlogError
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -15,6 +18,12 @@ Original = TypeVar("Original")
 
 ITEMS_AT_A_TIME: Final = 100
 """Of a stream, that are fetched from the thread at once."""
+
+
+class ForkedError(ExactlogError):
+    """A blocking handle was used in a child process. Its event loop thread exists only in the parent."""
+
+    code = "forked"
 
 
 class BlockingLoop:
@@ -27,14 +36,34 @@ class BlockingLoop:
 
     def __init__(self, name: str, *, closed: Callable[[], Exception]) -> None:
         self._closed = closed
+        self._pid = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the one that started the thread.
+
+        A child must not touch the loop: the thread does not survive a fork, and the sockets still belong to the parent.
+        """
+        return os.getpid() != self._pid
+
+    def check_process(self) -> None:
+        """Raise `ForkedError` in a forked child. Call it before taking a lock that the parent may have held."""
+        if self.is_inherited:
+            raise ForkedError(
+                f"this handle ({self._thread.name}) was opened in process {self._pid} and cannot be used in its "
+                f"forked child {os.getpid()}",
+                hint="open a new handle after the fork, for example in gunicorn's post_fork hook or on Celery's "
+                "worker_process_init signal",
+            )
+
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Let a coroutine run in the thread, beside the caller. Those handed over first begin first."""
-        if self._loop.is_closed():
+        if self.is_inherited or self._loop.is_closed():
             work.close()
+            self.check_process()
             raise self._closed()
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
@@ -46,7 +75,7 @@ class BlockingLoop:
             return future.result()
         except BaseException:
             is_interrupted = future is None or not future.done()  # perhaps while it was handed over, and has begun
-            if is_interrupted and not self._loop.is_closed():
+            if is_interrupted and not self.is_inherited and not self._loop.is_closed():
                 asyncio.run_coroutine_threadsafe(_give_up(work), self._loop).result()
             raise
 
@@ -58,7 +87,8 @@ class BlockingLoop:
             while batch := self.wait(_some(items, items_at_a_time)):
                 yield from batch
         finally:
-            self.wait(_close(items))
+            if not self.is_inherited:
+                self.wait(_close(items))
 
     @contextmanager
     def within(self, block: AbstractAsyncContextManager[Item]) -> Iterator[Item]:
@@ -73,17 +103,20 @@ class BlockingLoop:
         try:
             yield item
         except BaseException as error:
-            if not self.wait(_leave(block, error)):
+            if self.is_inherited or not self.wait(_leave(block, error)):
                 raise
         else:
             self.wait(_leave(block, None))
 
     def give_up_all(self) -> None:
         """Cancel all that runs in the thread, and wait until it has ended."""
-        self.wait(_give_up_all())
+        if not self.is_inherited:
+            self.wait(_give_up_all())
 
     def close(self) -> None:
         """End the thread; what still runs in it is given up."""
+        if self.is_inherited:
+            return
         self.give_up_all()
         self.wait(self._loop.shutdown_asyncgens())
         self._loop.call_soon_threadsafe(self._loop.stop)

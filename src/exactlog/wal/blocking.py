@@ -34,7 +34,7 @@ class SyncRegion(Twin[Region[Any]]):
     @property
     def is_usable(self) -> bool:
         """See `Region`."""
-        return self.original.is_usable
+        return self.original.is_usable and not self.loop.is_inherited
 
     @property
     def is_fenced(self) -> bool:
@@ -118,7 +118,7 @@ class SyncWal:
     def close(self) -> None:
         """See `Wal`."""
         loop, self._loop = self._loop, None
-        if loop is not None:
+        if loop is not None and not loop.is_inherited:  # after a fork the regions still belong to the parent
             try:
                 loop.wait(self._wal.close())
             finally:

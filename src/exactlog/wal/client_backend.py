@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Final, Self
 
 from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, DamagedBatchError, IsolationLevel
+from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.client.transactions import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     OutcomeUnknownError,
@@ -25,7 +26,6 @@ from exactlog.wal.ports import (
     WriterFencedError,
 )
 
-_BROKERS_DEFAULT: Final = -1
 _TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000  # Kafka's transaction.max.timeout.ms
 
 
@@ -41,7 +41,8 @@ class ClientBackend:
     ) -> None:
         self._client = client
         self._transaction_timeout_ms = transaction_timeout_ms
-        self._replication_factor = _BROKERS_DEFAULT if replication_factor is None else replication_factor
+        self._replication_factor = check_replication_factor(replication_factor)
+        self._replicas_checked: set[str] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -63,6 +64,7 @@ class ClientBackend:
             await self._client.create_topic(
                 topic, partition_count=1, replication_factor=self._replication_factor, configs=configs
             )
+            self._replicas_checked.add(topic)
         except KafkaError as error:
             if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
@@ -75,6 +77,9 @@ class ClientBackend:
                 f"topic {topic} has {len(described.partitions)} partitions; that of a region has one",
                 hint="it is no topic of a region, or somebody has added partitions; use another namespace",
             )
+        if topic not in self._replicas_checked:
+            await check_replicas(self._client, topic)
+            self._replicas_checked.add(topic)
         return {config.name: config.value for config in described.configs}
 
     async def bounds(self, topic: str) -> TopicBounds:

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from typing import Any, Generic, Self, TypeVar, overload
 
 from exactlog.client.ports import ClientSettings
+from exactlog.client.replication import check_replication_factor
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced
 from exactlog.core.wal.limits import CLEAN_INTERVAL_S
@@ -57,7 +58,7 @@ class Wal(Generic[Payload]):
         self._codec = codec
         self._clean_interval_s = clean_interval_s
         self._settings = settings
-        self._replication_factor = replication_factor
+        self._replication_factor = check_replication_factor(replication_factor)
         self._backend: WalBackend | None = None
         self._regions: dict[int, Region[Payload]] = {}
         self._turns: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)

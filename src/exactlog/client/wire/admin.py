@@ -17,6 +17,7 @@ from exactlog.client.ports import (
     TopicDescription,
     TopicListing,
 )
+from exactlog.client.replication import warn_of_single_replica
 from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_refusal
 from exactlog.client.wire.connection import WireConnection
 from exactlog.client.wire.leaders import ask_leaders
@@ -150,7 +151,9 @@ class WireAdmin:
             self._check(result.error_code, what, result.error_message)
 
         await self._retry(what, attempt)
-        return await self._retry(f"wait for topic {name}", lambda: self._find_ready(name))
+        created = await self._retry(f"wait for topic {name}", lambda: self._find_ready(name))
+        warn_of_single_replica(name, created.partitions, broker_count=self._cluster.broker_count)
+        return _listing(created)
 
     async def delete_topic(self, name: str) -> None:
         """See `Admin`."""
@@ -186,7 +189,7 @@ class WireAdmin:
             self._check_topic(name, result.error_code, what, result.error_message)
 
         async def grown() -> TopicListing:
-            found = await self._find_ready(name)
+            found = _listing(await self._find_ready(name))
             if found.partition_count < partition_count:  # the news is still on its way
                 raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for the partitions of topic {name}")
             return found
@@ -278,7 +281,7 @@ class WireAdmin:
             raise topic_refusal(name, error_code)
         self._check(error_code, what, detail)
 
-    async def _find_ready(self, name: str) -> TopicListing:
+    async def _find_ready(self, name: str) -> TopicMetadata:
         """The topic, once every broker asked knows it and each of its partitions has a leader."""
         self._cluster.forget(name)
         try:
@@ -287,7 +290,7 @@ class WireAdmin:
             raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}", str(error)) from error
         if any(partition.leader_id is None for partition in topic.partitions):
             raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}")
-        return _listing(topic)
+        return topic
 
     async def _describe_configs(self, name: str) -> tuple[ConfigEntry, ...]:
         connection = await self._cluster.any_connection()

@@ -60,6 +60,11 @@ class Cluster:
         self._connecting: dict[tuple[Address, Lane], asyncio.Lock] = {}
         self._is_closed = False
 
+    @property
+    def broker_count(self) -> int:
+        """The number of brokers in the latest metadata; 0 before the first response."""
+        return len(self._brokers)
+
     # --- connections -----------------------------------------------------------------------------------------
 
     async def any_connection(self) -> WireConnection:
