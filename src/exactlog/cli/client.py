@@ -1,4 +1,4 @@
-"""What commands that talk to a broker have in common."""
+"""Runs a command's coroutine with a client connected to the broker."""
 
 import asyncio
 import contextlib
@@ -12,14 +12,14 @@ from exactlog.client.ports import Client, ClientSettings
 
 Result = TypeVar("Result")
 
-DEADLINE_MS: Final = 10_000  # somebody is waiting: longer than a slow disk takes, shorter than patience
+DEADLINE_MS: Final = 10_000  # per operation: enough for a slow disk, short enough for interactive use
 
 
 def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Result]]) -> Result:
-    """What `work` returns, given a client of the broker that the settings name; closed afterwards.
+    """Connect to the bootstrap broker, return the result of `work(client)`, and close the client.
 
     Raises:
-        ExactlogError: the address is none, or the operation failed.
+        ExactlogError: the address is invalid, or the operation failed.
     """
 
     async def run() -> Result:
@@ -35,7 +35,7 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
 
 
 def _let_termination_interrupt() -> None:
-    """SIGTERM ends a command as Ctrl-C does: in order, so that a member leaves its group."""
+    """Make SIGTERM cancel the command as Ctrl-C does, so that a consumer leaves its group cleanly."""
     task = asyncio.current_task()
     assert task is not None, "a command runs in a task"
     with contextlib.suppress(NotImplementedError, RuntimeError, ValueError):  # Windows, or not the main thread

@@ -1,4 +1,4 @@
-"""How the command line says that something went wrong: a sentence for people, one JSON line for programs."""
+"""Errors of the command line, and their output as text or as one line of JSON."""
 
 import json
 
@@ -7,38 +7,38 @@ from exactlog.core.model.errors import ExactlogError
 
 
 class InvalidUsageError(ExactlogError):
-    """A command line that cannot be carried out as it stands."""
+    """The arguments or the input are invalid."""
 
     code = "usage"
 
 
 class NotAvailableError(ExactlogError):
-    """Something that is not part of this version."""
+    """The requested feature is not supported."""
 
     code = "not-available"
 
 
 class OperatingSystemError(ExactlogError):
-    """The operating system refused something: a file that may not be read, a full disk."""
+    """An operating system call failed, for example because permission was denied or the disk is full."""
 
     code = "os-error"
 
 
 class VersionConflictError(ExactlogError):
-    """A partition is at another delta version than an append expects; nothing was appended."""
+    """The partition is not at the expected delta version. Nothing was appended."""
 
     code = "version-conflict"
     kafka_error = ErrorCode.INVALID_UPDATE_VERSION
 
 
 class PayloadDiffersError(ExactlogError):
-    """An id came before with other records; nothing was appended."""
+    """The idempotency key was already used with different records. Nothing was appended."""
 
     code = "payload-differs"
 
 
 class PartlyDoneError(ExactlogError):
-    """Some of what was asked is done, some is not; the message says which. The rest is as the cause says."""
+    """The command partly succeeded. The hint, the Kafka error and `retryable` come from the cause."""
 
     code = "partly-done"
 
@@ -49,7 +49,7 @@ class PartlyDoneError(ExactlogError):
 
 
 def error_line(error: ExactlogError) -> str:
-    """The error as one line of JSON; its schema only grows."""
+    """Format the error as one line of JSON. Keys may be added but are never removed."""
     fault = {
         "code": error.code,
         "message": str(error),
@@ -61,5 +61,5 @@ def error_line(error: ExactlogError) -> str:
 
 
 def error_text(error: ExactlogError) -> str:
-    """The error for people: what happened, and on a second line what to do next."""
+    """Format the error as text, with the hint on a second line."""
     return f"exactlog: {error}\n  {error.hint}" if error.hint else f"exactlog: {error}"

@@ -1,4 +1,4 @@
-"""Every exit code of the command line, and which error ends with which."""
+"""The exit codes of the command line, and the mapping from errors to exit codes."""
 
 from enum import IntEnum
 from typing import Final
@@ -8,7 +8,7 @@ from exactlog.core.model.errors import ExactlogError
 
 
 class ExitCode(IntEnum):
-    """What a command ends with; the numbers are stable."""
+    """Exit codes. The numbers are stable across releases."""
 
     OK = 0
     FAILED = 1
@@ -89,7 +89,7 @@ _BY_CODE: Final = {
 
 
 def exit_code_of(error: ExactlogError) -> ExitCode:
-    """What a command that ends with `error` exits with."""
+    """Return the exit code for a command that failed with `error`."""
     if error.code in _BY_CODE:
         return _BY_CODE[error.code]
     if error.kafka_error is not None and error.kafka_error in _BY_KAFKA_ERROR:

@@ -1,4 +1,4 @@
-"""The command `exactlog`: finds the command that is meant, runs it, and turns how it ends into an exit code."""
+"""The entry point of `exactlog`: runs a command and converts its outcome to an exit code."""
 
 import sys
 from collections.abc import Sequence
@@ -16,20 +16,20 @@ from exactlog.core.model.errors import ExactlogError
 COMMANDS: Final = {
     "serve": ("exactlog.cli.commands.serve", "Run a broker."),
     "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter and delete topics."),
-    "produce": ("exactlog.cli.commands.produce", "Write records from standard input."),
-    "consume": ("exactlog.cli.commands.consume", "Read records."),
+    "produce": ("exactlog.cli.commands.produce", "Write records from standard input or a file."),
+    "consume": ("exactlog.cli.commands.consume", "Read records from a topic."),
     "group": ("exactlog.cli.commands.group", "List, describe, reset and delete consumer groups."),
-    "txn": ("exactlog.cli.commands.txn", "See transactions, find those that hang, and end them."),
-    "log": ("exactlog.cli.commands.log", "Look into a data directory, without a broker."),
-    "wal": ("exactlog.cli.commands.wal", "Look at and clean the regions of a write-ahead log."),
-    "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate the journals of entities."),
-    "pipeline": ("exactlog.cli.commands.pipeline", "Run jobs on Apache Spark: export, look at, copy a log."),
-    "doctor": ("exactlog.cli.commands.doctor", "Check what a broker needs, and the one that runs."),
-    "completion": ("exactlog.cli.commands.completion", "Let a shell complete what is typed."),
+    "txn": ("exactlog.cli.commands.txn", "Inspect transactions, find hanging ones and abort them."),
+    "log": ("exactlog.cli.commands.log", "Read and maintain a data directory without a broker."),
+    "wal": ("exactlog.cli.commands.wal", "Inspect and clean the regions of a write-ahead log."),
+    "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate event journals."),
+    "pipeline": ("exactlog.cli.commands.pipeline", "Run Apache Spark jobs that export, analyze or copy a log."),
+    "doctor": ("exactlog.cli.commands.doctor", "Diagnose this machine and a running broker."),
+    "completion": ("exactlog.cli.commands.completion", "Print a shell completion script."),
 }
 
 EXAMPLES: Final = """\b
-To begin with:
+Examples:
   exactlog serve --data-dir ./data &
   exactlog topic create orders -p 3
   echo hello | exactlog produce orders
@@ -48,13 +48,13 @@ To begin with:
 @click.version_option(__version__, message="exactlog %(version)s")
 @click.pass_context
 def cli(context: click.Context) -> None:
-    """A Kafka-protocol-compatible, exactly-once event log whose storage is an ACID table."""
+    """A Kafka-compatible, exactly-once event log that stores each partition as an ACID table."""
     if context.invoked_subcommand is None:
         click.echo(context.get_help())
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line and return its exit code; `arguments` None: those of the process."""
+    """Run the command line and return its exit code. `arguments` defaults to `sys.argv[1:]`."""
     settings = Settings()
     try:
         result = cli.main(arguments, "exactlog", standalone_mode=False, obj=settings)
@@ -85,7 +85,7 @@ def _report(error: ExactlogError, settings: Settings) -> None:
 
 def _help_hint(error: click.UsageError) -> str:
     command = error.ctx.command_path if error.ctx is not None else "exactlog"
-    return f"{command} --help tells what it takes."
+    return f"Run `{command} --help` for usage."
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The options every command takes, wherever on the line they stand, and the groups that load commands when called."""
+"""The global options, accepted anywhere on the command line, and the click classes that add them."""
 
 import sys
 from collections.abc import Mapping
@@ -20,13 +20,13 @@ BOOTSTRAP_VARIABLE: Final = "EXACTLOG_BOOTSTRAP"
 
 @dataclass(slots=True)
 class Settings:
-    """What the global options say.
+    """The values of the global options.
 
     Attributes:
-        bootstrap: HOST:PORT of a broker; several with commas between them.
-        output: None: not said.
-        quiet: say nothing on standard error but errors.
-        verbose: how often -v was given.
+        bootstrap: one or more HOST:PORT addresses, separated by commas.
+        output: None if no format was requested.
+        quiet: whether to print only errors on standard error.
+        verbose: how many times -v was given.
     """
 
     bootstrap: str = BOOTSTRAP_DEFAULT
@@ -35,16 +35,16 @@ class Settings:
     verbose: int = 0
 
     def output_of_list(self) -> OutputFormat:
-        """The format for a list or a single thing: what was asked for, else a table on a terminal, else JSON."""
+        """Return the format for a list or an object. The default is a table on a terminal and JSON elsewhere."""
         return self.output or ("table" if is_terminal(sys.stdout) else "json")
 
     def output_of_records(self) -> OutputFormat:
-        """The format for a stream: what was asked for, else a table on a terminal and JSON lines elsewhere."""
+        """Return the format for a stream. The default is a table on a terminal and JSON lines elsewhere."""
         return self.output or ("table" if is_terminal(sys.stdout) else "jsonl")
 
     def start_logging(self) -> None:
-        """Let the program's logs go to standard error: warnings, with -v what it does, with -vv everything."""
-        import logging  # noqa: PLC0415  not needed to say a version
+        """Log to standard error at level WARNING, or INFO with -v, or DEBUG with -vv."""
+        import logging  # noqa: PLC0415  imported lazily to keep startup fast
 
         logging.basicConfig(
             level=(logging.WARNING, logging.INFO, logging.DEBUG)[min(self.verbose, 2)],
@@ -53,13 +53,13 @@ class Settings:
         )
 
     def say(self, line: str) -> None:
-        """Tell a person something, on standard error, unless asked to be quiet."""
+        """Print a message on standard error, unless `--quiet` was given."""
         if not self.quiet:
             click.echo(line, err=True)
 
 
 def global_options(*, is_root: bool) -> list[click.Parameter]:
-    """The options, new ones for every command; only the root looks at the environment, so that a flag always wins."""
+    """Create the global options for one command. Only the root reads the environment, so a flag always wins."""
     return [
         click.Option(
             ["-b", "--bootstrap"],
@@ -67,32 +67,46 @@ def global_options(*, is_root: bool) -> list[click.Parameter]:
             envvar=BOOTSTRAP_VARIABLE if is_root else None,
             callback=_store,
             expose_value=False,
-            help=f"The broker; {BOOTSTRAP_DEFAULT} by default, or ${BOOTSTRAP_VARIABLE}.",
+            help=f"Broker address. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}.",
         ),
         click.Option(
             ["-o", "--output"],
             type=click.Choice(["table", "json", "jsonl"]),
             callback=_store,
             expose_value=False,
-            help="The format; by default a table on a terminal, else JSON.",
+            help="Output format. Default: table on a terminal, otherwise JSON.",
         ),
         click.Option(
-            ["--json", "output"], flag_value="json", default=None, callback=_store, expose_value=False, help="-o json."
+            ["--json", "output"],
+            flag_value="json",
+            default=None,
+            callback=_store,
+            expose_value=False,
+            help="Same as -o json.",
         ),
         click.Option(
-            ["-q", "--quiet"], flag_value=True, default=None, callback=_store, expose_value=False, help="Only errors."
+            ["-q", "--quiet"],
+            flag_value=True,
+            default=None,
+            callback=_store,
+            expose_value=False,
+            help="Print only errors on standard error.",
         ),
         click.Option(
-            ["-v", "--verbose"], count=True, callback=_store, expose_value=False, help="Say more; twice: still more."
+            ["-v", "--verbose"],
+            count=True,
+            callback=_store,
+            expose_value=False,
+            help="Log progress; -vv adds debug messages.",
         ),
     ]
 
 
 def split_assignment(assignment: str) -> tuple[str, str]:
-    """Key and value of `key=value`.
+    """Split `key=value` into the key and the value.
 
     Raises:
-        InvalidUsageError: there is no `=`, or nothing before it.
+        InvalidUsageError: the `=` or the key is missing.
     """
     name, equals, value = assignment.partition("=")
     if not equals or not name.strip():
@@ -101,7 +115,7 @@ def split_assignment(assignment: str) -> tuple[str, str]:
 
 
 class Command(click.Command):
-    """A command that takes the global options as well as its own; its own win where they are spelled the same."""
+    """A command that also accepts the global options. Its own option wins if both have the same name."""
 
     def __init__(self, *args: object, **kwargs: object) -> None:
         super().__init__(*args, **kwargs)  # type: ignore[arg-type]
@@ -109,7 +123,7 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """A group that takes the global options; its commands do too. To name none of them is wrong usage."""
+    """A group whose commands accept the global options. Omitting the subcommand is a usage error."""
 
     command_class = Command
 
@@ -120,7 +134,7 @@ class Group(click.Group):
 
 
 class LazyGroup(click.Group):
-    """The root: it knows of each command its module and what to say of it, and imports only the one that is called."""
+    """The root group. It imports only the command that is invoked, to keep startup fast."""
 
     def __init__(self, *args: object, lazy: Mapping[str, tuple[str, str]], **kwargs: object) -> None:
         super().__init__(*args, **kwargs)  # type: ignore[arg-type]
@@ -128,8 +142,8 @@ class LazyGroup(click.Group):
         _add_global_options(self, is_root=True)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
-        """The commands and options that begin so, without importing any command."""
-        from click.shell_completion import CompletionItem  # noqa: PLC0415  only who completes pays for it
+        """Complete command and option names without importing any command."""
+        from click.shell_completion import CompletionItem  # noqa: PLC0415  needed only for completion
 
         commands = [
             CompletionItem(name, help=explanation)
@@ -139,24 +153,24 @@ class LazyGroup(click.Group):
         return commands + click.Command.shell_complete(self, ctx, incomplete)
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002  click's signature
-        """The names of all commands, in the order they are listed."""
+        """Return the command names in help order."""
         return list(self._lazy)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002  click's signature
-        """The command, imported now."""
+        """Import and return the command, or return None for an unknown name."""
         if cmd_name not in self._lazy:
             return None
         module, _ = self._lazy[cmd_name]
         return import_command(module, cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        """The commands as help lists them, without importing any."""
+        """Write the command list of `--help` without importing any command."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, explanation) for name, (_, explanation) in self._lazy.items()])
 
 
 def import_command(module: str, name: str) -> click.Command:
-    """The command of this name, imported now: a module has it under its name as Python writes that."""
+    """Import a command from its module, where hyphens in its name are underscores."""
     command = getattr(import_module(module), name.replace("-", "_"))
     assert isinstance(command, click.Command)
     return command

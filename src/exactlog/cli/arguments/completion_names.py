@@ -1,4 +1,4 @@
-"""Names of topics, groups and transactions for the shell that completes them, if the broker answers at once."""
+"""Shell completion of topic names, group ids and transactional ids, fetched from the broker with a short timeout."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Final
@@ -10,11 +10,11 @@ from exactlog.cli.settings import Settings
 if TYPE_CHECKING:
     from exactlog.client.ports import Client
 
-PATIENCE_MS: Final = 200  # somebody waits with a finger on the key
+PATIENCE_MS: Final = 200  # short, because the user is waiting at the prompt
 
 
 def complete_topics(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
-    """The topics whose names begin so; none when no broker answers."""
+    """Return the topic names that start with `incomplete`, or nothing if the broker is unreachable."""
 
     async def names(client: "Client") -> Iterable[str]:
         return [topic.name for topic in await client.list_topics()]
@@ -23,7 +23,7 @@ def complete_topics(context: click.Context, parameter: click.Parameter, incomple
 
 
 def complete_groups(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
-    """The groups whose names begin so; none when no broker answers."""
+    """Return the group ids that start with `incomplete`, or nothing if the broker is unreachable."""
 
     async def names(client: "Client") -> Iterable[str]:
         return [group.group_id for group in await client.list_groups()]
@@ -36,7 +36,7 @@ def complete_transactional_ids(
     parameter: click.Parameter,  # noqa: ARG001
     incomplete: str,
 ) -> list[str]:
-    """The transactional ids that begin so; none when no broker answers."""
+    """Return the transactional ids that start with `incomplete`, or nothing if the broker is unreachable."""
 
     async def names(client: "Client") -> Iterable[str]:
         return [listing.transactional_id for listing in await client.list_transactions()]
@@ -47,7 +47,7 @@ def complete_transactional_ids(
 def _names_that_begin(
     incomplete: str, context: click.Context, names: "Callable[[Client], Awaitable[Iterable[str]]]"
 ) -> list[str]:
-    import asyncio  # noqa: PLC0415  only who asks for names pays for a client
+    import asyncio  # noqa: PLC0415  imported lazily to keep startup fast
 
     from exactlog.client.adapters import connect  # noqa: PLC0415
     from exactlog.client.ports import ClientSettings  # noqa: PLC0415
@@ -62,5 +62,5 @@ def _names_that_begin(
     try:
         found = asyncio.run(ask())
     except (ExactlogError, OSError):
-        return []  # a line that is being typed is no place for an error
+        return []  # an error message would garble the line being typed
     return [name for name in found if name.startswith(incomplete)]

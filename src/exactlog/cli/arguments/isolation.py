@@ -1,4 +1,4 @@
-"""What commands that read records say of transactions."""
+"""The `--isolation` and `--control` options of the commands that read records."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ isolation_option = click.option(
     type=click.Choice(list(ISOLATION_LEVELS)),
     default="read_committed",
     show_default=True,
-    help="Whether records of transactions that are open or aborted are left out.",
+    help="read_committed hides records of open and aborted transactions.",
 )
 
-control_option = click.option("--control", is_flag=True, help="Print transaction markers too.")
+control_option = click.option("--control", is_flag=True, help="Also print transaction markers.")

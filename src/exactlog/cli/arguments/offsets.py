@@ -1,4 +1,4 @@
-"""Places in a topic, as offsets of its partitions."""
+"""Resolves command-line positions to partition offsets."""
 
 from collections.abc import Collection, Mapping
 
@@ -9,37 +9,38 @@ from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
 async def find_places(client: Client, topic: str, partitions: Collection[int]) -> list[TopicPartition]:
-    """These partitions of a topic; none named: all of them.
+    """Return the given partitions of a topic, or all of them if `partitions` is empty.
 
     Raises:
-        NotFoundError: there is no such topic, or it has no such partition.
+        NotFoundError: the topic or one of the partitions does not exist.
     """
     described = await client.describe_topic(topic)
     known = [partition.partition for partition in described.partitions]
     for partition in partitions:
         if partition not in known:
             raise NotFoundError(
-                f"topic {topic} has no partition {partition}", hint=f"It has {len(known)}, counted from 0."
+                f"topic {topic} has no partition {partition}",
+                hint=f"The topic has {len(known)} partition(s), numbered from 0.",
             )
     return [TopicPartition(topic, partition) for partition in partitions or known]
 
 
 async def starts_of(client: Client, places: Collection[TopicPartition]) -> dict[TopicPartition, Offset]:
-    """The offset of the first record that each partition still has."""
+    """Return the log start offset of each partition."""
     return await _offsets_at(client, EARLIEST, places)
 
 
 async def ends_of(
     client: Client, places: Collection[TopicPartition], *, isolation: IsolationLevel
 ) -> dict[TopicPartition, Offset]:
-    """The offset behind the last record that can be read of each partition."""
+    """Return the offset after the last readable record of each partition."""
     return await _offsets_at(client, LATEST, places, isolation=isolation)
 
 
 async def resolve(
     client: Client, position: Position, ends: Mapping[TopicPartition, Offset]
 ) -> dict[TopicPartition, Offset]:
-    """The offset that a position is in each partition; `ends` are where they end now."""
+    """Return the offset of `position` in each partition, given the partitions' current end offsets."""
     match position:
         case Start():
             return await starts_of(client, ends)

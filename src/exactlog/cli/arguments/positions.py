@@ -1,4 +1,4 @@
-"""Places in a topic and points in its history, as the command line spells them."""
+"""Parses positions in a topic (`--from`, `--to`) and points in its history (`--as-of`)."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -14,37 +14,39 @@ OFFSET_MAX: Final = 2**63 - 1
 
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_TIME_HINT: Final = "Write @-1h30m, @2026-11-27T10:00:00Z, or @ and milliseconds since 1970."
+_TIME_HINT: Final = (
+    "Use a relative time (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z) or epoch milliseconds (@1795773600000)."
+)
 
 
 class Start(Struct, frozen=True):
-    """The first record there still is."""
+    """The log start offset."""
 
 
 class End(Struct, frozen=True):
-    """Behind the last record."""
+    """The offset after the last record."""
 
 
 class AtOffset(Struct, frozen=True):
-    """An offset."""
+    """An explicit offset."""
 
     offset: Offset
 
 
 class AtTime(Struct, frozen=True):
-    """The first record that is not older."""
+    """The first record with this timestamp or a later one."""
 
     timestamp_ms: TimestampMs
 
 
 class AsOfVersion(Struct, frozen=True):
-    """The table as one delta version left it."""
+    """The table at a delta version."""
 
     version: DeltaVersion
 
 
 class AsOfTime(Struct, frozen=True):
-    """The table as it was at a time."""
+    """The table at a point in time."""
 
     timestamp_ms: TimestampMs
 
@@ -53,32 +55,32 @@ Position = Start | End | AtOffset | AtTime
 
 
 def parse_position(text: str, *, now_ms: TimestampMs) -> Position:
-    """The place that `start`, `end`, an offset, or `@` with a time (`@-1h`: an hour before now) stands for.
+    """Parse `start`, `end`, an offset, or `@TIME` (for example `@-1h`, one hour ago).
 
     Raises:
-        InvalidUsageError: it is none of these.
+        InvalidUsageError: the text has none of these forms.
     """
     if text in {"start", "end"}:
         return Start() if text == "start" else End()
     if text.startswith("@"):
         return AtTime(_parse_time(text[1:], text, now_ms=now_ms))
     return AtOffset(
-        Offset(_parse_number(text, f"{text!r} is no place in a topic", "Write start, end, an offset or @time."))
+        Offset(_parse_number(text, f"{text!r} is not a valid position", "Use start, end, an offset or @TIME."))
     )
 
 
 def parse_as_of(text: str) -> AsOfVersion | AsOfTime:
-    """The delta version, or the time in RFC 3339, that `text` stands for.
+    """Parse a delta version number or an RFC 3339 timestamp.
 
     Raises:
-        InvalidUsageError: it is neither.
+        InvalidUsageError: the text is neither.
     """
     if _DIGITS.fullmatch(text):
         return AsOfVersion(DeltaVersion(int(text)))
     timestamp_ms = _parse_instant(text)
     if timestamp_ms is None:
         raise InvalidUsageError(
-            f"{text!r} is neither a version nor a time", hint="Write for example 17 or 2026-11-27T10:00:00Z."
+            f"{text!r} is not a version number or a timestamp", hint="Examples: 17, 2026-11-27T10:00:00Z."
         )
     return AsOfTime(timestamp_ms)
 
@@ -87,15 +89,15 @@ def _parse_time(time: str, text: str, *, now_ms: TimestampMs) -> TimestampMs:
     if time.startswith("-") and is_duration(time[1:]):
         return TimestampMs(max(0, now_ms - parse_duration_ms(time[1:])))
     if time.isascii() and time.isdigit():
-        return TimestampMs(_parse_number(time, f"{text!r} is no time", _TIME_HINT))
+        return TimestampMs(_parse_number(time, f"{text!r} is not a valid time", _TIME_HINT))
     timestamp_ms = _parse_instant(time)
     if timestamp_ms is None:
-        raise InvalidUsageError(f"{text!r} is no time", hint=_TIME_HINT)
+        raise InvalidUsageError(f"{text!r} is not a valid time", hint=_TIME_HINT)
     return timestamp_ms
 
 
 def _parse_instant(text: str) -> TimestampMs | None:
-    """The instant of an RFC 3339 text; one without a zone is taken for UTC."""
+    """Parse an RFC 3339 timestamp (UTC if it has no zone). Return None if it is invalid or before 1970."""
     try:
         instant = datetime.fromisoformat(text)
     except ValueError:

@@ -1,13 +1,13 @@
-"""Topics and partitions, as the command line spells them."""
+"""Parses `TOPIC[:PARTITION]` arguments."""
 
 from exactlog.cli.errors import InvalidUsageError
 
 
 def split_target(target: str) -> tuple[str, int | None]:
-    """The topic and the partition that `TOPIC` or `TOPIC:PARTITION` names; None: all of them.
+    """Split `TOPIC` or `TOPIC:PARTITION`. The partition is None if it was not given.
 
     Raises:
-        InvalidUsageError: the partition is no number.
+        InvalidUsageError: the partition is not a number.
     """
     topic, colon, partition = target.partition(":")
     if colon and not (partition.isascii() and partition.isdigit()):

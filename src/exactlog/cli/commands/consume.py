@@ -1,4 +1,4 @@
-"""`exactlog consume`: read records of a topic."""
+"""`exactlog consume`: read records from a topic."""
 
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -20,14 +20,13 @@ from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
 class Extent(Struct, frozen=True):
-    """What is to be read.
+    """The records to read.
 
     Attributes:
-        partitions: of the topic; none: all of them.
-        start: where to begin.
-        end: where to stop; None: nowhere when following, else at the ends the partitions have now.
-        count_max: how many records to read; None: all.
-        is_followed: whether to wait for records to come.
+        partitions: empty means all partitions of the topic.
+        end: where to stop. None means the current end offsets, or never when following.
+        count_max: the maximum number of records, or None for no limit.
+        is_followed: whether to wait for new records.
     """
 
     topic: str
@@ -42,19 +41,35 @@ class Extent(Struct, frozen=True):
 
 @click.command(cls=Command)
 @click.argument("topic", shell_complete=complete_topics)
-@click.option("-p", "--partition", "partitions", type=click.IntRange(0), multiple=True, help="All by default.")
-@click.option("--from", "start", default="start", help="start (default), end, an offset, or @TIME.", metavar="PLACE")
 @click.option(
-    "--to", "end", help="Where to stop: end, an offset, or @TIME; the ends of now by default.", metavar="PLACE"
+    "-p",
+    "--partition",
+    "partitions",
+    type=click.IntRange(0),
+    multiple=True,
+    help="Partition to read; repeatable. Default: all.",
 )
-@click.option("-n", "--count", "count_max", type=click.IntRange(1), help="Stop after so many records.")
-@click.option("-f", "--follow", is_flag=True, help="Do not stop at the ends: wait for more.")
+@click.option(
+    "--from",
+    "start",
+    default="start",
+    help="Where to start: start (default), end, an offset or @TIME.",
+    metavar="PLACE",
+)
+@click.option(
+    "--to", "end", help="Where to stop (exclusive): end, an offset or @TIME. Default: the current end.", metavar="PLACE"
+)
+@click.option("-n", "--count", "count_max", type=click.IntRange(1), help="Stop after this many records.")
+@click.option("-f", "--follow", is_flag=True, help="Keep waiting for new records.")
 @isolation_option
 @control_option
 @click.option(
-    "-g", "--group", shell_complete=complete_groups, help="Read on where this group is, share with its other members."
+    "-g",
+    "--group",
+    shell_complete=complete_groups,
+    help="Join this consumer group and resume from its committed offsets.",
 )
-@click.option("--as-of", help="A broker serves the newest version; exactlog log read serves the others.", hidden=True)
+@click.option("--as-of", help="Not supported here; use exactlog log read --as-of.", hidden=True)
 @click.pass_obj
 def consume(
     settings: Settings,
@@ -71,18 +86,20 @@ def consume(
     group: str | None,
     as_of: str | None,
 ) -> None:
-    """Print the records of TOPIC, from the start up to the ends it has now, unless told otherwise.
+    """Print the records of TOPIC, by default from the start to the current end.
 
-    A TIME is how long before now (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z), or milliseconds since 1970.
+    TIME is relative (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z) or epoch milliseconds.
 
-    With a group the partitions are shared by its members, and what was printed is committed: the next reader of the
-    group goes on behind it. --from is for partitions of which the group has no offset yet.
+    With --group, the members share the partitions and commit the offsets of the records they print, so the next run
+    resumes after them. --from then applies only to partitions without a committed offset.
     """
     if group is not None and partitions:
-        raise InvalidUsageError("a group decides itself who reads which partition", hint="Leave out -p, or -g.")
+        raise InvalidUsageError(
+            "--partition cannot be used with --group, because the group assigns the partitions", hint="Remove -p or -g."
+        )
     if as_of is not None:
         raise NotAvailableError(
-            "a broker serves the newest version of a topic only",
+            "consume does not support --as-of, because a broker serves only the latest version of a topic",
             hint=f"Read the partition's directory: exactlog log read DATA_DIR/topic={topic}-part=N --as-of {as_of}",
         )
     now_ms = TimestampMs(time.time_ns() // 1_000_000)
@@ -104,7 +121,7 @@ def consume(
 
 
 async def consume_extent(client: Client, extent: Extent, printer: RowPrinter) -> None:
-    """Print the records of an extent."""
+    """Print the selected records without joining a group."""
     places = await find_places(client, extent.topic, extent.partitions)
     starts, ends = await find_bounds(client, extent, places)
     records = client.consume(starts, ends=ends, isolation=extent.isolation, include_control=extent.has_control)
@@ -112,14 +129,14 @@ async def consume_extent(client: Client, extent: Extent, printer: RowPrinter) ->
 
 
 async def consume_in_group(client: Client, group_id: str, extent: Extent, printer: RowPrinter) -> None:
-    """Print the records of an extent that the other members of a group do not read, and commit what is printed."""
+    """Join a group, print the records of the assigned partitions, and commit the offsets of the printed records."""
     places = await find_places(client, extent.topic, ())
     starts, ends = await find_bounds(client, extent, places)
     is_bounded = not extent.is_followed or extent.end is not None
     is_output_closed = False
 
     def flush_all() -> None:
-        if is_output_closed:  # what was written last is lost, and a further flush would not say so
+        if is_output_closed:  # The last output was lost, and another flush would not report it. Do not commit.
             raise OutputClosed
         flush_output()
 
@@ -141,7 +158,7 @@ async def consume_in_group(client: Client, group_id: str, extent: Extent, printe
 
 
 async def print_records(records: AsyncIterator[ConsumedRecord], extent: Extent, printer: RowPrinter) -> None:
-    """Print records until there are no more, or enough."""
+    """Print records until the stream ends or `count_max` is reached."""
     count = 0
     async for found in records:
         printer.write(record_row(found.place, found.record, batch=found.batch))
@@ -155,10 +172,10 @@ async def print_records(records: AsyncIterator[ConsumedRecord], extent: Extent, 
 async def find_bounds(
     client: Client, extent: Extent, places: Sequence[TopicPartition]
 ) -> tuple[dict[TopicPartition, Offset], dict[TopicPartition, Offset]]:
-    """The offset to start at and the offset to stop before, of each partition.
+    """Return the start offset and the exclusive end offset of each partition.
 
-    A partition that is followed without a bound has no end. The ends are those of records that can be read at the
-    isolation level, so that an open transaction does not hold up the reader.
+    A partition that is followed without `--to` has no end. End offsets respect the isolation level, so an open
+    transaction does not block the reader.
     """
     ends_now = await ends_of(client, places, isolation=extent.isolation)
     starts = await resolve(client, extent.start, ends_now)

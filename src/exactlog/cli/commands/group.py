@@ -38,7 +38,7 @@ _RESET_COLUMNS: Final = ("topic", "partition", "committed_offset", "new_offset",
 
 
 class DescribedGroup(Struct, frozen=True):
-    """A group as rows: itself, its members, its offsets."""
+    """The output rows for a group, its members and its offsets."""
 
     group: Row
     members: Sequence[Row]
@@ -53,7 +53,7 @@ def group() -> None:
 @group.command("list")
 @click.pass_obj
 def list_groups(settings: Settings, /) -> None:
-    """List the groups by name."""
+    """List consumer groups, sorted by name."""
     listings = run_with_client(settings, lambda client: client.list_groups())
     write_rows(map(group_row, listings), columns=_GROUP_COLUMNS, output=settings.output_of_list())
 
@@ -62,9 +62,10 @@ def list_groups(settings: Settings, /) -> None:
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
 @click.pass_obj
 def describe(settings: Settings, /, *, group_id: str) -> None:
-    """Describe GROUP: its members with what they read, and how far it has come in each partition.
+    """Show the members of GROUP, their assignments, and the committed offset and lag of each partition.
 
-    The lag is what lies between the committed offset and the last stable offset: what a committed reader can read now.
+    Lag is the distance from the committed offset to the last stable offset, which is how far a read_committed consumer
+    can read.
     """
     described = run_with_client(settings, lambda client: describe_group(client, group_id))
     output = settings.output_of_list()
@@ -81,14 +82,14 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
 @group.command("reset-offsets")
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
 @click.argument("targets", metavar="TOPIC[:PARTITION]...", nargs=-1, required=True, shell_complete=complete_topics)
-@click.option("--to", "place", required=True, metavar="PLACE", help="start, end, an offset, or @TIME.")
-@click.option("--dry-run", is_flag=True, help="Only say what would be done.")
+@click.option("--to", "place", required=True, metavar="PLACE", help="New position: start, end, an offset or @TIME.")
+@click.option("--dry-run", is_flag=True, help="Show the new offsets without committing them.")
 @click.pass_obj
 def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, ...], place: str, dry_run: bool) -> None:
-    """Let GROUP go on at another place of each TOPIC, or of one PARTITION of it. It must have no members.
+    """Set the committed offsets of GROUP for each TOPIC or PARTITION. The group must have no members.
 
-    An offset that a partition does not have becomes the nearest one that it has. A TIME is how long before now
-    (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z), or milliseconds since 1970.
+    An out-of-range offset is clamped to the partition's range. TIME is relative (@-1h30m), RFC 3339
+    (@2026-11-27T10:00:00Z) or epoch milliseconds.
     """
     position = parse_position(place, now_ms=TimestampMs(time.time_ns() // 1_000_000))
     wanted = [split_target(target) for target in targets]
@@ -99,18 +100,19 @@ def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, .
 
 @group.command()
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
-@click.option("--yes", is_flag=True, help="Yes, delete it with all its offsets.")
+@click.option("--yes", is_flag=True, help="Confirm the deletion.")
 @click.pass_obj
 def delete(settings: Settings, /, *, group_id: str, yes: bool) -> None:
-    """Delete GROUP and what it has committed. It must have no members."""
+    """Delete GROUP and its committed offsets. The group must have no members."""
     if not yes:
-        raise InvalidUsageError(f"deleting {group_id} forgets its offsets", hint="Add --yes if that is meant.")
+        raise InvalidUsageError(
+            f"deleting group {group_id} also deletes its committed offsets", hint="Add --yes to confirm."
+        )
     run_with_client(settings, lambda client: client.delete_group(group_id))
     write_object({"group": group_id, "deleted": True}, output=settings.output_of_list())
 
 
 def group_row(listing: GroupListing) -> Row:
-    """The group as a row."""
     return {
         "group": listing.group_id,
         "state": listing.state,
@@ -120,7 +122,7 @@ def group_row(listing: GroupListing) -> Row:
 
 
 async def describe_group(client: Client, group_id: str) -> DescribedGroup:
-    """All about a group: what it is, its members, its offsets and its lag."""
+    """Fetch a group's state, members and offsets, and compute its lag."""
     described = await client.describe_group(group_id)
     committed = await client.list_committed_offsets(group_id)
     readers = {place: member.member_id for member in described.members for place in member.assigned or ()}
@@ -161,11 +163,11 @@ async def reset_group(
     position: Position,
     is_applied: bool,
 ) -> list[Row]:
-    """Let a group go on at another place, or say what that would be.
+    """Compute a group's new offsets, and commit them if `is_applied`.
 
     Raises:
-        KafkaError: NON_EMPTY_GROUP: it has members.
-        NotFoundError: there is no such topic or partition.
+        KafkaError: NON_EMPTY_GROUP, if the group has members.
+        NotFoundError: a topic or partition does not exist.
     """
     await _check_is_empty(client, group_id)
     places: set[TopicPartition] = set()
@@ -185,14 +187,14 @@ async def _check_is_empty(client: Client, group_id: str) -> None:
     try:
         described = await client.describe_group(group_id)
     except NotFoundError:
-        return  # it comes into being with its offsets
+        return  # committing the offsets creates the group
     if described.state != EMPTY:
         raise KafkaError(
             ErrorCode.NON_EMPTY_GROUP,
-            f"group {group_id} is {described.state}, it has members: "
-            "they would go on where they are, and commit over what is set here",
-            hint=f"Stop its members; `exactlog group describe {group_id}` shows them. "
-            "One that has died is forgotten when its session times out.",
+            f"cannot reset the offsets of group {group_id}: it is {described.state} and has members, which would "
+            "overwrite the new offsets",
+            hint=f"Stop its members first; `exactlog group describe {group_id}` lists them. A crashed member is "
+            "removed when its session times out.",
         )
 
 
@@ -250,7 +252,7 @@ def _place(place: TopicPartition) -> Row:
 
 
 def _shown(row: Row) -> Row:
-    """The row for people: partitions as TOPIC:PARTITION, as they are written on the command line."""
+    """Format assigned partitions as TOPIC:PARTITION for table output."""
     assigned = row.get("assigned")
     if not isinstance(assigned, list):
         return row

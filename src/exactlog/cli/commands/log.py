@@ -1,4 +1,4 @@
-"""`exactlog log`: look into a data directory or one partition of it, without a broker; let old versions expire."""
+"""`exactlog log`: read and maintain a data directory, or one partition, without a broker."""
 
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -52,14 +52,12 @@ path_argument = click.argument("path", type=click.Path(path_type=Path))
 
 
 class Extent(Struct, frozen=True):
-    """What is to be read of a table.
+    """The records to read from a table.
 
     Attributes:
-        moment: as of when; None: as it is now.
-        from_offset: the first one.
-        to_offset: where to stop before; None: at the end.
-        isolation: what is seen of transactions.
-        has_control: whether their markers are read too.
+        moment: the version or time to read at. None means the latest version.
+        to_offset: the exclusive end offset. None means the end of the log.
+        has_control: whether to include transaction markers.
     """
 
     moment: AsOfVersion | AsOfTime | None
@@ -71,7 +69,7 @@ class Extent(Struct, frozen=True):
 
 @click.group(cls=Group)
 def log() -> None:
-    """Look into a data directory, or one partition of it, without a broker."""
+    """Read and maintain a data directory, or one partition, without a broker."""
 
 
 log.add_command(verify)
@@ -83,7 +81,7 @@ log.add_command(compact)
 @path_argument
 @click.pass_obj
 def inspect(settings: Settings, /, *, path: Path) -> None:
-    """Say what there is: the partitions of a data directory, or the table of one partition."""
+    """List the partitions of a data directory, or show the details of one partition."""
     tables = tables_at(path)
     if is_table(path):
         write_object(describe_table(tables[0]), output=settings.output_of_list())
@@ -93,11 +91,13 @@ def inspect(settings: Settings, /, *, path: Path) -> None:
 
 @log.command()
 @path_argument
-@click.option("-n", "--limit", type=click.IntRange(1), default=50, show_default=True, help="How many of the newest.")
-@click.option("--all", "is_all", is_flag=True, help="All there are.")
+@click.option(
+    "-n", "--limit", type=click.IntRange(1), default=50, show_default=True, help="Versions to list per partition."
+)
+@click.option("--all", "is_all", is_flag=True, help="List all versions.")
 @click.pass_obj
 def versions(settings: Settings, /, *, path: Path, limit: int, is_all: bool) -> None:
-    """List the delta versions of a partition, or of every partition, the newest first."""
+    """List the delta versions of a partition, or of every partition, newest first."""
     rows = (
         version_row(table, commit)
         for table in tables_at(path)
@@ -108,9 +108,9 @@ def versions(settings: Settings, /, *, path: Path, limit: int, is_all: bool) -> 
 
 @log.command()
 @path_argument
-@click.option("--as-of", metavar="VERSION|TIMESTAMP", help="The records as of a delta version, or a time (RFC 3339).")
-@click.option("--from", "from_offset", type=click.IntRange(0), default=0, help="The first offset.")
-@click.option("--to", "to_offset", type=click.IntRange(0), help="The offset to stop before.")
+@click.option("--as-of", metavar="VERSION|TIMESTAMP", help="Read at this delta version or RFC 3339 time.")
+@click.option("--from", "from_offset", type=click.IntRange(0), default=0, help="First offset to read.")
+@click.option("--to", "to_offset", type=click.IntRange(0), help="Stop before this offset.")
 @isolation_option
 @control_option
 @click.pass_obj
@@ -125,10 +125,10 @@ def read(
     isolation: str,
     control: bool,
 ) -> None:
-    """Print the records of a partition, or of every partition of a data directory.
+    """Print the records of a partition, or of every partition in a data directory.
 
-    Records of aborted transactions are left out, and so is all from the first one on that is open; of one that was open
-    as of a version nothing is ever shown for that version.
+    With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
+    transaction that was open at that version stays hidden, even if it committed later.
     """
     extent = Extent(
         moment=None if as_of is None else parse_as_of(as_of),
@@ -146,11 +146,11 @@ def read(
 
 @log.command()
 @path_argument
-@click.option("--keep-versions", type=click.IntRange(1), required=True, help="How many of the newest stay, at least.")
-@click.option("--dry-run", is_flag=True, help="Only say what would go; takes no lock.")
+@click.option("--keep-versions", type=click.IntRange(1), required=True, help="Keep at least this many recent versions.")
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted. Takes no lock.")
 @click.pass_obj
 def vacuum(settings: Settings, /, *, path: Path, keep_versions: int, dry_run: bool) -> None:
-    """Let old versions of a partition, or of every partition, expire. No broker may be running on them."""
+    """Delete old versions of a partition, or of every partition. The broker must be stopped."""
     paths = table_paths(path)
     rows, failures = [], []
     data_dir = str(data_dir_of(path))
@@ -167,49 +167,49 @@ def vacuum(settings: Settings, /, *, path: Path, keep_versions: int, dry_run: bo
     write_rows(rows, columns=_VACUUM_COLUMNS, output=settings.output_of_list())
     if failures:
         raise PartlyDoneError(
-            f"{len(failures)} of {len(paths)} partitions are as they were: {failures[0]}", failures[0]
+            f"{len(failures)} of {len(paths)} partitions could not be vacuumed: {failures[0]}", failures[0]
         )
 
 
 def is_table(path: Path) -> bool:
-    """Whether the directory is one partition; else it is taken for a data directory."""
+    """Return True for a partition directory. Any other path is treated as a data directory."""
     return (path / DELTA_LOG_DIRECTORY).is_dir()
 
 
 def data_dir_of(path: Path) -> Path:
-    """The data directory that is meant: the path itself, or the one that the partition lies in."""
+    """Return `path` if it is a data directory, or else the data directory that contains the partition."""
     if not is_table(path):
         return path
-    is_named = parse_partition_directory_name(path.name) is not None  # else it is `.` or the like
+    is_named = parse_partition_directory_name(path.name) is not None  # false for a path such as `.`
     return path.parent if is_named else path.resolve().parent
 
 
 def tables_at(path: Path) -> list[TableReader]:
-    """The table of a partition directory, or those of a data directory.
+    """Open the table of a partition directory, or every table of a data directory.
 
     Raises:
-        NotFoundError: there is none.
+        NotFoundError: the path contains no partition.
     """
     return [open_table(each) for each in table_paths(path)]
 
 
 def table_paths(path: Path) -> list[Path]:
-    """The partition directory itself, or those of a data directory.
+    """Return `path` if it is a partition directory, or else the partition directories in it.
 
     Raises:
-        NotFoundError: there is none.
+        NotFoundError: the path contains no partition.
     """
     paths = [path] if is_table(path) else find_tables(path) if path.is_dir() else []
     if not paths:
         raise NotFoundError(
-            f"{path} is no partition and no data directory",
-            hint="A partition directory is named topic=NAME-part=N; a data directory holds some of them.",
+            f"{path} is not a partition directory or a data directory",
+            hint="Pass a directory named topic=NAME-part=N, or the data directory that contains it.",
         )
     return paths
 
 
 def describe_table(table: TableReader) -> dict[str, object]:
-    """All about one table."""
+    """Return a table's summary, metadata and segment files."""
     snapshot, metadata = table.snapshot(), table.metadata
     return summarise_table(table) | {
         "timestamp": snapshot.timestamp,
@@ -224,7 +224,7 @@ def describe_table(table: TableReader) -> dict[str, object]:
 
 
 def summarise_table(table: TableReader) -> dict[str, object]:
-    """The size and the cursors of one table."""
+    """Return a table's size and offsets."""
     snapshot = table.snapshot()
     return {
         "topic": table.metadata.topic,
@@ -239,7 +239,7 @@ def summarise_table(table: TableReader) -> dict[str, object]:
 
 
 def version_row(table: TableReader, commit: DeltaCommit) -> dict[str, object]:
-    """One version: when, by whom, what it changed."""
+    """Return the output row for one delta version."""
     return {
         "topic": table.metadata.topic,
         "partition": table.metadata.partition,
@@ -257,7 +257,7 @@ def version_row(table: TableReader, commit: DeltaCommit) -> dict[str, object]:
 
 
 def vacuum_row(path: Path, *, versions_keep: int, dry_run: bool) -> dict[str, object]:
-    """Vacuums one table, and says what that did. One that cannot be opened is left as it is."""
+    """Vacuum one table and return its report. A table that cannot be opened is left unchanged."""
     metadata = open_table(path).metadata
     report = vacuum_table(OsFilesystem(), str(path), versions_keep=versions_keep, dry_run=dry_run)
     return {
@@ -274,7 +274,7 @@ def vacuum_row(path: Path, *, versions_keep: int, dry_run: bool) -> dict[str, ob
 
 
 def read_table(table: TableReader, extent: Extent) -> Iterator[dict[str, object]]:
-    """The records of one table as rows."""
+    """Yield an output row for each selected record of a table."""
     place = TopicPartition(table.metadata.topic, table.metadata.partition)
     moment = extent.moment
     stored = table.read_stored(

@@ -1,4 +1,4 @@
-"""`exactlog log verify` and `repair`: whether a directory is as it was written, and what can be put right."""
+"""`exactlog log verify` and `exactlog log repair`: detect and repair corruption."""
 
 import os
 from collections.abc import Iterable
@@ -41,12 +41,12 @@ _STEP_COLUMNS = ("topic", "partition", "step", "file", "reason")
 
 @click.command(cls=Command)
 @click.argument("path", type=click.Path(path_type=Path))
-@click.option("--deep", "is_deep", is_flag=True, help="Decode every record, too.")
+@click.option("--deep", "is_deep", is_flag=True, help="Also decode every record.")
 @click.pass_obj
 def verify(settings: Settings, /, *, path: Path, is_deep: bool) -> int:
-    """Check that a partition, or a data directory, is as it was written; exit with 7 if not.
+    """Check a partition or a data directory for corruption. Exits with 7 if it finds any.
 
-    Changes nothing and takes no lock: a broker may run on it. PATH may be a copy, too.
+    The check is read-only and takes no lock, so it works while a broker is running. It also works on a backup.
     """
     if settings.verbose:
         settings.start_logging()
@@ -60,13 +60,13 @@ def verify(settings: Settings, /, *, path: Path, is_deep: bool) -> int:
 
 @click.command(cls=Command)
 @click.argument("path", type=click.Path(path_type=Path))
-@click.option("--dry-run", is_flag=True, help="Only say what would be done; takes no lock.")
+@click.option("--dry-run", is_flag=True, help="Show the repair steps without applying them. Takes no lock.")
 @click.pass_obj
 def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
-    """Put right what can be without losing a record; exit with 7 if damage remains.
+    """Repair corruption where no record would be lost. Exits with 7 if corruption remains.
 
-    No broker may be running on the directory. What cannot be repaired is listed with what to do about it. What a broker
-    has left in a commit journal is put in its place first.
+    The broker must be stopped. A leftover commit journal is replayed first. Each problem that cannot be repaired is
+    listed with a suggested next step.
     """
     if settings.verbose:
         settings.start_logging()
@@ -84,10 +84,10 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
 
 
 def audit(path: Path, *, is_deep: bool) -> AuditReport:
-    """Verifies a partition directory, or a data directory.
+    """Verify a partition directory or a data directory.
 
     Raises:
-        NotFoundError: it is neither.
+        NotFoundError: the path is neither.
     """
     refuse_other_paths(path)
     if is_partition(path):
@@ -98,25 +98,25 @@ def audit(path: Path, *, is_deep: bool) -> AuditReport:
 
 
 def is_partition(path: Path) -> bool:
-    """Whether a directory is one partition, as its content or its name says."""
+    """Return True if the directory has a delta log or is named like a partition."""
     return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(path.resolve().name) is not None
 
 
 def refuse_other_paths(path: Path) -> None:
-    """Raises NotFoundError for what is neither a partition's directory nor has partitions or a catalog of topics."""
+    """Raise NotFoundError unless `path` is a partition, or contains partitions or a topic catalog."""
     if path.is_dir():
         names = [entry.name for entry in path.iterdir()]
         has_partitions = any(parse_partition_directory_name(name) is not None for name in names)
         if is_partition(path) or has_partitions or CATALOG_NAME in names:
             return
     raise NotFoundError(
-        f"{path} is no partition and no data directory",
-        hint="A partition directory is named topic=NAME-part=N; a data directory holds some of them.",
+        f"{path} is not a partition directory or a data directory",
+        hint="Pass a directory named topic=NAME-part=N, or the data directory that contains it.",
     )
 
 
 def write_audit(report: AuditReport, path: Path) -> None:
-    """Prints a report for people: a line for each partition, then what was found."""
+    """Print a table with one row per partition, followed by the findings."""
     for line in table_lines(map(_table_row, report.tables), columns=_TABLE_COLUMNS):
         write_line(line)
     for table in report.tables:
@@ -127,7 +127,7 @@ def write_audit(report: AuditReport, path: Path) -> None:
 
 
 def write_repair(report: RepairReport, path: Path) -> None:
-    """Prints what was repaired, or would be, and what remains."""
+    """Print the repair steps, applied or planned, and the remaining corruption."""
     rows = [row for table in report.tables for row in _step_rows(table)]
     if rows:
         for line in table_lines(rows, columns=_STEP_COLUMNS):

@@ -1,4 +1,4 @@
-"""`exactlog log compact`: keeps of each key the newest record, in the compacted topics of a stopped data directory."""
+"""`exactlog log compact`: offline key compaction of a data directory."""
 
 from pathlib import Path
 
@@ -25,16 +25,23 @@ _COLUMNS = (
 
 @click.command(cls=Command)
 @click.argument("path", type=click.Path(path_type=Path))
-@click.option("--topic", "topics", multiple=True, metavar="TOPIC", help="Only this one; it must be a compacted topic.")
-@click.option("--dry-run", is_flag=True, help="Only say what would be done.")
+@click.option(
+    "--topic",
+    "topics",
+    multiple=True,
+    metavar="TOPIC",
+    help="Compact only this topic; repeatable. It must be a compacted topic.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the result without changing anything.")
 @click.pass_obj
 def compact(settings: Settings, /, *, path: Path, topics: tuple[str, ...], dry_run: bool) -> None:
-    """Compact the topics by key whose cleanup.policy has `compact`, in a data directory or one partition of it.
+    """Run key compaction on a data directory or one partition. The broker must be stopped.
 
-    No broker may be running on it. Of each key the newest record stays; tombstones and transaction markers stay for
-    delete.retention.ms. Offsets do not change. A partition that cannot be compacted stays as it was: exit with 8.
+    Only topics whose cleanup.policy includes `compact` are compacted. The latest record of each key is kept, and
+    offsets do not change. Tombstones and transaction markers are kept for delete.retention.ms. If only some partitions
+    can be compacted, the others are left unchanged and the exit code is 8.
     """
-    from exactlog.log.compaction import CompactionRun, compact_partition, partitions_at  # noqa: PLC0415  not for every command
+    from exactlog.log.compaction import CompactionRun, compact_partition, partitions_at  # noqa: PLC0415  slow to import
 
     if settings.verbose:
         settings.start_logging()
@@ -51,4 +58,6 @@ def compact(settings: Settings, /, *, path: Path, topics: tuple[str, ...], dry_r
     write_rows(rows, columns=_COLUMNS, output=settings.output_of_list())
     if failures:
         count = len(rows) + len(failures)
-        raise PartlyDoneError(f"{len(failures)} of {count} partitions are as they were: {failures[0]}", failures[0])
+        raise PartlyDoneError(
+            f"{len(failures)} of {count} partitions could not be compacted: {failures[0]}", failures[0]
+        )

@@ -30,13 +30,13 @@ _CODECS: Final = tuple(codec.name.lower() for codec in Compression)
 
 
 class Manner(Struct, frozen=True):
-    """How lines become records, and how these are written.
+    """The options that turn input lines into records and route them.
 
     Attributes:
-        partition: the one to write to, whatever a line says; None: as a line or its key says.
-        key: of every record.
-        headers: of every record.
-        is_json: whether a line is a record in JSON, else it is a value.
+        partition: overrides the partition of every line. None lets the line or its key decide.
+        key: the key of every record.
+        headers: the headers of every record.
+        is_json: whether a line is a JSON record instead of a plain value.
     """
 
     topic: str
@@ -47,19 +47,18 @@ class Manner(Struct, frozen=True):
     is_json: bool
 
     def record_of(self, line: bytes, *, number: int) -> ProducibleRecord:
-        """The record a line stands for."""
+        """Convert one input line to a record."""
         if self.is_json:
             return parse_record(line, number=number)
         return ProducibleRecord(NewRecord(value=line, key=self.key, headers=self.headers), None)
 
 
 class Transactions(Struct, frozen=True, kw_only=True):
-    """How lines go into transactions.
+    """The options that split the input into Kafka transactions.
 
     Attributes:
-        transactional_id: whose transactions they are.
-        batch: how many records a transaction has; None: all there are.
-        abort_after: after so many records in all, the transaction that has the last one is aborted, and that is that.
+        batch: records per transaction. None puts all records in one transaction.
+        abort_after: once this many records are written in total, abort the open transaction and stop.
     """
 
     transactional_id: str
@@ -67,13 +66,13 @@ class Transactions(Struct, frozen=True, kw_only=True):
     abort_after: int | None
 
     def room(self, *, in_transaction: int, in_all: int) -> int | None:
-        """How many records may be written before a transaction ends; None: however many there are."""
+        """Return how many more records fit in the open transaction, or None if there is no limit."""
         limits = ((self.batch, in_transaction), (self.abort_after, in_all))
         return min((limit - count for limit, count in limits if limit is not None), default=None)
 
 
 class Terms(Struct, frozen=True, kw_only=True):
-    """What an append of all lines together rests on, and its id; None where nothing is said."""
+    """The expected version and the idempotency key of a conditional append. Each is optional."""
 
     expected_version: int | None
     txn_id: str | None
@@ -81,22 +80,33 @@ class Terms(Struct, frozen=True, kw_only=True):
 
 @click.command(cls=Command)
 @click.argument("topic")
-@click.option("-p", "--partition", type=click.IntRange(0), help="The partition; the key decides by default.")
-@click.option("-k", "--key", help="The key of every record.")
-@click.option("-H", "--header", "headers", metavar="NAME=VALUE", multiple=True, help="A header of every record.")
-@click.option("-z", "--compression", type=click.Choice(_CODECS), default="none", help="How batches are compressed.")
-@click.option("--json", "is_json", is_flag=True, help="A line is a record in JSON, as consume prints it.")
-@click.option("--file", type=click.File("rb"), default="-", help="Where the lines are; standard input by default.")
+@click.option("-p", "--partition", type=click.IntRange(0), help="Partition to write to. Default: chosen by key.")
+@click.option("-k", "--key", help="Key for every record.")
+@click.option(
+    "-H", "--header", "headers", metavar="NAME=VALUE", multiple=True, help="Header for every record; repeatable."
+)
+@click.option("-z", "--compression", type=click.Choice(_CODECS), default="none", help="Compression codec.")
+@click.option("--json", "is_json", is_flag=True, help="Parse each line as a JSON record, as printed by consume.")
+@click.option("--file", type=click.File("rb"), default="-", help="File to read. Default: standard input.")
 @click.option(
     "--expect-version",
     type=click.IntRange(0),
-    help="All lines in one delta version, if this one is the partition's newest.",
+    help="Append all lines atomically, only if this is the partition's latest delta version.",
 )
-@click.option("--txn-id", metavar="ID", help="All lines in one delta version, once, however often this id is used.")
-@click.option("--txn", "transactional_id", metavar="ID", help="All lines in one transaction of this transactional id.")
-@click.option("--batch", type=click.IntRange(1), metavar="N", help="With --txn: a transaction for every N lines.")
 @click.option(
-    "--abort-after", type=click.IntRange(1), metavar="N", help="With --txn: abort the transaction after N lines."
+    "--txn-id",
+    metavar="ID",
+    help="Idempotency key: append all lines atomically, and only once for this key. Unrelated to --txn.",
+)
+@click.option(
+    "--txn", "transactional_id", metavar="ID", help="Write in a Kafka transaction with this transactional id."
+)
+@click.option("--batch", type=click.IntRange(1), metavar="N", help="With --txn: commit after every N lines.")
+@click.option(
+    "--abort-after",
+    type=click.IntRange(1),
+    metavar="N",
+    help="With --txn: abort the open transaction and stop after N lines in total.",
 )
 @click.pass_obj
 def produce(
@@ -116,13 +126,15 @@ def produce(
     batch: int | None,
     abort_after: int | None,
 ) -> None:
-    """Write a record to TOPIC for every line, and print where they went, batch by batch.
+    """Write one record to TOPIC for each input line, and print the acknowledged offset ranges.
 
-    With --expect-version or --txn-id all lines are appended together, to one partition, or none of them. With --txn
-    they count together, in whichever partitions, or none of them does.
+    With --expect-version or --txn-id, all lines are appended atomically to one partition, as one delta version. With
+    --txn, they are written in a Kafka transaction, which can span partitions.
     """
     if is_json and (key is not None or headers):
-        raise InvalidUsageError("with --json, keys and headers are in the lines", hint="Leave out -k and -H.")
+        raise InvalidUsageError(
+            "--key and --header cannot be used with --json", hint="Put the key and headers in each JSON line."
+        )
     manner = Manner(
         topic=topic,
         partition=partition,
@@ -135,7 +147,7 @@ def produce(
     transactions = _transactions(transactional_id, batch, abort_after)
     if transactions is not None:
         if expect_version is not None or txn_id is not None:
-            raise InvalidUsageError("--txn does not go with --expect-version or --txn-id")
+            raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
         with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:
             run_with_client(
                 settings, lambda client: produce_in_transactions(client, manner, transactions, file, printer)
@@ -152,10 +164,10 @@ def produce(
 
 
 async def produce_lines(client: Client, manner: Manner, source: BinaryIO, printer: RowPrinter) -> None:
-    """Write a record for every line of `source`, and print a row for each contiguous range that was acknowledged.
+    """Write a record for each line of `source`, and print a row for each acknowledged offset range.
 
     Raises:
-        PartlyDoneError: something went wrong after some records had been acknowledged.
+        PartlyDoneError: an error occurred after some records were acknowledged.
     """
     acknowledged_count = 0
     try:
@@ -172,14 +184,14 @@ async def produce_lines(client: Client, manner: Manner, source: BinaryIO, printe
     except ExactlogError as error:
         if not acknowledged_count:
             raise
-        raise PartlyDoneError(f"{acknowledged_count} records are written, then: {error}", error) from error
+        raise PartlyDoneError(f"failed after {acknowledged_count} records were written: {error}", error) from error
 
 
 class TransactionalLines:
-    """Writes records in transactions, and prints a row for each contiguous range of one once it has ended.
+    """Writes records in transactions, and prints a transaction's offset ranges when it ends.
 
     Attributes:
-        committed_count: how many records count for certain.
+        committed_count: the number of records known to be committed.
     """
 
     def __init__(
@@ -193,7 +205,7 @@ class TransactionalLines:
         self._written: list[ProducedRecord] = []
 
     async def write(self, records: Sequence[ProducibleRecord]) -> bool:
-        """Write some more; False: a transaction was aborted as asked for, and that is that."""
+        """Write records. Return False if `--abort-after` aborted the transaction and the caller must stop."""
         while records:
             if not self._written:
                 await self._producer.begin()
@@ -209,7 +221,7 @@ class TransactionalLines:
         return True
 
     async def finish(self) -> None:
-        """There are no more records."""
+        """Commit the last transaction, if one is open."""
         if self._written:
             await self._end(is_commit=True)
 
@@ -225,10 +237,10 @@ class TransactionalLines:
 async def produce_in_transactions(
     client: Client, manner: Manner, transactions: Transactions, source: BinaryIO, printer: RowPrinter
 ) -> None:
-    """Write a record for every line of `source`, in transactions. An interruption aborts the one that is open.
+    """Write a record for each line of `source` in transactions. An interrupt aborts the open transaction.
 
     Raises:
-        PartlyDoneError: something went wrong after some transactions had been committed.
+        PartlyDoneError: an error occurred after some transactions were committed.
     """
     async with client.transactional_producer(transactions.transactional_id) as producer:
         lines = TransactionalLines(producer, manner, transactions, printer)
@@ -240,13 +252,15 @@ async def produce_in_transactions(
         except ExactlogError as error:
             if not lines.committed_count:
                 raise
-            raise PartlyDoneError(f"{lines.committed_count} records are committed, then: {error}", error) from error
+            raise PartlyDoneError(
+                f"failed after {lines.committed_count} records were committed: {error}", error
+            ) from error
 
 
 async def _produce_runs(
     producer: TransactionPart, manner: Manner, records: Sequence[ProducibleRecord]
 ) -> list[ProducedRecord]:
-    """Write records in a transaction, those that name a partition to that one."""
+    """Write records in the open transaction, with one call for each run of records for the same partition."""
     produced: list[ProducedRecord] = []
     for partition, run in groupby(records, key=lambda record: _first_of(manner.partition, record.partition)):
         batch = [record.record for record in run]
@@ -255,18 +269,18 @@ async def _produce_runs(
 
 
 async def append_lines(client: Client, manner: Manner, terms: Terms, source: BinaryIO) -> Row:
-    """Append a record for every line of `source`, all in one delta version, and tell where they are.
+    """Append all lines of `source` as one delta version, and return their offset range.
 
     Raises:
-        VersionConflictError: the partition is at another version.
-        PayloadDiffersError: the id came before with other lines.
-        InvalidUsageError: there is no line, or too much of them, or more than one partition for them.
+        VersionConflictError: the partition is not at the expected version.
+        PayloadDiffersError: the idempotency key was already used with different lines.
+        InvalidUsageError: the input is empty or too large, or the partition is ambiguous.
     """
     records: list[ProducibleRecord] = []
     async for chunk in read_records(manner, source, bytes_max=FRAME_BYTES_MAX):
         records += chunk
     if not records:
-        raise InvalidUsageError("there is no line to append")
+        raise InvalidUsageError("the input is empty, so there is nothing to append")
     partition = await choose_partition(client, manner, records)
     ending = await client.append(
         manner.topic,
@@ -283,11 +297,12 @@ async def append_lines(client: Client, manner: Manner, terms: Terms, source: Bin
         case Conflicted(expected=expected, actual=actual):
             raise VersionConflictError(
                 f"{manner.topic}-{partition} is at version {actual}, not {expected}: nothing was appended",
-                hint=f"See what came since; then --expect-version {actual} may hold.",
+                hint=f"Read the newer records, then retry with --expect-version {actual} if the append is still valid.",
             )
         case PayloadDiffers(message=message):
             raise PayloadDiffersError(
-                f"nothing was appended: {message}", hint="Send the same lines again, or other lines under another id."
+                f"nothing was appended: {message}",
+                hint="Retry with the original lines, or use a new --txn-id for different lines.",
             )
         case Unavailable(reason=reason):
             raise UnavailableError(reason)
@@ -296,10 +311,10 @@ async def append_lines(client: Client, manner: Manner, terms: Terms, source: Bin
 
 
 async def choose_partition(client: Client, manner: Manner, records: Sequence[ProducibleRecord]) -> int:
-    """The one partition for all records: as said, as the lines say, or the topic's only one.
+    """Return the partition given by `-p`, or named by the lines, or else the topic's only partition.
 
     Raises:
-        InvalidUsageError: there are several.
+        InvalidUsageError: more than one partition is possible.
     """
     if manner.partition is not None:
         return manner.partition
@@ -309,8 +324,8 @@ async def choose_partition(client: Client, manner: Manner, records: Sequence[Pro
     partition, *others = sorted(named)
     if others:
         raise InvalidUsageError(
-            f"the lines go to one partition of {manner.topic} together, and {len(named)} come into question",
-            hint="Name the partition with -p.",
+            f"an atomic append writes to one partition, but {len(named)} partitions of {manner.topic} are possible",
+            hint="Choose the partition with -p.",
         )
     return partition
 
@@ -318,10 +333,10 @@ async def choose_partition(client: Client, manner: Manner, records: Sequence[Pro
 async def read_records(
     manner: Manner, source: BinaryIO, *, bytes_max: int | None = None
 ) -> AsyncIterator[list[ProducibleRecord]]:
-    """The records that the lines stand for, as many at a time as have arrived together.
+    """Parse the input lines into records, and yield them in chunks as they arrive.
 
     Raises:
-        InvalidUsageError: a line is no record, or the lines have more than `bytes_max` together.
+        InvalidUsageError: a line is not a valid record, or the input exceeds `bytes_max`.
     """
     line_number = line_bytes = 0
     async for lines in read_line_chunks(source):
@@ -329,12 +344,12 @@ async def read_records(
         line_number += len(lines)
         line_bytes += sum(map(len, lines))
         if bytes_max is not None and line_bytes > bytes_max:
-            raise InvalidUsageError(f"the lines have more than {bytes_max} bytes, too many for one append")
+            raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
         yield [manner.record_of(line, number=number) for number, line in numbered if line.strip() or not manner.is_json]
 
 
 def acknowledged_rows(topic: str, produced: Sequence[ProducedRecord]) -> Iterator[Row]:
-    """A row for each contiguous range of offsets."""
+    """Yield a row for each contiguous offset range."""
     by_place = sorted(produced, key=lambda record: (record.partition, -1 if record.offset is None else record.offset))
     for (partition, _), run in groupby(
         enumerate(by_place), key=lambda item: (item[1].partition, (item[1].offset or 0) - item[0])
@@ -348,11 +363,11 @@ def _range_row(topic: str, partition: int, *, first: int | None, last: int | Non
 
 
 def _transactions(transactional_id: str | None, batch: int | None, abort_after: int | None) -> Transactions | None:
-    """What --txn and the options that go with it say."""
+    """Validate `--txn` and its related options. Return None without `--txn`."""
     if transactional_id is not None:
         return Transactions(transactional_id=transactional_id, batch=batch, abort_after=abort_after)
     if batch is not None or abort_after is not None:
-        raise InvalidUsageError("--batch and --abort-after go with --txn")
+        raise InvalidUsageError("--batch and --abort-after require --txn")
     return None
 
 

@@ -41,7 +41,7 @@ _CONFIG_COLUMNS: Final = ("name", "value", "source")
 
 
 class DescribedTopic(Struct, frozen=True):
-    """A topic as rows: itself, its partitions, its configuration."""
+    """The output rows for a topic, its partitions and its configuration."""
 
     topic: Row
     partitions: Sequence[Row]
@@ -55,14 +55,18 @@ def topic() -> None:
 
 @topic.command()
 @click.argument("name")
-@click.option("-p", "--partitions", type=click.IntRange(1), help="How many; the broker's num.partitions by default.")
-@click.option("-c", "--config", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a configuration key.")
-@click.option("--if-not-exists", is_flag=True, help="A topic that exists already is fine, whatever it is like.")
+@click.option(
+    "-p", "--partitions", type=click.IntRange(1), help="Number of partitions. Default: the broker's num.partitions."
+)
+@click.option(
+    "-c", "--config", "assignments", metavar="KEY=VALUE", multiple=True, help="Topic configuration; repeatable."
+)
+@click.option("--if-not-exists", is_flag=True, help="Succeed if the topic exists, even with different settings.")
 @click.pass_obj
 def create(
     settings: Settings, /, *, name: str, partitions: int | None, assignments: tuple[str, ...], if_not_exists: bool
 ) -> None:
-    """Create the topic NAME. Any client can use it at once."""
+    """Create the topic NAME. Clients can use it immediately."""
     configs = dict(map(split_assignment, assignments))
     count = BROKER_DEFAULT if partitions is None else partitions
 
@@ -73,7 +77,7 @@ def create(
             if error.kafka_error is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
             if not if_not_exists:
-                error.hint = "With --if-not-exists a topic that is there already is fine."
+                error.hint = "Add --if-not-exists to accept an existing topic."
                 raise
             return {**topic_row(await client.describe_topic(name)), "created": False}
         return {**topic_row(created), "created": True}
@@ -82,10 +86,10 @@ def create(
 
 
 @topic.command("list")
-@click.option("--internal", is_flag=True, help="Those the broker keeps for itself too.")
+@click.option("--internal", is_flag=True, help="Include the broker's internal topics.")
 @click.pass_obj
 def list_topics(settings: Settings, /, *, internal: bool) -> None:
-    """List the topics by name."""
+    """List topics, sorted by name."""
     listings = run_with_client(settings, lambda client: client.list_topics(include_internal=internal))
     write_rows(map(topic_row, listings), columns=_TOPIC_COLUMNS, output=settings.output_of_list())
 
@@ -94,9 +98,9 @@ def list_topics(settings: Settings, /, *, internal: bool) -> None:
 @click.argument("name", shell_complete=complete_topics)
 @click.pass_obj
 def describe(settings: Settings, /, *, name: str) -> None:
-    """Describe the topic NAME: its partitions with their offsets, and its configuration.
+    """Show the partitions, offsets and configuration of the topic NAME.
 
-    A table shows what of the configuration was set, on the topic or for all topics of the broker; JSON shows all.
+    Table output lists only configuration that was set on the topic or the broker. JSON also includes the defaults.
     """
     described = run_with_client(settings, lambda client: describe_topic(client, name))
     output = settings.output_of_list()
@@ -118,32 +122,38 @@ def describe(settings: Settings, /, *, name: str) -> None:
 
 @topic.command()
 @click.argument("name", shell_complete=complete_topics)
-@click.option("-p", "--partitions", type=click.IntRange(1), help="How many it shall have in all; never fewer.")
-@click.option("-c", "--config", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a key; KEY= unsets it.")
+@click.option("-p", "--partitions", type=click.IntRange(1), help="New total number of partitions. It cannot decrease.")
+@click.option(
+    "-c",
+    "--config",
+    "assignments",
+    metavar="KEY=VALUE",
+    multiple=True,
+    help="Set a key, or unset it with KEY=; repeatable.",
+)
 @click.pass_obj
 def alter(settings: Settings, /, *, name: str, partitions: int | None, assignments: tuple[str, ...]) -> None:
-    """Give the topic NAME more partitions, or another configuration. It is in force when this returns."""
+    """Add partitions to the topic NAME or change its configuration. Changes take effect immediately."""
     changes = {key: value or None for key, value in map(split_assignment, assignments)}
     if partitions is None and not changes:
-        raise InvalidUsageError("nothing to alter", hint="Say -p PARTITIONS, -c KEY=VALUE, or both.")
+        raise InvalidUsageError("nothing to alter", hint="Pass -p PARTITIONS, -c KEY=VALUE, or both.")
     work = partial(alter_topic, name=name, partition_count=partitions, changes=changes)
     write_object(run_with_client(settings, work), output=settings.output_of_list())
 
 
 @topic.command()
 @click.argument("name", shell_complete=complete_topics)
-@click.option("--yes", is_flag=True, help="Yes, delete it with all its records.")
+@click.option("--yes", is_flag=True, help="Confirm the deletion.")
 @click.pass_obj
 def delete(settings: Settings, /, *, name: str, yes: bool) -> None:
     """Delete the topic NAME and all its records."""
     if not yes:
-        raise InvalidUsageError(f"deleting {name} destroys its records", hint="Add --yes if that is meant.")
+        raise InvalidUsageError(f"deleting topic {name} permanently deletes its records", hint="Add --yes to confirm.")
     run_with_client(settings, lambda client: client.delete_topic(name))
     write_object({"topic": name, "deleted": True}, output=settings.output_of_list())
 
 
 def topic_row(topic: TopicListing | TopicDescription) -> Row:
-    """The topic as a row."""
     partition_count = topic.partition_count if isinstance(topic, TopicListing) else len(topic.partitions)
     return {
         "topic": topic.name,
@@ -156,10 +166,10 @@ def topic_row(topic: TopicListing | TopicDescription) -> Row:
 async def alter_topic(
     client: Client, *, name: str, partition_count: int | None, changes: Mapping[str, str | None]
 ) -> Row:
-    """Alter a topic, and say what it is like now.
+    """Alter a topic and return its new state.
 
     Raises:
-        PartlyDoneError: it has more partitions, and its configuration is as it was.
+        PartlyDoneError: the partitions were added, but the configuration change failed.
     """
     if partition_count is not None:
         await client.create_partitions(name, partition_count)
@@ -169,7 +179,7 @@ async def alter_topic(
         except ExactlogError as error:
             if partition_count is None:
                 raise
-            done = f"topic {name} has {partition_count} partitions now, then: {error}"
+            done = f"topic {name} now has {partition_count} partitions, but changing its configuration failed: {error}"
             raise PartlyDoneError(done, error) from error
     described = await client.describe_topic(name)
     altered = {config.name: config.value for config in described.configs if config.name in changes}
@@ -177,7 +187,7 @@ async def alter_topic(
 
 
 async def describe_topic(client: Client, name: str) -> DescribedTopic:
-    """All about a topic: what it is, its partitions with their offsets, its configuration."""
+    """Fetch a topic's partitions, offsets and configuration."""
     found = await client.describe_topic(name)
     places = {partition.partition: TopicPartition(name, partition.partition) for partition in found.partitions}
     starts, stable_ends, ends = [
@@ -214,5 +224,5 @@ async def describe_topic(client: Client, name: str) -> DescribedTopic:
 
 
 def _source_text(source: ConfigSource) -> str:
-    """Kafka's name of where a value comes from, as `dynamic_topic_config`."""
+    """Return Kafka's name for a configuration source, such as `dynamic_topic_config`."""
     return source.name.lower()

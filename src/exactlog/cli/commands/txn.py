@@ -1,4 +1,4 @@
-"""`exactlog txn`: see transactions, find those that hang, end them (KIP-664)."""
+"""`exactlog txn`: inspect transactions, find hanging ones and abort them (KIP-664)."""
 
 from collections.abc import Collection, Iterable
 from functools import partial
@@ -70,7 +70,7 @@ _HANGING_COLUMNS: Final = (
 
 
 class DescribedTransaction(Struct, frozen=True):
-    """A transaction as rows: itself, and the partitions that wait for it."""
+    """The output rows for a transaction and its partitions."""
 
     transaction: Row
     partitions: list[Row]
@@ -78,16 +78,22 @@ class DescribedTransaction(Struct, frozen=True):
 
 @click.group(cls=Group)
 def txn() -> None:
-    """See transactions, find those that hang, and end them."""
+    """Inspect transactions, find hanging ones and abort them."""
 
 
 @txn.command("list")
 @click.option(
-    "--state", "states", multiple=True, type=click.Choice(STATES, case_sensitive=False), help="Only in this state."
+    "--state",
+    "states",
+    multiple=True,
+    type=click.Choice(STATES, case_sensitive=False),
+    help="Filter by state; repeatable.",
 )
-@click.option("--producer-id", "producer_ids", multiple=True, type=click.IntRange(0), help="Only of this producer.")
-@click.option("--duration", metavar="DURATION", help="Only those that have been open for so long, as 90s or 1h30m.")
-@click.option("--id-pattern", metavar="REGEX", help="Only ids that match this expression, whole (RE2).")
+@click.option(
+    "--producer-id", "producer_ids", multiple=True, type=click.IntRange(0), help="Filter by producer id; repeatable."
+)
+@click.option("--duration", metavar="DURATION", help="Only transactions open at least this long, such as 90s or 1h30m.")
+@click.option("--id-pattern", metavar="REGEX", help="Only ids that fully match this RE2 expression.")
 @click.pass_obj
 def list_command(
     settings: Settings,
@@ -98,7 +104,7 @@ def list_command(
     duration: str | None,
     id_pattern: str | None,
 ) -> None:
-    """List the transactional ids, with the transaction that each has open."""
+    """List transactional ids and their open transactions."""
     work = partial(
         list_transactions,
         states=states,
@@ -117,9 +123,10 @@ def list_command(
 @click.argument("transactional_id", metavar="ID", shell_complete=complete_transactional_ids)
 @click.pass_obj
 def describe(settings: Settings, /, *, transactional_id: str) -> None:
-    """Describe the transaction of ID: since when it is open, and which partitions wait for it.
+    """Show the transaction of ID: when it started, and which partitions it includes.
 
-    Readers of committed records do not get past the last stable offset of a partition; groups that are there wait.
+    A read_committed consumer cannot read past a partition's last stable offset. Groups that have reached that offset
+    are listed as waiting.
     """
     described = run_with_client(settings, lambda client: describe_transaction(client, transactional_id))
     output = settings.output_of_list()
@@ -136,7 +143,7 @@ def describe(settings: Settings, /, *, transactional_id: str) -> None:
 @click.argument("targets", metavar="TOPIC[:PARTITION]...", nargs=-1, required=True, shell_complete=complete_topics)
 @click.pass_obj
 def producers(settings: Settings, /, *, targets: tuple[str, ...]) -> None:
-    """List the producers that each TOPIC, or one PARTITION of it, remembers."""
+    """List the producer state of each TOPIC or PARTITION."""
     rows = run_with_client(settings, lambda client: describe_producers(client, targets))
     _write(rows, columns=_PRODUCER_COLUMNS, settings=settings)
 
@@ -145,18 +152,18 @@ def producers(settings: Settings, /, *, targets: tuple[str, ...]) -> None:
 @click.argument("targets", metavar="[TOPIC[:PARTITION]]...", nargs=-1, shell_complete=complete_topics)
 @click.pass_obj
 def find_hanging_command(settings: Settings, /, *, targets: tuple[str, ...]) -> None:
-    """Find transactions that no coordinator will end: in each TOPIC, or one PARTITION of it, or everywhere.
+    """Find open transactions that no coordinator will end, in the given partitions or in all of them.
 
-    Readers of committed records wait for them until they are aborted; the command that does it is printed. Without a
-    command are those whose coordinator cannot be asked now: it may still end them.
+    A hanging transaction blocks read_committed consumers until it is aborted. Each row shows the command that aborts
+    it. A row has no command if the coordinator is unavailable, because it may still end the transaction.
     """
     rows, count = run_with_client(settings, lambda client: describe_hanging(client, targets))
     _write(rows, columns=_HANGING_COLUMNS, settings=settings)
     if not rows:
-        settings.say(f"{count} partitions looked at: every open transaction has a coordinator that will end it")
+        settings.say(f"no hanging transactions in {count} partitions")
     undecided = sum(row["undecided"] is True for row in rows)
     if undecided:
-        settings.say(f"{undecided} may have a coordinator that will end them; it cannot be asked now, its log says why")
+        settings.say(f"{undecided} may not be hanging: the coordinator is unavailable; see the broker's log")
 
 
 txn.add_command(abort)
@@ -164,10 +171,10 @@ txn.add_command(watch)
 
 
 async def describe_transaction(client: Client, transactional_id: str) -> DescribedTransaction:
-    """All about a transactional id.
+    """Fetch the transaction of a transactional id, with the state of its partitions.
 
     Raises:
-        NotFoundError: there is no such id.
+        NotFoundError: the transactional id does not exist.
     """
     description = await client.describe_transaction(transactional_id)
     row = transaction_row(description, now_ms=now_ms())
@@ -188,14 +195,14 @@ async def describe_transaction(client: Client, transactional_id: str) -> Describ
 
 
 async def describe_producers(client: Client, targets: Collection[str]) -> list[Row]:
-    """A row for each producer of each partition."""
+    """Return a row for each producer of each partition."""
     places = await places_of(client, targets)
     found = await client.describe_producers(places)
     return [_producer_row(place, producer) for place in places for producer in found[place]]
 
 
 async def describe_hanging(client: Client, targets: Collection[str]) -> tuple[list[Row], int]:
-    """A row for each hanging transaction, and how many partitions were looked at."""
+    """Return a row for each hanging transaction, and the number of partitions checked."""
     places = await places_of(client, targets)
     hanging = await find_hanging(client, places)
     held = await held_partitions(client, {found.place for found in hanging})
@@ -204,10 +211,10 @@ async def describe_hanging(client: Client, targets: Collection[str]) -> tuple[li
 
 
 async def places_of(client: Client, targets: Collection[str]) -> list[TopicPartition]:
-    """The partitions that were named; none named: all in which there can be a transaction.
+    """Return the named partitions, or by default every partition that can hold a transaction.
 
     Raises:
-        NotFoundError: one of them is not there.
+        NotFoundError: a named topic or partition does not exist.
     """
     if not targets:
         topics = await client.list_topics(include_internal=True)
@@ -225,7 +232,7 @@ async def places_of(client: Client, targets: Collection[str]) -> list[TopicParti
 
 
 def held_row(held: HeldPartition | None) -> Row:
-    """How far readers come, as a part of a row."""
+    """Return the columns that show where consumers of a partition are blocked."""
     return {
         "last_stable_offset": None if held is None else held.last_stable_offset,
         "end_offset": None if held is None else held.end_offset,
@@ -236,7 +243,7 @@ def held_row(held: HeldPartition | None) -> Row:
 async def _hanging_row(client: Client, found: OpenTransaction, held: HeldPartition) -> Row:
     place, start_offset = found.place, found.start_offset
     since_ms = await started_at(client, place, start_offset)
-    is_first = held.last_stable_offset == start_offset  # those behind it do not hold anybody up yet
+    is_first = held.last_stable_offset == start_offset  # only the earliest open transaction blocks consumers
     return {
         **_place_row(place),
         "start_offset": start_offset,

@@ -1,7 +1,7 @@
-"""`exactlog txn abort`: end a transaction from outside.
+"""`exactlog txn abort`: abort another producer's transaction.
 
-By its transactional id the coordinator is asked, which fences the producer that has the id. By a partition and an
-offset a marker is written into that partition alone: for a transaction that no coordinator knows.
+Given a transactional id, the coordinator aborts the transaction and fences the producer. Given a partition and an
+offset, an abort marker is written to that partition only. That form is for transactions that no coordinator knows.
 """
 
 import click
@@ -26,16 +26,16 @@ from exactlog.core.model.ids import TopicPartition
 @click.option(
     "--start-offset",
     type=click.IntRange(0),
-    help="The first offset of a hanging transaction in TOPIC:PARTITION, as find-hanging prints it.",
+    help="First offset of the hanging transaction in TOPIC:PARTITION, as printed by find-hanging.",
 )
-@click.option("--yes", is_flag=True, help="Yes, fence the producer that has ID.")
-@click.option("--force", is_flag=True, help="With --start-offset: even if a coordinator knows the transaction.")
+@click.option("--yes", is_flag=True, help="Confirm that the producer of ID will be fenced.")
+@click.option("--force", is_flag=True, help="With --start-offset: abort even if a coordinator may still end it.")
 @click.pass_obj
 def abort(settings: Settings, /, *, target: str, start_offset: int | None, yes: bool, force: bool) -> None:
-    """Abort the open transaction of ID, or a hanging one in a PARTITION.
+    """Abort the open transaction of ID, or a hanging transaction in TOPIC:PARTITION.
 
-    To abort by ID takes the id away from the producer that has it: its next request fails, and it can write no more
-    until it is started again. A hanging transaction has no producer any more that could come to harm.
+    Aborting by ID fences the producer: its next request fails, and it cannot write until it is restarted. A hanging
+    transaction has no live producer, so aborting one fences nothing.
     """
     if start_offset is not None:
         place = _place(target)
@@ -43,32 +43,32 @@ def abort(settings: Settings, /, *, target: str, start_offset: int | None, yes: 
             settings, lambda client: abort_hanging(client, place, start_offset=start_offset, is_forced=force)
         )
     elif force:
-        raise InvalidUsageError("--force goes with --start-offset")
+        raise InvalidUsageError("--force requires --start-offset")
     elif not yes:
         raise InvalidUsageError(
-            f"aborting the transaction of {target} fences its producer: its next request fails, "
-            "and what it wrote in the transaction does not count",
-            hint="Add --yes if that is meant; for one partition of a hanging transaction give --start-offset.",
+            f"aborting the transaction of {target} discards its records and fences its producer, whose next request "
+            "will fail",
+            hint="Add --yes to confirm. To abort a hanging transaction, pass TOPIC:PARTITION and --start-offset.",
         )
     else:
         row = run_with_client(settings, lambda client: abort_by_id(client, target))
-        settings.say(f"the producer of {target} is fenced; start it again if it still runs")
+        settings.say(f"the producer of {target} is fenced; restart it if it is still running")
     write_object(row, output=settings.output_of_list())
 
 
 async def abort_by_id(client: Client, transactional_id: str) -> Row:
-    """Let the coordinator abort the transaction of an id, which fences its producer.
+    """Have the coordinator abort the transaction of a transactional id, which fences its producer.
 
     Raises:
-        NotFoundError: there is no such id.
-        KafkaError: INVALID_TXN_STATE: it has no open transaction.
+        NotFoundError: the transactional id does not exist.
+        KafkaError: INVALID_TXN_STATE, if it has no ongoing transaction.
     """
     described = await client.describe_transaction(transactional_id)
     if described.state != ONGOING:
         raise KafkaError(
             ErrorCode.INVALID_TXN_STATE,
             f"transaction {transactional_id} is {described.state}: there is nothing to abort",
-            hint="Its coordinator ends it." if described.is_open else "",
+            hint="The coordinator is already completing it." if described.is_open else "",
         )
     waited = await held_partitions(client, described.partitions)
     taken = await client.fence_producers(transactional_id, timeout_ms=described.timeout_ms)
@@ -83,12 +83,12 @@ async def abort_by_id(client: Client, transactional_id: str) -> Row:
 
 
 async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: int, is_forced: bool) -> Row:
-    """Write an abort marker for the transaction that begins at an offset of a partition.
+    """Write an abort marker for the transaction that starts at `start_offset` of a partition.
 
     Raises:
-        NotFoundError: no open transaction begins there.
-        UnavailableError: no coordinator can be asked about it, and it was not forced.
-        KafkaError: INVALID_TXN_STATE: a coordinator knows it, and will end it, and it was not forced.
+        NotFoundError: no open transaction starts at that offset.
+        UnavailableError: the coordinator is unavailable, and `is_forced` is false.
+        KafkaError: INVALID_TXN_STATE, if a coordinator will end the transaction and `is_forced` is false.
     """
     await find_places(client, place.topic, (place.partition,))
     there = await open_transactions(client, (place,))
@@ -97,21 +97,22 @@ async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: 
         starts = ", ".join(str(transaction.start_offset) for transaction in there)
         raise NotFoundError(
             f"no open transaction of {place.topic}:{place.partition} begins at offset {start_offset}",
-            hint=f"Open ones begin at {starts}." if starts else "None is open there.",
+            hint=f"Open transactions begin at {starts}." if starts else "The partition has no open transaction.",
         )
     if found.is_undecided and not is_forced:
         raise UnavailableError(
-            f"the coordinator of the transaction at offset {start_offset} of {place.topic}:{place.partition} cannot be "
-            "asked: it may still commit it",
-            hint="Try again when it can (the log of its broker says more); --force aborts it here all the same.",
+            f"the coordinator of the transaction at offset {start_offset} of {place.topic}:{place.partition} is "
+            "unavailable and may still commit it",
+            hint="Check the broker's log and retry when the coordinator is back, or add --force to abort anyway.",
         )
     if found.coordinated is not None and not found.hangs and not is_forced:
         transactional_id = found.coordinated.transactional_id
         raise KafkaError(
             ErrorCode.INVALID_TXN_STATE,
-            f"that is the transaction of {transactional_id}, which is {found.coordinated.state}: its coordinator will "
-            "end it, and a marker in one partition would tear it apart",
-            hint=f"`exactlog txn abort {transactional_id} --yes` aborts it everywhere; --force does it here alone.",
+            f"the transaction is not hanging: it belongs to {transactional_id} and is {found.coordinated.state}; "
+            "aborting it in only one partition would break its atomicity",
+            hint=f"Use `exactlog txn abort {transactional_id} --yes` to abort all of it, or --force for only this "
+            "partition.",
         )
     waited = await held_partitions(client, (place,))
     await client.write_abort_marker(
@@ -134,7 +135,5 @@ async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: 
 def _place(target: str) -> TopicPartition:
     topic, partition = split_target(target)
     if partition is None:
-        raise InvalidUsageError(
-            f"--start-offset is one of a partition, and {target!r} is not of the form TOPIC:PARTITION"
-        )
+        raise InvalidUsageError(f"--start-offset requires a target of the form TOPIC:PARTITION, not {target!r}")
     return TopicPartition(topic, partition)

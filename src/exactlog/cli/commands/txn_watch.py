@@ -1,4 +1,4 @@
-"""`exactlog txn watch`: what becomes of transactions, as it happens."""
+"""`exactlog txn watch`: follow transaction state changes."""
 
 import asyncio
 import sys
@@ -33,13 +33,13 @@ _CLEAR: Final = "\x1b[J"
 
 @click.command(cls=Command)
 @click.argument("transactional_ids", metavar="[ID]...", nargs=-1, shell_complete=complete_transactional_ids)
-@click.option("--interval", default="1s", metavar="DURATION", help="How often to look; 1s by default.")
+@click.option("--interval", default="1s", metavar="DURATION", help="Polling interval. Default: 1s.")
 @click.pass_obj
 def watch(settings: Settings, /, *, transactional_ids: tuple[str, ...], interval: str) -> None:
-    """Watch the transactions of each ID, or all, until interrupted.
+    """Watch the transactions of each ID, or all transactions, until interrupted.
 
-    On a terminal the open ones are shown; elsewhere every change is a line: first those that are there, then whatever
-    state they come to. What comes and goes between two looks is not seen.
+    On a terminal, a live table shows the open transactions. Otherwise the current states are printed first, then one
+    line for each change. States that last less than one polling interval can be missed.
     """
     interval_ms = parse_duration_ms(interval)
     output = settings.output_of_records()
@@ -56,7 +56,7 @@ def watch(settings: Settings, /, *, transactional_ids: tuple[str, ...], interval
 async def follow(
     client: Client, transactional_ids: Collection[str], write: Callable[[Row], None], *, interval_ms: int
 ) -> None:
-    """Write a row for every change, for ever."""
+    """Write a row for every change, until cancelled."""
     before: Seen = {}
     async for seen in looks(client, transactional_ids, interval_ms=interval_ms):
         for row in changes(before, seen, now_ms=now_ms()):
@@ -66,7 +66,7 @@ async def follow(
 
 
 async def show(client: Client, transactional_ids: Collection[str], *, interval_ms: int) -> None:
-    """Draw the open transactions over and over, in place."""
+    """Redraw the table of open transactions after every poll."""
     lines = 0
     async for seen in looks(client, transactional_ids, interval_ms=interval_ms):
         drawn = picture(seen, now_ms=now_ms())
@@ -76,7 +76,7 @@ async def show(client: Client, transactional_ids: Collection[str], *, interval_m
 
 
 async def looks(client: Client, transactional_ids: Collection[str], *, interval_ms: int) -> AsyncIterator[Seen]:
-    """What there is, now and then."""
+    """Yield the current transactions every `interval_ms`."""
     while True:
         if transactional_ids:
             yield await client.describe_transactions(transactional_ids)
@@ -86,7 +86,7 @@ async def looks(client: Client, transactional_ids: Collection[str], *, interval_
 
 
 def changes(before: Seen, after: Seen, *, now_ms: TimestampMs) -> list[Row]:
-    """A row for each transactional id that is not as it was; one that was forgotten has no state any more."""
+    """Return a row for each transactional id that changed. The state of an expired id is None."""
     rows: list[Row] = []
     for transactional_id in sorted(before.keys() | after.keys()):
         old, new = before.get(transactional_id), after.get(transactional_id)
@@ -101,25 +101,25 @@ def changes(before: Seen, after: Seen, *, now_ms: TimestampMs) -> list[Row]:
 
 
 def picture(seen: Seen, *, now_ms: TimestampMs) -> Sequence[str]:
-    """The open transactions as lines, the oldest first."""
+    """Return the lines of the live table, oldest transaction first."""
     by_age = sorted(
         (found for found in seen.values() if found.is_open),
         key=lambda found: (found.started_at_ms or now_ms, found.transactional_id),
     )
     rows = [shown_transaction(transaction_row(found, now_ms=now_ms)) for found in by_age]
-    summary = f"{format_timestamp(now_ms)}  {len(rows)} open, {len(seen) - len(rows)} not"
+    summary = f"{format_timestamp(now_ms)}  {len(rows)} open, {len(seen) - len(rows)} not open"
     return [summary, *(table_lines(rows, columns=LIST_COLUMNS) if rows else ())]
 
 
 def _look_of(found: TransactionDescription | None) -> object:
-    """What makes a change; to move to another coordinator is none."""
+    """Return the fields whose change is reported. Moving to another coordinator is not a change."""
     return found and (found.state, found.producer_id, found.producer_epoch, found.started_at_ms, found.partitions)
 
 
 def _line_of(row: Row) -> str:
     time, partitions = row["time"], row["partitions"]
-    assert isinstance(time, int), "as changes makes it"
-    assert isinstance(partitions, list), "as changes makes it"
+    assert isinstance(time, int), "set by changes()"
+    assert isinstance(partitions, list), "set by changes()"
     state = "(forgotten)" if row["state"] is None else cell(row["state"])
     shown = (f"{format_timestamp(TimestampMs(time)):<24}", f"{state:<16}", f"{row['producer_epoch']:>6}")
     return "  ".join((*shown, f"{len(partitions):>10}", cell(row["transactional_id"])))

@@ -1,4 +1,4 @@
-"""How long something takes, as the command line spells it: 250ms, 90s, 1h30m."""
+"""Parses and formats durations such as 250ms, 90s and 1h30m."""
 
 import re
 from typing import Final
@@ -11,23 +11,23 @@ _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_40
 
 
 def is_duration(text: str) -> bool:
-    """Whether `parse_duration_ms` takes it."""
+    """Return True if `parse_duration_ms` accepts the text."""
     return _DURATION.fullmatch(text) is not None
 
 
 def parse_duration_ms(text: str) -> int:
-    """The milliseconds that a duration stands for.
+    """Parse a duration into milliseconds.
 
     Raises:
-        InvalidUsageError: it is none.
+        InvalidUsageError: the text is not a duration.
     """
     if not is_duration(text):
-        raise InvalidUsageError(f"{text!r} is no duration", hint="Write for example 500ms, 90s or 1h30m.")
+        raise InvalidUsageError(f"{text!r} is not a valid duration", hint="Examples: 500ms, 90s, 1h30m.")
     return sum(int(count) * _UNITS_MS[unit] for count, unit in _PART.findall(text))
 
 
 def format_duration(duration_ms: int) -> str:
-    """A duration for people: its two largest units, from seconds on."""
+    """Format a duration with its two largest units. Milliseconds appear only below one second."""
     if duration_ms < 0:
         return f"-{format_duration(-duration_ms)}"
     if duration_ms < _UNITS_MS["s"]:

@@ -1,4 +1,4 @@
-"""Lines from a file or a pipe, as they arrive, without holding up the event loop or an interruption."""
+"""Reads lines from a file or a pipe without blocking the event loop, so that Ctrl-C keeps working."""
 
 import asyncio
 import io
@@ -9,11 +9,12 @@ from typing import BinaryIO, Final
 from exactlog.cli.errors import InvalidUsageError
 
 CHUNK_BYTES: Final = 256 * 1024
-LINE_BYTES_MAX: Final = 64 * 1024 * 1024  # a record of more could not be sent; a file without a line end fills memory
+# A larger record cannot be sent. The limit also bounds memory use on input without newlines.
+LINE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 async def read_line_chunks(stream: BinaryIO) -> AsyncIterator[list[bytes]]:
-    """The lines without their ends, as many at a time as have arrived together.
+    """Yield lists of lines, without their newlines, as they arrive.
 
     Raises:
         InvalidUsageError: a line is longer than LINE_BYTES_MAX.
@@ -30,10 +31,10 @@ async def read_line_chunks(stream: BinaryIO) -> AsyncIterator[list[bytes]]:
 
 
 async def _read(stream: BinaryIO) -> bytes:
-    """The next bytes, once there are some; none at the end."""
+    """Wait for the next chunk. Return empty bytes at the end of the input."""
     try:
         descriptor = stream.fileno()
-    except io.UnsupportedOperation:  # not of the operating system
+    except io.UnsupportedOperation:  # an in-memory stream
         return stream.read(CHUNK_BYTES)
     await _wait_readable(descriptor)
     return os.read(descriptor, CHUNK_BYTES)
@@ -44,7 +45,7 @@ async def _wait_readable(descriptor: int) -> None:
     is_readable = asyncio.Event()
     try:
         loop.add_reader(descriptor, is_readable.set)
-    except PermissionError:  # a regular file: always readable, so nobody can wait for it
+    except PermissionError:  # epoll rejects regular files, which are always readable
         return
     try:
         await is_readable.wait()

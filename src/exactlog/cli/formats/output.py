@@ -1,4 +1,4 @@
-"""What commands print: tables for people, JSON for programs; data on standard output, all else on standard error."""
+"""Table and JSON output. Data goes to standard output, and messages go to standard error."""
 
 import json
 import os
@@ -11,12 +11,12 @@ OutputFormat = Literal["table", "json", "jsonl"]
 Row = Mapping[str, object]
 
 
-class OutputClosed(Exception):  # noqa: N818  no error: the reader has what it wanted
-    """Whoever read our output has gone (`exactlog consume orders | head`)."""
+class OutputClosed(Exception):  # noqa: N818  not an error: the reader has read enough
+    """The reader closed standard output, as in `exactlog consume orders | head`."""
 
 
 def encode_json(value: object) -> str:
-    """The value as one line of JSON."""
+    """Encode the value as one line of compact JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -24,7 +24,7 @@ def write_line(line: str) -> None:
     """Write one line to standard output.
 
     Raises:
-        OutputClosed: nobody reads it any more.
+        OutputClosed: the reader closed the pipe.
     """
     try:
         sys.stdout.write(line + "\n")
@@ -33,10 +33,10 @@ def write_line(line: str) -> None:
 
 
 def flush_output() -> None:
-    """Hand on what was written so far.
+    """Flush standard output.
 
     Raises:
-        OutputClosed: nobody reads it any more.
+        OutputClosed: the reader closed the pipe.
     """
     try:
         sys.stdout.flush()
@@ -45,19 +45,18 @@ def flush_output() -> None:
 
 
 def discard_output() -> None:
-    """Send what is still buffered nowhere, so that the interpreter does not trip over it at its end."""
+    """Redirect standard output to the null device, so that the interpreter's final flush does not fail."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)
 
 
 def is_terminal(stream: TextIO) -> bool:
-    """Whether a person is likely to look at `stream`."""
     return stream.isatty()
 
 
 def write_rows(rows: Iterable[Row], *, columns: Sequence[str], output: OutputFormat) -> None:
-    """Print rows: as a table of `columns`, as one JSON array, or as one JSON object a line."""
+    """Print rows as a table of `columns`, as one JSON array, or as JSON lines."""
     match output:
         case "jsonl":
             for row in rows:
@@ -70,7 +69,7 @@ def write_rows(rows: Iterable[Row], *, columns: Sequence[str], output: OutputFor
 
 
 class RowPrinter:
-    """Prints rows as they come: on a line each under a heading, or as one JSON array. Use it as a context."""
+    """A context manager that streams rows as table lines, JSON lines or one JSON array."""
 
     def __init__(self, output: OutputFormat, *, heading: str, line_of: Callable[[Row], str]) -> None:
         self._output = output
@@ -84,7 +83,6 @@ class RowPrinter:
         return self
 
     def write(self, row: Row) -> None:
-        """Print one row."""
         match self._output:
             case "table":
                 write_line(self._line_of(row))
@@ -102,7 +100,7 @@ class RowPrinter:
 
 
 def write_object(value: Row, *, output: OutputFormat) -> None:
-    """Print one thing: as `name value` lines, or as one JSON object."""
+    """Print one object as `name value` lines or as JSON."""
     if output != "table":
         write_line(encode_json(value))
         return
@@ -112,7 +110,7 @@ def write_object(value: Row, *, output: OutputFormat) -> None:
 
 
 def table_lines(rows: Iterable[Row], *, columns: Sequence[str]) -> Iterable[str]:
-    """The lines of an aligned table with a heading; numbers stand to the right."""
+    """Yield the heading and rows of an aligned table. Numeric columns are right-aligned."""
     values = [[row.get(column) for column in columns] for row in rows]
     cells = [[cell(value) for value in line] for line in values]
     headings = [column.replace("_", " ").upper() for column in columns]
@@ -130,7 +128,7 @@ def table_lines(rows: Iterable[Row], *, columns: Sequence[str]) -> Iterable[str]
 
 
 def cell(value: object) -> str:
-    """A value as it stands in a table: on one line, without anything a terminal would act on."""
+    """Format a value for a table cell: on one line, with control characters escaped."""
     match value:
         case None:
             return "-"

@@ -1,4 +1,4 @@
-"""Records as the command line prints and reads them."""
+"""The JSON and table formats of records."""
 
 import base64
 from collections.abc import Mapping, Sequence
@@ -31,7 +31,7 @@ _Content = str | _Base64 | None
 
 
 class _RecordDocument(Struct, frozen=True, forbid_unknown_fields=True):
-    """A record as it is printed. What the broker decides is taken and not looked at, so that output can be input."""
+    """A record in JSON. Fields that the broker assigns are accepted and ignored, so output can be used as input."""
 
     topic: object = None
     partition: _Number | None = None
@@ -55,7 +55,7 @@ _decoder: Final = msgspec.json.Decoder(_RecordDocument)
 
 
 class ProducibleRecord(Struct, frozen=True):
-    """A record to write, and the partition to write it to if that is said."""
+    """A record to write, with its partition if the input named one."""
 
     record: NewRecord
     partition: int | None
@@ -68,11 +68,11 @@ def record_row(
     batch: BatchHeader | None,
     delta_version: DeltaVersion | None = None,
 ) -> dict[str, object]:
-    """The record with all that is known about it, ready for JSON; what it does not have is null.
+    """Return the record as a JSON-ready dictionary. Unknown fields are None.
 
     Args:
-        batch: the header of the batch it came in; None where that is not known.
-        delta_version: the version that added it; None where that is not known.
+        batch: the header of the record's batch, if known.
+        delta_version: the version that added the record, if known.
     """
     return {
         "topic": place.topic,
@@ -91,7 +91,7 @@ def record_row(
 
 
 def encode_bytes(content: bytes | None) -> str | dict[str, str] | None:
-    """Bytes for JSON: text where they are UTF-8, else `{"base64": ...}`."""
+    """Encode bytes for JSON: as a string if they are valid UTF-8, or else as `{"base64": ...}`."""
     if content is None:
         return None
     try:
@@ -101,31 +101,30 @@ def encode_bytes(content: bytes | None) -> str | dict[str, str] | None:
 
 
 def record_printer(output: OutputFormat) -> RowPrinter:
-    """What prints the rows of records as they come."""
     return RowPrinter(output, heading=RECORD_HEADING, line_of=record_line)
 
 
 def record_line(row: Mapping[str, object]) -> str:
-    """The record on one line, for people; a transaction's marker says what it is."""
+    """Format a record as one table line. Transaction markers are labelled."""
     mark = "  (transaction marker)" if row["control"] else ""
     key, value = (_shown(row[name]) for name in ("key", "value"))
     return f"{row['partition']:>9}  {row['offset']:>10}  {_time(row['timestamp']):<24}  {key}  {value}{mark}"
 
 
 def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord:
-    """The record that a line of JSON describes.
+    """Parse one line of JSON into a record. `number` is the line number, for error messages.
 
     Raises:
-        InvalidUsageError: it is no JSON object of a record's fields. `number` is the line's, for the message.
+        InvalidUsageError: the line is not a JSON object with a record's fields.
     """
     try:
         document = _decoder.decode(line)
     except (msgspec.DecodeError, UnicodeEncodeError) as error:
         raise InvalidUsageError(
-            f"line {number} is no record: {error}", hint=f"A record has the fields {', '.join(RECORD_FIELDS)}."
+            f"line {number} is not a valid record: {error}", hint=f"A record has the fields {', '.join(RECORD_FIELDS)}."
         ) from error
     if document.control:
-        raise InvalidUsageError(f"line {number} is a transaction marker, which only a broker writes")
+        raise InvalidUsageError(f"line {number} is a transaction marker, which only a broker can write")
     record = NewRecord(
         key=_decode_bytes(document.key),
         value=_decode_bytes(document.value),

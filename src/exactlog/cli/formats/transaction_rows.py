@@ -1,4 +1,4 @@
-"""Transactions as rows: for programs milliseconds, for people what a clock and a calendar say."""
+"""Output rows for transactions. JSON uses milliseconds; tables use readable times and durations."""
 
 import time
 from collections.abc import Collection
@@ -33,7 +33,7 @@ async def list_transactions(
     open_for_ms_min: int | None = None,
     id_pattern: str | None = None,
 ) -> list[TransactionDescription]:
-    """The transactional ids that pass the filters, as their coordinators describe them."""
+    """Describe the transactional ids that match the filters."""
     listings = await client.list_transactions(
         states=states, producer_ids=producer_ids, open_for_ms_min=open_for_ms_min, id_pattern=id_pattern
     )
@@ -42,7 +42,7 @@ async def list_transactions(
 
 
 def transaction_row(description: TransactionDescription, *, now_ms: TimestampMs) -> Row:
-    """The transaction as a row; times only while it is open."""
+    """Return the output row for a transaction. The start time and age are None unless it is open."""
     started_at_ms = description.started_at_ms if description.is_open else None
     open_for_ms = None if started_at_ms is None else max(0, now_ms - started_at_ms)
     return {
@@ -59,7 +59,7 @@ def transaction_row(description: TransactionDescription, *, now_ms: TimestampMs)
 
 
 def shown_transaction(row: Row) -> Row:
-    """The row of a transaction for people: how long it is open and has left, and how many partitions wait."""
+    """Format a transaction row for a table, with its age, time left and partition count."""
     open_for_ms, timeout_ms, partitions = row["open_for_ms"], row["timeout_ms"], row["partitions"]
     assert isinstance(timeout_ms, int), "every transactional id has a timeout"
     shown = dict(shown_times(row))
@@ -72,12 +72,11 @@ def shown_transaction(row: Row) -> Row:
 
 
 def shown_times(row: Row) -> Row:
-    """The row for people: points in time as they write them."""
+    """Format a row's timestamps for a table."""
     return {name: _shown_time(value) if name in _TIMES else value for name, value in row.items()}
 
 
 def now_ms() -> TimestampMs:
-    """What time it is."""
     return TimestampMs(time.time_ns() // 1_000_000)
 
 
