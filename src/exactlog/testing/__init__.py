@@ -1,7 +1,6 @@
-"""A broker inside a test process, pytest fixtures for it, and a file system that fails: public API.
+"""Public test support: an in-process broker, pytest fixtures, and a file system that injects faults.
 
-Names are imported when they are first asked for: pytest loads `exactlog.testing.pytest_plugin`, and with it this
-package, into every run.
+The names are imported lazily, because pytest loads `exactlog.testing.pytest_plugin`, and so this package, in every run.
 """
 
 from typing import TYPE_CHECKING
@@ -47,6 +46,6 @@ _HOMES = {
 def __getattr__(name: str) -> object:
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  only who asks for a name pays for it
+    from importlib import import_module  # noqa: PLC0415  imported lazily
 
     return getattr(import_module(_HOMES[name]), name)

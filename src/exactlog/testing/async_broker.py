@@ -1,4 +1,4 @@
-"""The asynchronous twin of `Broker`."""
+"""The asyncio wrapper of the test broker."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
@@ -22,7 +22,7 @@ Result = TypeVar("Result")
 def _awaited(
     method: Callable[Concatenate[Broker, P], Result],
 ) -> Callable[Concatenate["AsyncBroker", P], Coroutine[Any, Any, Result]]:
-    """A method of `Broker` that is awaited in place of waited for."""
+    """Wrap a blocking method of `Broker` as a coroutine."""
 
     @wraps(method)
     async def call(self: "AsyncBroker", /, *args: P.args, **kwargs: P.kwargs) -> Result:
@@ -32,14 +32,14 @@ def _awaited(
 
 
 class AsyncBroker:
-    """A `Broker` whose methods are awaited: `async with AsyncBroker() as broker: ...`. Everything else is as there.
+    """A `Broker` with awaitable methods: `async with AsyncBroker() as broker: ...`.
 
-    It too runs on an event loop in a thread of its own, so a test that blocks its own loop, as with a synchronous
-    client, does not block the broker. What is awaited is finished even if whoever awaits it is cancelled.
+    The broker has its own thread and event loop, so a test can block its own loop, for example with a synchronous
+    client. A call runs to completion even if the caller is cancelled.
 
     Attributes:
-        clock: the broker's clock.
-        faults: what is to go wrong. Neither is awaited: both are done in a moment.
+        clock: the broker's clock. Its methods are quick and are not awaited.
+        faults: fault injection. Its methods are quick and are not awaited.
     """
 
     def __init__(
@@ -78,17 +78,17 @@ class AsyncBroker:
 
     @property
     def bootstrap_servers(self) -> str:
-        """`HOST:PORT`, as Kafka clients want it; it stays the same over `kill` and `restart`."""
+        """The broker's `HOST:PORT`. It does not change across `kill` and `restart`."""
         return self._broker.bootstrap_servers
 
     @property
     def port(self) -> int:
-        """The port the broker listens at; 0 before its first start if any free one was asked for."""
+        """The listening port. With `port=0`, it is 0 until the first start."""
         return self._broker.port
 
     @property
     def data_dir(self) -> Path | None:
-        """Where records are kept; None: nowhere (`in.memory`), or not started yet."""
+        """The data directory, or None with `in.memory` or before a temporary directory is created."""
         return self._broker.data_dir
 
     async def _in_a_thread(self, work: Callable[[], Result]) -> Result:
@@ -97,8 +97,8 @@ class AsyncBroker:
             try:
                 return await asyncio.shield(working)
             except asyncio.CancelledError:
-                while not working.done():  # however often it is cancelled: the next call must not begin before
+                while not working.done():  # survive repeated cancellation, because calls must not overlap
                     with suppress(asyncio.CancelledError):
                         await asyncio.wait([working])
-                working.exception()  # nobody is left to be told
+                working.exception()  # mark the exception as retrieved; the caller was cancelled
                 raise

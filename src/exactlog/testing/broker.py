@@ -1,4 +1,4 @@
-"""A broker in a thread of the test process: real sockets, real files, gone at the end."""
+"""A real broker, with sockets and files, that runs in a thread of the test process."""
 
 import tempfile
 from collections.abc import Callable, Coroutine, Mapping
@@ -26,12 +26,12 @@ from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StandsStillE
 Result = TypeVar("Result")
 
 _STOP_TIMEOUT_S = 60.0
-"""The network gives its clients five seconds; the rest is work of the disk."""
+"""Shutdown gives clients five seconds to finish. The rest of the timeout is for disk I/O."""
 _KILL_TIMEOUT_S = 5.0
 
 
 class HostedNode(Protocol):
-    """What the test broker needs of a node."""
+    """The part of `Node` that the test broker uses."""
 
     @property
     def port(self) -> int: ...
@@ -56,25 +56,24 @@ class BrokerNotRunningError(ExactlogError):
 
 
 class Broker:
-    """A broker for a test, as a context manager: `with Broker() as broker: ...`.
+    """A broker for tests, used as a context manager: `with Broker() as broker: ...`.
 
-    It runs on an event loop in a thread of its own and answers at `bootstrap_servers`, an address of this machine.
-    Any Kafka client of any language may connect. The methods here are to be called from one thread at a time, and wait:
-    `AsyncBroker` is for who must not wait.
+    The broker has its own thread and event loop, and any Kafka client can connect to `bootstrap_servers`. The methods
+    block and must be called from one thread at a time. Use `AsyncBroker` in asyncio code.
 
     Args:
-        data_dir: where records are kept; None: in a temporary directory, which outlives `kill` and `restart` and is
-            removed at the end.
-        port: 0: any free one, kept over `restart`.
-        config: configuration keys and values, as `{"flush.mode": "none", "segment.bytes": 1024}`. The environment
-            is not looked at.
+        data_dir: the data directory. The default is a temporary directory, which survives `kill` and `restart` and is
+            deleted by `stop`.
+        port: 0 picks a free port, which `restart` keeps.
+        config: broker configuration, such as `{"flush.mode": "none", "segment.bytes": 1024}`. Environment variables are
+            ignored.
 
     Raises:
-        ConfigError: a key is unknown or a value is not valid.
+        ConfigError: a key is unknown or a value is invalid.
 
     Attributes:
-        clock: the broker's clock; `clock.advance_ms(60_000)` lets a minute pass.
-        faults: what is to go wrong; `faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=1)`.
+        clock: the broker's clock. `clock.advance_ms(60_000)` moves it forward by a minute.
+        faults: fault injection, such as `faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=1)`.
     """
 
     def __init__(
@@ -97,7 +96,7 @@ class Broker:
         self.clock = MovableClock(SystemClock(), look=self._look_at_clock)
         self.faults = Faults(lambda work: self._ask(lambda node: work(node.services)))
 
-    # --- life -------------------------------------------------------------------------------------------------
+    # Lifecycle
 
     def __enter__(self) -> Self:
         self.start()
@@ -109,7 +108,7 @@ class Broker:
         self.stop()
 
     def start(self) -> None:
-        """Start the broker; it answers when this returns. What keeps it from starting is raised."""
+        """Start the broker and wait until it accepts requests. Startup errors are raised."""
         if self._thread is not None:
             return
         config = replace(self._config, data_dir=self._data_dir(), port=self._port)
@@ -123,10 +122,10 @@ class Broker:
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
 
     def stop(self) -> None:
-        """Let the broker finish what it has, stop it, and remove a temporary data directory.
+        """Shut the broker down cleanly and delete a temporary data directory.
 
         Raises:
-            StandsStillError: it was not done after a minute, and was killed; the message says where it stood.
+            StalledError: shutdown took more than a minute, so the broker was killed. The message has stack traces.
         """
         try:
             self._stop_node()
@@ -135,38 +134,38 @@ class Broker:
             self._remove_temporary()
 
     def kill(self) -> None:
-        """Drop the broker as a crash would: connections break, nothing is answered, nothing is flushed.
+        """Simulate a crash: close all connections without responding or flushing.
 
-        What was acknowledged is on disk as far as the flush mode promises; `restart` recovers it.
+        Acknowledged records are as durable as the flush mode guarantees, and `restart` recovers them.
         """
         self._call(self._kill_in_loop)
         self._leave_thread()
 
     def restart(self) -> None:
-        """Start the broker again at the same port and on the same directory, after stopping it if it still runs."""
+        """Start the broker on the same port and directory, stopping it first if it is running."""
         try:
             self._stop_node()
         finally:
             self._leave_thread()
         self.start()
 
-    # --- use --------------------------------------------------------------------------------------------------
+    # Access to the running broker
 
     @property
     def bootstrap_servers(self) -> str:
-        """`HOST:PORT`, as Kafka clients want it; it stays the same over `kill` and `restart`."""
+        """The broker's `HOST:PORT`. It does not change across `kill` and `restart`."""
         if self._bootstrap_servers is None:
             raise _not_running()
         return self._bootstrap_servers
 
     @property
     def port(self) -> int:
-        """The port the broker listens at; 0 before its first start if any free one was asked for."""
+        """The listening port. With `port=0`, it is 0 until the first start."""
         return self._port
 
     @property
     def data_dir(self) -> Path | None:
-        """Where records are kept; None: nowhere (`in.memory`), or not started yet."""
+        """The data directory, or None with `in.memory` or before a temporary directory is created."""
         if self._config.data_dir is None:
             return None
         if self._given_data_dir is not None:
@@ -174,10 +173,10 @@ class Broker:
         return None if self._temporary is None else Path(self._temporary.name)
 
     def create_topic(self, name: str, partitions: int = 1, config: Mapping[str, ConfigValue] | None = None) -> None:
-        """Create a topic; any client can use it when this returns.
+        """Create a topic. Clients can use it as soon as this returns.
 
         Raises:
-            KafkaError: as CreateTopics answers: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG, ...
+            KafkaError: CreateTopics failed, for example with TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
         """
         configs = {key: format_config_value(value) for key, value in (config or {}).items()}
 
@@ -188,18 +187,18 @@ class Broker:
         self._call(create)
 
     def metrics(self) -> dict[str, float]:
-        """The broker's metrics by the names Prometheus would show: `name{label="value"}`."""
+        """Return the broker's metrics, keyed in Prometheus style: `name{label="value"}`."""
         return self._ask(lambda node: node.metrics())
 
     def describe(self) -> str:
-        """The topics and groups of the broker as a few lines of text, for who reads why a test failed."""
+        """Return a short summary of the topics and groups, for debugging a failed test."""
 
         async def look() -> str:
             return await describe(self._running_node().services)
 
         return self._call(look)
 
-    # --- inside -----------------------------------------------------------------------------------------------
+    # Internals
 
     def _stop_node(self) -> None:
         if self._node is None or self._thread is None:
@@ -207,9 +206,9 @@ class Broker:
         try:
             self._thread.call(self._node.stop, timeout_s=_STOP_TIMEOUT_S)
         except LoopDiedError:
-            pass  # then nothing is left to stop
+            pass  # nothing is left to stop
         except StandsStillError:
-            with suppress(StandsStillError):  # not even for that has its loop an ear
+            with suppress(StandsStillError):  # the loop may be blocked completely
                 self._thread.call(self._kill_in_loop, timeout_s=_KILL_TIMEOUT_S)
             raise
 
@@ -225,7 +224,7 @@ class Broker:
         return self._call(ask)
 
     def _look_at_clock(self) -> None:
-        with suppress(BrokerNotRunningError, LoopDiedError):  # then nobody waits
+        with suppress(BrokerNotRunningError, LoopDiedError):  # a stopped broker has no timers
             self._ask(lambda node: node.look_at_clock())
 
     async def _start_node(self, config: BrokerConfig) -> HostedNode:
@@ -239,7 +238,7 @@ class Broker:
             raise _not_running()
         if self._node.stop_reason is not None:
             raise BrokerNotRunningError(
-                f"the broker has stopped by itself: {self._node.stop_reason}", hint="restart() starts it again"
+                f"the broker shut itself down: {self._node.stop_reason}", hint="Call restart() to start it again."
             )
         return self._node
 
@@ -270,4 +269,4 @@ class Broker:
 
 
 def _not_running() -> BrokerNotRunningError:
-    return BrokerNotRunningError("the broker is not running", hint="start() or restart() it first.")
+    return BrokerNotRunningError("the broker is not running", hint="Call start() or restart() first.")

@@ -1,4 +1,4 @@
-"""What a broker holds, in a few lines: shown with a test that failed."""
+"""Summarizes a broker's topics and groups for the report of a failed test."""
 
 from collections.abc import Iterator
 
@@ -16,7 +16,7 @@ OFFSETS_MAX = 8
 
 
 async def describe(services: BrokerServices) -> str:
-    """The topics with their offsets, those that came into use last before others, and the newest groups with theirs."""
+    """Summarize the most recently opened topics and the newest groups, with their offsets."""
     topics = _topics(services)
     runners = await services.groups.load_all()
     shards = [] if isinstance(runners, ErrorCode) else [runner.machine for runner in runners]

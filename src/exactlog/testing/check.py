@@ -1,12 +1,13 @@
-"""Checks a history of a Kafka-compatible broker: whether what its clients saw is what Kafka promises.
+"""Checks a recorded history of client operations against Kafka's guarantees.
 
     report = check.history("history.jsonl")
     assert report.is_clean, report
 
-Every check is a function of the facts of a history and yields findings. They know what Kafka allows: a commit whose
-outcome is unknown may be either, but whole; a fenced producer is refused; who reads uncommitted records is given those
-of aborted transactions; a transaction may be empty, or outlast a restart. They hold for topics that are not compacted,
-and for a broker that loses nothing it has acknowledged.
+Each check takes the indexed history (`Facts`) and yields findings. The checks accept what Kafka allows. A commit with
+an unknown outcome may commit or abort, but must be atomic. A fenced producer is rejected. A read_uncommitted consumer
+sees aborted records. A transaction may be empty or span a restart.
+
+The checks assume that topics are not compacted and that the broker is configured to keep every acknowledged write.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -52,25 +53,24 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     check_offsets.group_offsets,
     check_offsets.copies,
 )
-"""Every check, the plainest findings first."""
+"""All checks, with the easiest findings to understand first."""
 
 
 def history(path: str | Path, *, allow: Collection[Kind] = ()) -> Report:
     """Check the history in a file.
 
     Args:
-        path: of the file.
-        allow: what is not worth a finding. Apache Kafka needs `Kind.ABORTED_LIST_UNSORTED`.
+        allow: kinds of findings to ignore. Apache Kafka needs `Kind.ABORTED_LIST_UNSORTED`.
 
     Raises:
-        HistoryError: the file is not a history, or contradicts itself: a value that was sent twice, an outcome
-            without a request.
-        OSError: it cannot be read.
+        HistoryError: the file is malformed or inconsistent, for example because a value was sent twice or an outcome
+            has no request.
+        OSError: the file cannot be read.
     """
     return events(load(path), allow=allow)
 
 
 def events(joined: History, *, allow: Collection[Kind] = ()) -> Report:
-    """Check a history that is in memory; raises `HistoryError` as `history` does."""
+    """Check a history that is already in memory. Raises `HistoryError` if it is inconsistent."""
     facts = gather(joined)
     return Report(tuple(finding for check in CHECKS for finding in check(facts) if finding.kind not in allow))

@@ -8,15 +8,15 @@ from exactlog.core.model.ids import TimestampMs
 
 
 class MovableClock:
-    """Real time plus an offset that only grows: moving it makes the broker believe that time has passed.
+    """Real time plus an offset that a test can increase, from any thread.
 
-    Everything the broker does by the clock follows: waits that have begun end, members that have not been heard of are
-    expelled, what is due is done once. May be moved from any thread.
+    Moving the clock fires the broker's timers: delayed requests complete, silent group members are expelled, and each
+    periodic job that is due runs once.
 
     Args:
-        clock: real time.
-        look: has everything done that is due. It is called before a move, so that what has happened is dated before it,
-            and after.
+        clock: the source of real time.
+        look: runs everything that is due. It is called before a move, so that earlier events get the earlier time, and
+            again after the move.
     """
 
     def __init__(self, clock: Clock, *, look: Callable[[], None] = lambda: None) -> None:
@@ -26,22 +26,22 @@ class MovableClock:
         self._moving = threading.Lock()
 
     def advance_ms(self, duration_ms: int) -> None:
-        """Let `duration_ms` milliseconds pass at once; when this returns, the waits that end by it have ended.
+        """Move the clock forward. Timers that become due have fired when this returns.
 
         Raises:
             ValueError: the duration is negative.
         """
         if duration_ms < 0:
-            raise ValueError(f"time goes forward only, not by {duration_ms} ms")
+            raise ValueError(f"the clock can only move forward, not by {duration_ms} ms")
         self._look()
         with self._moving:
             self._offset_ms += duration_ms
         self._look()
 
     def now_ms(self) -> TimestampMs:
-        """Wall-clock time, in milliseconds since 1970-01-01 UTC."""
+        """Return the wall-clock time in epoch milliseconds."""
         return TimestampMs(self._clock.now_ms() + self._offset_ms)
 
     def monotonic_ms(self) -> int:
-        """A time that never goes back, in milliseconds since an arbitrary start."""
+        """Return a monotonic time in milliseconds."""
         return self._clock.monotonic_ms() + self._offset_ms

@@ -1,4 +1,4 @@
-"""Faults a test can order: of one broker, that its answers go wrong; of this process, that a step fails or it dies."""
+"""Fault injection for tests: response faults for one broker, and crash points for the whole process."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -14,34 +14,34 @@ __all__ = ["ArmedAction", "Fault", "FaultPoint", "Faults", "armed", "points"]
 
 
 class Faults(AnswerFaults):
-    """What can be made to go wrong in one broker. Orders outlive `kill` and `restart`; any thread may give them."""
+    """Injects faults into one broker. Faults survive `kill` and `restart`, and any thread may add them."""
 
     def __init__(self, do_in_broker: Callable[[Callable[[BrokerServices], None]], None]) -> None:
-        """`do_in_broker` lets something be done with the parts of the broker, on its event loop, and waits for it."""
+        """Take `do_in_broker`, which runs a function on the broker's event loop and waits for it."""
         super().__init__()
         self._do_in_broker = do_in_broker
 
     def rebalance(self, group_id: str) -> None:
-        """Makes the members of a group join again, as if another had come; when this returns it has begun.
+        """Force a rebalance of a group, as if a member had joined. It has begun when this returns.
 
         Raises:
-            KafkaError: GROUP_ID_NOT_FOUND: there is no such group.
-            BrokerNotRunningError: there is no broker.
+            KafkaError: GROUP_ID_NOT_FOUND, if the group does not exist.
+            BrokerNotRunningError: the broker is not running.
         """
 
         def begin(services: BrokerServices) -> None:
             if not services.groups.force_rebalance(group_id):
-                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
+                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"group {group_id} does not exist")
 
         self._do_in_broker(begin)
 
     def fence(self, transactional_id: str) -> None:
-        """Fences the producer that has a transactional id, as if another had taken it over; its transaction is aborted.
+        """Fence the producer of a transactional id and abort its transaction, as a new producer would.
 
         Raises:
-            KafkaError: TRANSACTIONAL_ID_NOT_FOUND: nobody has used it; CONCURRENT_TRANSACTIONS: the outcome of its
-                transaction is decided, and not everywhere yet.
-            BrokerNotRunningError: there is no broker.
+            KafkaError: TRANSACTIONAL_ID_NOT_FOUND if the id is unknown, or CONCURRENT_TRANSACTIONS if the markers of
+                its transaction are still being written.
+            BrokerNotRunningError: the broker is not running.
         """
 
         def begin(services: BrokerServices) -> None:
@@ -53,31 +53,31 @@ class Faults(AnswerFaults):
 
 
 def points() -> tuple[FaultPoint, ...]:
-    """Every point there is: its `name`, as `EXACTLOG_KILL_AT` takes it, and a `description` of what has happened there.
+    """Return all crash points, each with a `name` (as used by `EXACTLOG_KILL_AT`) and a `description`.
 
-    Names are `layer.action.step`; they stay.
+    Names have the form `layer.action.step` and are stable across releases.
     """
     return fault_points.points()
 
 
 @contextmanager
 def armed(name: str, action: Callable[[], None] | BaseException, *, at: int = 1) -> Iterator[ArmedAction]:
-    """Within the block, lets something happen the `at`-th time this process reaches a point, on whatever thread.
+    """Within the block, trigger an action the `at`-th time that any thread reaches a crash point.
 
-    Points belong to the process: every broker in it passes them. Only one action is armed at a point at a time.
+    Crash points are global, so they apply to every broker in the process. A point holds one action at a time.
 
     Args:
-        name: of the point.
-        action: an exception to raise there, or what to call. At a point `before_...` an `OSError` is what the disk
-            answers to that step. A class of your own that derives from `BaseException` plays the end of the process:
-            nobody handles it, nothing is tidied up.
-        at: 1 for the first time, 2 for the second.
+        name: the crash point's name.
+        action: an exception to raise, or a function to call. At a `before_...` point, an `OSError` simulates a disk
+            error in that step. A custom `BaseException` subclass simulates process death, because no handler catches it
+            or cleans up.
+        at: which hit triggers the action, counted from 1.
 
     Yields:
-        An object whose `has_fired` tells whether it has happened.
+        An object whose `has_fired` is true once the action has run.
 
     Raises:
-        ConfigError: there is no such point, or `at` is less than 1.
+        ConfigError: the point does not exist, or `at` is less than 1.
     """
 
     def fail(error: BaseException) -> None:

@@ -1,11 +1,11 @@
-"""Writing a history while it happens, and reading it: requests and their outcomes put together.
+"""Records a history of client operations, and loads one by pairing requests with their outcomes.
 
     with Recorder(path) as recorder:
         op = recorder.request(Send(op=recorder.next_op(), worker="w", topic="t", partition=0, values=("1",)))
         ...
         recorder.outcome(Sent(op=op, base_offset=0))
 
-What a history is, line by line: `exactlog.testing.history_format`. What can be found in it: `exactlog.testing.check`.
+`exactlog.testing.history_format` defines the file format, and `exactlog.testing.check` checks a history.
 """
 
 import itertools
@@ -35,14 +35,14 @@ from exactlog.testing.history_format import (
 __all__ = ["NEVER", "HistoryError", "Operation", "Recorder", "load"]
 
 NEVER: Final = 2**62
-"""The line of what did not happen within the history: behind all of them."""
+"""The line number of an event that never happened. It sorts after every real line."""
 
 
 class Recorder:
-    """Writes a history. Any thread may; a line is in the file when the call returns."""
+    """Writes a history. It is thread-safe, and each line is in the file when the call returns."""
 
     def __init__(self, path: str | Path) -> None:
-        """Begins a new history at `path`, whatever is there."""
+        """Start a new history at `path`, overwriting any existing file."""
         self._file = Path(path).open("wb", buffering=0)  # noqa: SIM115  closed by close
         self._writing = threading.Lock()
         self._ops = itertools.count(1)
@@ -55,20 +55,20 @@ class Recorder:
         self.close()
 
     def close(self) -> None:
-        """Close the file; requests without an outcome have an unknown one."""
+        """Close the file. Requests that have no outcome yet count as unknown."""
         self._file.close()
 
     def next_op(self) -> int:
-        """A number for a request."""
+        """Return a new operation number."""
         return next(self._ops)
 
     def request(self, request: Request) -> int:
-        """Record a request that is about to be sent; returns its number."""
+        """Record a request before it is sent, and return its operation number."""
         self._write(request)
         return request.op
 
     def outcome(self, outcome: Outcome) -> None:
-        """Record what became of a request."""
+        """Record the outcome of a request."""
         self._write(outcome)
 
     def begin(self, begin: Begin) -> None:
@@ -76,7 +76,7 @@ class Recorder:
         self._write(begin)
 
     def note(self, text: str) -> None:
-        """Record something that happened around it."""
+        """Record a free-text note, such as a broker crash."""
         self._write(Note(text=text))
 
     def _write(self, event: Header | Event) -> None:
@@ -86,13 +86,13 @@ class Recorder:
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """A request and what became of it.
+    """A request and its outcome.
 
     Attributes:
-        request: as it was made.
-        outcome: `Unknown` where the history has none.
-        began: the line of the request, counted from 1.
-        ended: the line of the outcome; `NEVER` where it is unknown, for it may still come to pass.
+        outcome: `Unknown` if the history has none.
+        began: the line of the request, numbered from 1.
+        ended: the line of the outcome. It is `NEVER` for an unknown outcome, because the request may still take effect
+            at any time.
     """
 
     request: Request
@@ -102,49 +102,49 @@ class Operation(msgspec.Struct, frozen=True):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it certainly did nothing."""
+        """True if the request certainly had no effect."""
         return isinstance(self.outcome, Failed)
 
     @property
     def is_unknown(self) -> bool:
-        """Whether nobody knows if it did anything."""
+        """True if the request may or may not have taken effect."""
         return isinstance(self.outcome, Unknown)
 
     @property
     def has_succeeded(self) -> bool:
-        """Whether it certainly did what it should."""
+        """True if the request certainly took effect."""
         return not self.has_failed and not self.is_unknown
 
 
 class Begun(msgspec.Struct, frozen=True):
-    """A transaction begins at that line."""
+    """The start of a transaction, with its line number."""
 
     begin: Begin
     line: int
 
 
 class History(msgspec.Struct, frozen=True):
-    """All that happened, requests and beginnings in the order of their lines."""
+    """All operations and transaction starts, in line order."""
 
     operations: tuple[Operation, ...]
     begun: tuple[Begun, ...]
 
 
 def load(path: str | Path) -> History:
-    """Read a history. A last line without its newline, as a crash of the writer leaves it, is passed over.
+    """Load a history. An incomplete last line, left by a crashed recorder, is skipped.
 
     Raises:
-        HistoryError: the file is not a history, or contradicts itself.
-        OSError: it cannot be read.
+        HistoryError: the file is malformed or inconsistent.
+        OSError: the file cannot be read.
     """
     return join(_events(Path(path).read_bytes()))
 
 
 def join(events: Iterator[tuple[int, Event]]) -> History:
-    """Put requests and outcomes together; events come with their lines.
+    """Pair requests with their outcomes, given (line, event) tuples.
 
     Raises:
-        HistoryError: an outcome without a request, a second one, or one of another kind; an op that is used twice.
+        HistoryError: an operation number is reused, or an outcome is duplicated, has no request or has the wrong type.
     """
     requests: dict[int, tuple[int, Request]] = {}
     outcomes: dict[int, tuple[int, Outcome]] = {}
@@ -154,11 +154,11 @@ def join(events: Iterator[tuple[int, Event]]) -> History:
             begun.append(Begun(event, line))
         elif isinstance(event, Request):
             if requests.setdefault(event.op, (line, event)) != (line, event):
-                raise HistoryError(f"line {line}: op {event.op} has been used in line {requests[event.op][0]}")
+                raise HistoryError(f"line {line}: op {event.op} was already used in line {requests[event.op][0]}")
         elif isinstance(event, Outcome):
             _check_outcome(line, event, requests)
             if outcomes.setdefault(event.op, (line, event)) != (line, event):
-                raise HistoryError(f"line {line}: op {event.op} has ended in line {outcomes[event.op][0]} already")
+                raise HistoryError(f"line {line}: op {event.op} already ended in line {outcomes[event.op][0]}")
     operations = [
         _operation(request, began, *outcomes.get(op, (NEVER, Unknown(op=op))))
         for op, (began, request) in requests.items()
@@ -172,7 +172,7 @@ def _operation(request: Request, began: int, ended: int, outcome: Outcome) -> Op
 
 def _check_outcome(line: int, outcome: Outcome, requests: dict[int, tuple[int, Request]]) -> None:
     if outcome.op not in requests:
-        raise HistoryError(f"line {line}: op {outcome.op} ends, but has not begun")
+        raise HistoryError(f"line {line}: op {outcome.op} has an outcome but no request")
     request = requests[outcome.op][1]
     if not isinstance(outcome, (Failed, Unknown, OUTCOMES[type(request)])):
         raise HistoryError(f"line {line}: {type(request).__name__} cannot end as {type(outcome).__name__}")
@@ -181,13 +181,13 @@ def _check_outcome(line: int, outcome: Outcome, requests: dict[int, tuple[int, R
 def _events(content: bytes) -> Iterator[tuple[int, Event]]:
     lines = content.split(b"\n")[:-1]
     if not lines:
-        raise HistoryError("the file is empty, or its first line is not whole")
+        raise HistoryError("the file is empty, or its first line is incomplete")
     for number, line in enumerate(lines, start=1):
         event = decode_event(line, number=number)
         if (number == 1) != isinstance(event, Header):
-            raise HistoryError(f"line {number}: a history has its header in line 1, and only there")
+            raise HistoryError(f"line {number}: the header must be in line 1, and only there")
         if isinstance(event, Header):
             if event.format != FORMAT:
-                raise HistoryError(f"line 1: format {event.format} is not known, {FORMAT} is")
+                raise HistoryError(f"line 1: format {event.format} is not supported; expected {FORMAT}")
         else:
             yield number, event

@@ -1,15 +1,15 @@
-"""A history: what the clients of a log asked for, and what became of each request, in the order in which it happened.
+"""The file format of a history: the clients' requests and their outcomes, in time order.
 
-A file of JSON lines in UTF-8, one event a line. The order of the lines is the order of time: a request's line is
-written before it is sent, the line of its outcome after the answer has come. The first line is
+A history is UTF-8 JSON lines with one event per line. A request is written before it is sent, and its outcome after the
+response arrives. The first line is
 
     {"type": "history", "format": 1}
 
-every other one an event with its `type`: a request (`init`, `begin`, `send`, `send_offsets`, `end`, `poll`,
-`read_offsets`, `end_offset`, `read_log`), an outcome (`failed`, `unknown`, `done`, `initialised`, `sent`, `polled`,
-`offsets_read`, `end_offset_read`, `log_read`), or a `note`. Requests have an `op`, a number used once; the outcome has
-the same. `begin` is both in one, for nothing is asked of a broker. Fields that have their default may be left out;
-fields that are not known are passed over.
+Every other line has a `type`: a request (`init`, `begin`, `send`, `send_offsets`, `end`, `poll`, `read_offsets`,
+`end_offset`, `read_log`), an outcome (`failed`, `unknown`, `done`, `initialised`, `sent`, `polled`, `offsets_read`,
+`end_offset_read`, `log_read`), or a `note`. A request and its outcome share a unique `op` number. `begin` has no
+outcome, because it sends nothing to the broker. Fields with default values may be omitted, and unknown fields are
+ignored.
 """
 
 from typing import Final, TypeAlias
@@ -19,16 +19,16 @@ import msgspec
 from exactlog.core.model.errors import ExactlogError
 
 FORMAT: Final = 1
-"""The version of the format that is written, and the only one that is read."""
+"""The only format version that is written and read."""
 
 COMMIT: Final = "commit"
 ABORT: Final = "abort"
 NOT_SAID: Final = -1
-"""An offset, id, epoch or sequence that is not there, or that the client was not told."""
+"""An offset, id, epoch or sequence number that does not exist or was not reported to the client."""
 
 
 class HistoryError(ExactlogError):
-    """A file that is not a history, or one that contradicts itself. The message names the line."""
+    """The history is malformed or inconsistent. The message gives the line number."""
 
     code = "not-a-history"
 
@@ -38,7 +38,7 @@ class _Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_
 
 
 class Header(_Event, frozen=True, tag="history"):
-    """The first line; its field `format` is always there."""
+    """The first line of a history."""
 
     format: int
 
@@ -62,7 +62,6 @@ class PlaceOffset(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def place(self) -> Place:
-        """The partition."""
         return Place(self.topic, self.partition)
 
     def __str__(self) -> str:
@@ -73,7 +72,7 @@ class PlaceOffset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Init(_Event, frozen=True, tag="init"):
-    """A producer asks for its producer id and epoch; what others have open under its transactional id ends."""
+    """A producer requests its id and epoch, which ends any open transaction of its transactional id."""
 
     op: int
     worker: str
@@ -81,10 +80,10 @@ class Init(_Event, frozen=True, tag="init"):
 
 
 class Begin(_Event, frozen=True, tag="begin"):
-    """A transaction begins. Its name occurs once in a history.
+    """A transaction begins. Its name is unique in the history.
 
-    `producer_id` and `producer_epoch` are those its records carry, where the client knows them; `transaction_version`
-    is 2 where each transaction has an epoch of its own (KIP-890), else 1.
+    `producer_id` and `producer_epoch` are those of its records, if the client knows them. `transaction_version` is 2 if
+    each transaction has its own epoch (KIP-890), and 1 otherwise.
     """
 
     worker: str
@@ -96,10 +95,10 @@ class Begin(_Event, frozen=True, tag="begin"):
 
 
 class Send(_Event, frozen=True, tag="send"):
-    """Records for one partition, retries of the client included. No value is sent twice in a history.
+    """A producer sends records to one partition, including its retries. Each value is unique in the history.
 
-    `transaction` is None outside of any. `is_idempotent` is false where retries may write twice. `sources` are the
-    records that the values are copies of, one for each.
+    `transaction` is None outside a transaction. `is_idempotent` is false if retries can write duplicates. If the values
+    are copies, `sources` has the original record of each one.
     """
 
     op: int
@@ -113,7 +112,7 @@ class Send(_Event, frozen=True, tag="send"):
 
 
 class SendOffsets(_Event, frozen=True, tag="send_offsets"):
-    """A group commits offsets: in a transaction, or at once where that is None."""
+    """A group commits offsets, in a transaction or, if `transaction` is None, directly."""
 
     op: int
     worker: str
@@ -123,7 +122,7 @@ class SendOffsets(_Event, frozen=True, tag="send_offsets"):
 
 
 class End(_Event, frozen=True, tag="end"):
-    """A transaction is to end."""
+    """A producer requests a commit or an abort."""
 
     op: int
     worker: str
@@ -132,9 +131,9 @@ class End(_Event, frozen=True, tag="end"):
 
 
 class Poll(_Event, frozen=True, tag="poll"):
-    """A consumer reads on in one partition.
+    """A consumer fetches from one partition.
 
-    `session` is new whenever the consumer has moved (a seek, a rebalance, a new consumer): within one, it reads on.
+    Reads within a `session` are sequential. A seek, a rebalance or a new consumer starts a new session.
     """
 
     op: int
@@ -147,7 +146,7 @@ class Poll(_Event, frozen=True, tag="poll"):
 
 
 class ReadOffsets(_Event, frozen=True, tag="read_offsets"):
-    """The offsets of a group are asked for; `is_stable`: only when no transaction is about to change them."""
+    """A client fetches a group's offsets. `is_stable` requires that no transactional commit is pending."""
 
     op: int
     worker: str
@@ -157,7 +156,7 @@ class ReadOffsets(_Event, frozen=True, tag="read_offsets"):
 
 
 class EndOffset(_Event, frozen=True, tag="end_offset"):
-    """The end of a partition is asked for: its last stable offset (`is_committed`) or its high watermark."""
+    """A client requests a partition's last stable offset (if `is_committed`) or its high watermark."""
 
     op: int
     worker: str
@@ -167,9 +166,9 @@ class EndOffset(_Event, frozen=True, tag="end_offset"):
 
 
 class ReadLog(_Event, frozen=True, tag="read_log"):
-    """All of a partition is read, batch by batch, markers too.
+    """A client reads all batches of a partition, including markers.
 
-    `is_final`: every transaction that was to end has had the time for it.
+    `is_final` means that every transaction has had time to complete.
     """
 
     op: int
@@ -183,21 +182,21 @@ class ReadLog(_Event, frozen=True, tag="read_log"):
 
 
 class Failed(_Event, frozen=True, tag="failed"):
-    """The request certainly has done nothing. `error` is for who reads the history."""
+    """The request certainly had no effect. `error` is informational."""
 
     op: int
     error: str = ""
 
 
 class Unknown(_Event, frozen=True, tag="unknown"):
-    """The request has done what it should, or nothing, or will still do it."""
+    """The request may have taken effect, may still do so, or may never do so."""
 
     op: int
     error: str = ""
 
 
 class Done(_Event, frozen=True, tag="done"):
-    """`send_offsets` and `end` have been done."""
+    """The successful outcome of `send_offsets` and `end`."""
 
     op: int
 
@@ -211,7 +210,7 @@ class Initialised(_Event, frozen=True, tag="initialised"):
 
 
 class Sent(_Event, frozen=True, tag="sent"):
-    """The outcome of `send`: the offset of the first value, the others follow; -1 where it was not told."""
+    """The outcome of `send`. The values have consecutive offsets from `base_offset`, which is -1 if unreported."""
 
     op: int
     base_offset: int = NOT_SAID
@@ -220,9 +219,9 @@ class Sent(_Event, frozen=True, tag="sent"):
 class Polled(_Event, frozen=True, tag="polled"):
     """The outcome of `poll`.
 
-    `records` are those an application is given, written `[offset, value]`. `next_position` is where the consumer stands
-    then. The others are as the broker said; `aborted` as `[producer id, first offset]`, None where the client does not
-    show it.
+    `records` holds the `[offset, value]` pairs that the application received, and `next_position` is the consumer's new
+    position. The other fields come from the fetch response. `aborted` holds `[producer id, first offset]` pairs, or is
+    None if the client does not expose them.
     """
 
     op: int
@@ -235,7 +234,7 @@ class Polled(_Event, frozen=True, tag="polled"):
 
 
 class OffsetsRead(_Event, frozen=True, tag="offsets_read"):
-    """The outcome of `read_offsets`; the offset -1 is none."""
+    """The outcome of `read_offsets`. An offset of -1 means that none is committed."""
 
     op: int
     offsets: tuple[PlaceOffset, ...]
@@ -249,10 +248,10 @@ class EndOffsetRead(_Event, frozen=True, tag="end_offset_read"):
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A record batch as it stands in the log.
+    """A record batch as stored in the log.
 
-    `marker` is `commit` or `abort` where the batch is one; `coordinator_epoch` is then the marker's. `values` are left
-    empty where they are nobody's business, as in the topics of the broker.
+    For a transaction marker, `marker` is `commit` or `abort` and `coordinator_epoch` is set. `values` is empty if the
+    checks do not need them, as in the broker's internal topics.
     """
 
     base_offset: int
@@ -268,7 +267,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def next_offset(self) -> int:
-        """Where the next batch begins."""
+        """The base offset of the next batch."""
         return self.last_offset + 1
 
 
@@ -283,7 +282,7 @@ class LogRead(_Event, frozen=True, tag="log_read"):
 
 
 class Note(_Event, frozen=True, tag="note"):
-    """Something that happened around it, as a crash: for who reads the history."""
+    """A free-text note, such as a broker crash. The checks ignore it."""
 
     text: str
 
@@ -302,22 +301,22 @@ OUTCOMES: Final[dict[type[Request], type[Outcome]]] = {
     EndOffset: EndOffsetRead,
     ReadLog: LogRead,
 }
-"""What a request that succeeds ends with."""
+"""The outcome type of each successful request."""
 
 _encoder = msgspec.json.Encoder()
 _decoder = msgspec.json.Decoder(Header | Event)
 
 
 def encode_event(event: Header | Event) -> bytes:
-    """One line, its newline included."""
+    """Encode an event as one line, including the newline."""
     return _encoder.encode(event) + b"\n"
 
 
 def decode_event(line: bytes, *, number: int) -> Header | Event:
-    """The event of a line; `number` is for the message, and counts from 1.
+    """Decode one line. `number` is the line number, for error messages.
 
     Raises:
-        HistoryError: it is none.
+        HistoryError: the line is not a valid event.
     """
     try:
         event: Header | Event = _decoder.decode(line)

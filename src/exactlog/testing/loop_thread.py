@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, to which other threads hand work and wait for the result."""
+"""An event loop in its own thread. Other threads submit coroutines to it and wait for the results."""
 
 import asyncio
 import io
@@ -18,13 +18,13 @@ _END_WAIT_S = 30.0
 
 
 class LoopDiedError(ExactlogError):
-    """The thread that was to do the work has ended; `__cause__` is what ended it, if it was an error."""
+    """The loop's thread has exited. `__cause__` is the error that ended it, if any."""
 
     code = "broker-died"
 
 
 class StandsStillError(ExactlogError):
-    """Work on the loop has not ended in the time it was given; it goes on. The message says where the loop stands."""
+    """A coroutine on the loop exceeded its timeout and is still running. The message has stack traces."""
 
     code = "broker-stands-still"
 
@@ -33,7 +33,7 @@ class LoopThread:
     """A daemon thread that runs an event loop until `close`."""
 
     def __init__(self, name: str, *, on_death: Callable[[], None]) -> None:
-        """Start the thread; it runs `on_death`, on the loop, if the loop ends without being asked to."""
+        """Start the thread. `on_death` runs on the loop if the loop ends without `close`."""
         self._name = name
         self._on_death = on_death
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -48,15 +48,15 @@ class LoopThread:
         self._running.wait()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, Result]], *, timeout_s: float | None = None) -> Result:
-        """Run the coroutine that `work` makes on the loop, and return what it returns.
+        """Run the coroutine `work()` on the loop and return its result.
 
         Raises:
-            LoopDiedError: the thread has ended, or ends before the work is done.
-            StandsStillError: the work takes longer than it may.
-            InvariantError: this is that thread, which would wait for itself.
+            LoopDiedError: the thread exited before the coroutine finished.
+            StalledError: the coroutine did not finish within `timeout_s`.
+            InvariantError: the caller is the loop's own thread, which would deadlock.
         """
         if threading.current_thread() is self._thread:
-            raise InvariantError(f"work for the thread {self._name} is called from it, and would never be done")
+            raise InvariantError(f"the thread {self._name} called itself, which would deadlock")
         with self._guard:
             if self._ending.is_set() or self._loop is None:
                 raise self._death_notice()
@@ -69,14 +69,14 @@ class LoopThread:
             return future.result()
         except CancelledError:
             if not self._ending.is_set():
-                raise  # the work's own doing
+                raise  # the coroutine cancelled itself
             self._thread.join()
             raise self._death_notice() from self._death
         finally:
             self._waiting.discard(future)
 
     def describe(self) -> str:
-        """Where the thread is, and what each task of its loop waits for; asked from outside: the loop may be stuck."""
+        """Return stack traces of the thread and its tasks. This works even if the loop is blocked."""
         text = io.StringIO()
         frame = sys._current_frames().get(self._thread.ident or 0)  # noqa: SLF001  its documented name
         text.write("the thread is at:\n")
@@ -86,9 +86,9 @@ class LoopThread:
         return text.getvalue()
 
     def close(self) -> None:
-        """End the loop, cancelling what still runs on it, and wait for the thread; again: nothing happens.
+        """Stop the loop, cancel its tasks and join the thread. Calling it again does nothing.
 
-        A thread that hears nothing is left behind after a while: it ends with the process.
+        A blocked thread is abandoned after a timeout, and ends with the process.
         """
         with self._guard:
             if not self._ending.is_set() and self._loop is not None:
@@ -99,7 +99,7 @@ class LoopThread:
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._wait_for_end())
-        except BaseException as error:  # noqa: BLE001  kept: whoever waits for the loop is told
+        except BaseException as error:  # noqa: BLE001  reported to the waiting callers
             self._death = error
         finally:
             self._notify_of_end()
@@ -126,6 +126,6 @@ class LoopThread:
             future.cancel()
 
     def _death_notice(self) -> LoopDiedError:
-        notice = LoopDiedError(f"the thread {self._name} has ended", hint="restart() brings the broker back.")
+        notice = LoopDiedError(f"the thread {self._name} has ended", hint="Call restart() to start the broker again.")
         notice.__cause__ = self._death
         return notice

@@ -1,7 +1,7 @@
-"""The pytest plug-in: a real broker for the whole run, a topic and a group of its own for every test, faults, time.
+"""The pytest plugin: fixtures for a broker, unique topics and groups, fault injection and a movable clock.
 
-pytest loads this module into every run of everybody who has the package installed, so it imports nothing heavy: the
-broker is imported when a fixture first asks for it.
+pytest loads this module in every run where exactlog is installed, so it imports the broker only when a fixture needs
+it.
 """
 
 import re
@@ -19,24 +19,24 @@ if TYPE_CHECKING:
 
 TEST_PART_LENGTH_MAX = 60
 
-_running = pytest.StashKey["dict[str, Broker]"]()  # by the name of its fixture
+_running = pytest.StashKey["dict[str, Broker]"]()  # keyed by fixture name
 
 
 @pytest.fixture(scope="session")
 def exactlog_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
-    """A broker on a free port, started once per run (per worker under xdist) and stopped at its end."""
+    """A broker on a free port, shared by the session (one per xdist worker)."""
     yield from _broker(request)
 
 
 @pytest.fixture
 def exactlog_own_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
-    """A broker that no other test uses: for tests that kill it, move its clock, or count what it holds."""
+    """A broker for this test only. Use it to kill the broker, move its clock or count its contents."""
     yield from _broker(request)
 
 
 @pytest.fixture
 def exactlog_topic(exactlog_broker: "Broker", request: pytest.FixtureRequest) -> str:
-    """The name of a new topic of `exactlog_broker` with one partition, used by no other test."""
+    """The name of a new single-partition topic on `exactlog_broker`, unique to this test."""
     name = _unique_name(request)
     exactlog_broker.create_topic(name)
     return name
@@ -44,26 +44,26 @@ def exactlog_topic(exactlog_broker: "Broker", request: pytest.FixtureRequest) ->
 
 @pytest.fixture
 def exactlog_group(request: pytest.FixtureRequest) -> str:
-    """The name of a consumer group, used by no other test; the group is there once somebody joins it."""
+    """A consumer group id unique to this test. The group is created when a consumer joins it."""
     return _unique_name(request)
 
 
 @pytest.fixture
 def exactlog_faults(exactlog_broker: "Broker") -> "Iterator[Faults]":
-    """What is to go wrong in `exactlog_broker`, during this test only."""
+    """Fault injection for `exactlog_broker`. The faults are cleared after the test."""
     yield exactlog_broker.faults
     exactlog_broker.faults.clear()
 
 
 @pytest.fixture
 def exactlog_clock(exactlog_own_broker: "Broker") -> "MovableClock":
-    """The clock of `exactlog_own_broker`. Time does not go back, so a broker that others use is not moved."""
+    """The clock of `exactlog_own_broker`. The shared broker's clock is not offered, because it cannot move back."""
     return exactlog_own_broker.clock
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]":
-    """Shows what the brokers hold with a test that failed."""
+    """Add a summary of the brokers' topics and groups to the report of a failed test."""
     outcome = yield
     report: pytest.TestReport = outcome.get_result()
     if report.failed and report.when == "call":
@@ -73,7 +73,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]"
 
 
 def _broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
-    from exactlog.testing.broker import Broker  # noqa: PLC0415  heavy: only for runs that use the fixture
+    from exactlog.testing.broker import Broker  # noqa: PLC0415  slow to import
 
     with Broker() as broker:
         running = request.config.stash.setdefault(_running, {})
@@ -83,7 +83,7 @@ def _broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
 
 
 def _description(broker: "Broker") -> str:
-    from exactlog.core.model.errors import ExactlogError  # noqa: PLC0415  a broker runs: it is imported already
+    from exactlog.core.model.errors import ExactlogError  # noqa: PLC0415  keeps the plugin quick to load
 
     try:
         return broker.describe()

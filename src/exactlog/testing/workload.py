@@ -1,11 +1,11 @@
-"""A workload for a broker, recorded as a history: writers, copiers and readers that take turns by a seed.
+"""A seeded random workload of writers, copiers and readers, recorded as a history.
 
     run(Workload(seed=1), system, "history.jsonl")
     report = check.history("history.jsonl")
 
-`system` is the broker: `WireSystem` for one behind a socket. Everything the workers do follows from the seed; what they
-are answered is the broker's. In each turn some of them send a call each, and only then the answers are read: so the
-broker has several under way, and a crash or a lost answer finds some that are.
+`system` is the broker under test; use `WireSystem` for a real one. The seed determines every choice that the workers
+make. In each turn, several workers send a request before any response is read, so crashes and lost responses hit
+requests in flight.
 """
 
 from collections.abc import Sequence
@@ -25,22 +25,22 @@ INTERNAL = (Place("__consumer_offsets", 0),)
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
-    """What is done.
+    """The parameters of a workload.
 
     Attributes:
-        seed: of every choice.
-        partition_count: of the topic that is written and the one that is copied to.
-        rounds: of each worker: transactions, batches or polls.
-        transactional_writers: how many; each has a transactional id of its own.
-        idempotent_writers: how many write outside of transactions.
-        plain_writers: how many write without a producer id.
-        copiers: how many copy exactly once; they share the partitions.
-        readers: how many read; every second one reads committed records alone.
-        lost_answers: how likely it is that an answer is lost.
-        patience: how likely a worker sends again what had no answer.
-        crashes: how often the broker dies.
-        reads_internal: whether the partition of the groups' offsets is read too.
-        topic: what is written; the copies go to the topic of that name and "-copy".
+        seed: determines every random choice.
+        partition_count: partitions of both the source topic and the copy topic.
+        rounds: transactions, batches or polls per worker.
+        transactional_writers: the number of writers with their own transactional id.
+        idempotent_writers: the number of idempotent writers without transactions.
+        plain_writers: the number of writers without a producer id.
+        copiers: the number of exactly-once copiers. They divide the partitions among them.
+        readers: the number of readers. Every second one uses read_committed.
+        lost_answers: the probability that a response is lost.
+        patience: the probability that a worker retries after a lost response.
+        crashes: the number of broker crashes.
+        reads_internal: whether to also read the consumer offsets partition.
+        topic: the source topic. The copy topic has the suffix "-copy".
     """
 
     seed: int
@@ -59,13 +59,13 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run(workload: Workload, system: System, path: str | Path) -> None:
-    """Run a workload and write its history. The topics are created; they must not be there yet."""
+    """Run a workload and write its history. It creates the topics, which must not exist yet."""
     with Recorder(path) as recorder:
         _Run(workload, system, recorder).run()
 
 
 class _Turn:
-    """A worker, its connection, and the call it is about to make."""
+    """A worker, its connection and its next call."""
 
     def __init__(self, steps: Steps[None], session: Session) -> None:
         self.steps = steps
@@ -74,14 +74,14 @@ class _Turn:
         self.is_done = False
 
     def begin(self) -> None:
-        """Let it come to its next call, and send it."""
+        """Advance the worker to its next call, and send that call."""
         if self.call is None:
             self._go_on(None)
         if self.call is not None:
             self.session.start(self.call)
 
     def finish(self, *, is_lost: bool) -> None:
-        """Hand it the answer."""
+        """Pass the response to the worker, or drop the connection first if `is_lost`."""
         if self.call is not None:
             if is_lost:
                 self.session.drop()
@@ -197,7 +197,7 @@ class _Run:
             turn.session.drop()
 
     def _crash_turns(self, crashes: int) -> set[int]:
-        # A worker takes some five turns a round, and is chosen in every second one.
+        # A worker takes about five turns per round, and is chosen for about half of the turns.
         span = max(10, 8 * self._workload.rounds)
         return {self._choose.randint(5, span) for _ in range(crashes)}
 
@@ -209,5 +209,5 @@ class _Run:
         turn.session.drop()
 
     def _crash(self) -> None:
-        self._recorder.note("the broker dies and starts again")
+        self._recorder.note("the broker crashes and restarts")
         self._system.crash()

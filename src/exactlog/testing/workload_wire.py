@@ -1,7 +1,7 @@
-"""The broker of a workload behind a socket: plain requests, nothing retried, nothing hidden.
+"""Connects a workload to a real broker with raw Kafka requests and no hidden retries.
 
-With transactions of version 2 it speaks the versions of Kafka 4.x, in which a transaction takes in by itself what is
-written in it; with version 1 those of Kafka 3.x, which older clients use on any broker.
+Transaction version 2 uses the request versions of Kafka 4.x, where a write adds its partition to the transaction
+implicitly. Version 1 uses those of Kafka 3.x, as older clients do with any broker.
 """
 
 import itertools
@@ -34,22 +34,22 @@ _SIZE: Final = struct.Struct(">i")
 
 
 class WireSystem:
-    """A broker on this machine, as a `System`."""
+    """A `System` for a single broker that is reached over TCP."""
 
     def __init__(
         self, address: Callable[[], tuple[str, int]], *, crash: Callable[[], None], transaction_version: int = 2
     ) -> None:
-        """`address` is asked before each connection; `crash` lets the broker die and start again."""
+        """Take `address`, which is called before each connection, and `crash`, which kills and restarts the broker."""
         self.transaction_version = transaction_version
         self._address = address
         self._crash = crash
         self._sessions: list[WireSession] = []
 
     def create_topic(self, name: str, partition_count: int) -> None:
-        """See `System`.
+        """Create a topic.
 
         Raises:
-            KafkaError: as CreateTopics answers.
+            KafkaError: CreateTopics failed.
         """
         topic = CreatableTopic(name=name, num_partitions=partition_count, replication_factor=1)
         request = CreateTopicsRequest(topics=(topic,), timeout_ms=_TIMEOUT_S * 1000)
@@ -61,23 +61,20 @@ class WireSystem:
             raise KafkaError(ErrorCode(created.error_code), f"create topic {name}: {created.error_message}")
 
     def connect(self) -> "WireSession":
-        """See `System`."""
         session = WireSession(self._address, transaction_version=self.transaction_version)
         self._sessions.append(session)
         return session
 
     def crash(self) -> None:
-        """See `System`."""
         self._crash()
 
     def close(self) -> None:
-        """See `System`."""
         for session in self._sessions:
             session.drop()
 
 
 class WireSession:
-    """A connection that is made when it is needed."""
+    """A `Session` that connects on first use."""
 
     def __init__(self, address: Callable[[], tuple[str, int]], *, transaction_version: int) -> None:
         self._address = address
@@ -89,7 +86,6 @@ class WireSession:
         self._coordinators: set[tuple[int, str]] = set()
 
     def start(self, call: Call) -> None:
-        """See `Session`."""
         with suppress(OSError):
             self._find_coordinator(call)
             request, version, reply = request_of(call, self._version)
@@ -97,7 +93,6 @@ class WireSession:
             self._send(request, version)
 
     def finish(self) -> Answer | None:
-        """See `Session`."""
         reply, self._reply = self._reply, None
         if reply is None or self._socket is None:
             return None
@@ -111,23 +106,22 @@ class WireSession:
         return answer
 
     def drop(self) -> None:
-        """See `Session`."""
         if self._socket is not None:
             self._socket.close()
         self._socket, self._reply = None, None
 
     def ask(self, request: Message, version: int) -> bytes:
-        """The body of the response to a request.
+        """Send a request and return the response body.
 
         Raises:
-            OSError: the connection broke.
-            EOFError: the broker closed it.
+            OSError: the connection failed.
+            EOFError: the broker closed the connection.
         """
         self._send(request, version)
         return self._receive()
 
     def _find_coordinator(self, call: Call) -> None:
-        """Asks for the coordinator of who is meant, which lets the broker make its topics; there is one broker."""
+        """Send FindCoordinator so that the broker creates its internal topics. The only broker is the coordinator."""
         for key in coordinators_of(call) - self._coordinators:
             with suppress(EOFError):
                 self.ask(FindCoordinatorRequest(key_type=key[0], coordinator_keys=(key[1],)), 4)

@@ -1,4 +1,7 @@
-"""What a history says, put in the order in which the checks ask for it: transactions, values, logs."""
+"""Indexes a history by transaction, value and partition for the checks.
+
+Line numbers of the history serve as logical time: an event on an earlier line happened earlier.
+"""
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
@@ -28,7 +31,7 @@ OFFSETS_TOPIC = "__consumer_offsets"
 
 
 class Fate(Enum):
-    """How a transaction ended, as far as it is known."""
+    """The outcome of a transaction, as far as it is known."""
 
     COMMITTED = "committed"
     ABORTED = "aborted, or never ended"
@@ -36,17 +39,16 @@ class Fate(Enum):
 
 
 class Transaction(msgspec.Struct):
-    """A transaction.
+    """A transaction and its operations.
 
     Attributes:
-        begin: as it began.
-        begun: in which line.
-        sends: its records.
-        offsets: the offsets it commits.
-        ends: how it was to end.
-        closed: the line by which it is over, whatever became of it; `NEVER`: it may still be open.
-        declared: how it ended, by what its client was told.
-        fate: the same, and where that was not known, by what logs and readers show.
+        begun: the line of its `begin` event.
+        sends: the operations that wrote its records.
+        offsets: the operations that sent its consumer offsets.
+        ends: the commit and abort requests.
+        closed: the line by which it had certainly ended, or `NEVER` if it may still be open.
+        declared: the outcome according to the responses that its client received.
+        fate: `declared`, or if that is unknown, the outcome inferred from logs and polls.
     """
 
     begin: Begin
@@ -60,35 +62,34 @@ class Transaction(msgspec.Struct):
 
     @property
     def name(self) -> str:
-        """Its name."""
         return self.begin.transaction
 
     @property
     def commit_asked(self) -> int:
-        """The line in which its commit was first asked for; `NEVER` if it was not."""
+        """The line of the first commit request, or `NEVER`."""
         return min((end.began for end in self.ends if _is_commit(end)), default=NEVER)
 
     def touches(self, place: Place) -> bool:
-        """Whether it may have a part in that partition."""
+        """Return True if the transaction may have written to the partition."""
         if place.topic == OFFSETS_TOPIC:
             return bool(self.offsets)
         return any(place_of(send) == place for send in self.sends)
 
     def may_end_with(self, marker: Batch) -> bool:
-        """Whether that marker can be its own, by producer and epoch."""
+        """Return True if the marker's producer id and epoch match this transaction."""
         epoch = self.begin.producer_epoch
-        own = {epoch + 1} if self.begin.transaction_version >= 2 else {epoch, epoch + 1}  # + 1: fenced
+        own = {epoch + 1} if self.begin.transaction_version >= 2 else {epoch, epoch + 1}  # fencing adds 1
         return marker.producer_id == self.begin.producer_id and marker.producer_epoch in own
 
 
 class Value(msgspec.Struct, frozen=True):
-    """A value that was sent.
+    """A value that a producer sent.
 
     Attributes:
-        send: by which request.
-        request: that request.
-        index: which of its values.
-        transaction: in which it was sent.
+        send: the operation that sent it.
+        request: that operation's request.
+        index: its index in `request.values`.
+        transaction: its transaction, if any.
     """
 
     send: Operation
@@ -98,29 +99,27 @@ class Value(msgspec.Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """The value."""
         return self.request.values[self.index]
 
     @property
     def place(self) -> Place:
-        """The partition it was sent to."""
         return Place(self.request.topic, self.request.partition)
 
     @property
     def offset(self) -> int:
-        """Where it stands by what its client was told; -1: it was not told."""
+        """The acknowledged offset, or -1 if the client received none."""
         sent = self.send.outcome
         known = isinstance(sent, Sent) and sent.base_offset != NOT_SAID
         return sent.base_offset + self.index if isinstance(sent, Sent) and known else NOT_SAID
 
     @property
     def is_promised(self) -> bool:
-        """Whether it must be there for ever: acknowledged, and its transaction, if any, committed."""
+        """True if the value must never be lost: it was acknowledged, and its transaction, if any, committed."""
         return self.send.has_succeeded and (self.transaction is None or self.transaction.fate is Fate.COMMITTED)
 
 
 class Facts(msgspec.Struct):
-    """All that the checks look at."""
+    """The indexed history that the checks take as input."""
 
     history: History
     transactions: dict[str, Transaction]
@@ -129,21 +128,21 @@ class Facts(msgspec.Struct):
     standing: dict[str, list[tuple[LogView, Standing]]]
 
     def polls(self) -> Iterator[tuple[Operation, Poll, Polled]]:
-        """Every poll that was answered."""
+        """Yield every successful poll."""
         for operation in self.history.operations:
             if isinstance(operation.request, Poll) and isinstance(operation.outcome, Polled):
                 yield operation, operation.request, operation.outcome
 
     def inits(self) -> Iterator[tuple[Operation, Init, Initialised]]:
-        """Every init that succeeded."""
+        """Yield every successful producer initialization."""
         yield from _inits(self.history)
 
 
 def gather(history: History) -> Facts:
-    """Put a history in order.
+    """Index a history.
 
     Raises:
-        HistoryError: a transaction that did not begin, or began twice; a value that was sent twice.
+        HistoryError: a transaction never began or began twice, or a value was sent twice.
     """
     transactions = _transactions(history)
     values = _values(history, transactions)
@@ -154,14 +153,14 @@ def gather(history: History) -> Facts:
 
 
 def place_of(operation: Operation) -> Place:
-    """The partition that a request is about."""
+    """Return the partition of a send, poll or log read."""
     request = operation.request
     assert isinstance(request, Send | Poll | ReadLog)
     return Place(request.topic, request.partition)
 
 
 def is_newer(init: Initialised, began: int, transaction: Transaction) -> bool:
-    """Whether an init that began in that line is of a later producer than a transaction."""
+    """Return True if `init`, requested at line `began`, belongs to a later producer than the transaction."""
     begin = transaction.begin
     if NOT_SAID in {begin.producer_id, begin.producer_epoch} or init.producer_id != begin.producer_id:
         return began > transaction.begun
@@ -182,7 +181,7 @@ def _transactions(history: History) -> dict[str, Transaction]:
     for begun in history.begun:
         name = begun.begin.transaction
         if name in found:
-            raise HistoryError(f"line {begun.line}: transaction {name} has begun in line {found[name].begun} already")
+            raise HistoryError(f"line {begun.line}: transaction {name} already began in line {found[name].begun}")
         found[name] = Transaction(begun.begin, begun.line)
     for operation in history.operations:
         match operation.request:
@@ -233,7 +232,7 @@ def _is_commit(end: Operation) -> bool:
 
 
 def _find_fates(facts: Facts) -> None:
-    """Where its client was not told how a transaction ended, what it left behind tells."""
+    """Infer the outcomes that clients never received from markers and read_committed polls."""
     committed, aborted = _ends_that_show(facts)
     for transaction in facts.transactions.values():
         if transaction.declared is Fate.UNKNOWN:
@@ -278,7 +277,7 @@ def _values(history: History, transactions: dict[str, Transaction]) -> dict[str,
 
 
 def _views(history: History, transactions: dict[str, Transaction], values: dict[str, Value]) -> dict[Place, LogView]:
-    alone: dict[tuple[int, int], str | None] = {}  # None: there are several of one producer and epoch
+    alone: dict[tuple[int, int], str | None] = {}  # None if several transactions share a producer id and epoch
     for transaction in transactions.values():
         if transaction.begin.producer_id != NOT_SAID:
             key = (transaction.begin.producer_id, transaction.begin.producer_epoch)

@@ -1,4 +1,4 @@
-"""What a check of a history can find."""
+"""The results of a history check."""
 
 from collections import Counter
 from enum import StrEnum
@@ -8,7 +8,7 @@ import msgspec
 
 
 class Kind(StrEnum):
-    """What is wrong; docs/checking.md explains each."""
+    """The kinds of violation. docs/testing-your-app.md explains each one."""
 
     # records
     ABORTED_READ = "aborted-read"
@@ -35,7 +35,7 @@ class Kind(StrEnum):
     EPOCH_BACK = "epoch-back"
     SEQUENCE_BROKEN = "sequence-broken"
     OFFSETS_BROKEN = "offsets-broken"
-    # what the broker says of a partition
+    # offsets and lists that the broker reports
     STABLE_OFFSET_BACK = "stable-offset-back"
     HIGH_WATERMARK_BACK = "high-watermark-back"
     LOG_START_BACK = "log-start-back"
@@ -43,7 +43,7 @@ class Kind(StrEnum):
     STABLE_OFFSET_BEHIND = "stable-offset-behind"
     ABORTED_LIST_WRONG = "aborted-list-wrong"
     ABORTED_LIST_UNSORTED = "aborted-list-unsorted"
-    # offsets of groups, and what rests on them
+    # consumer group offsets and exactly-once copies
     ABORTED_OFFSET = "aborted-offset"
     LOST_OFFSET = "lost-offset"
     STALE_OFFSET = "stale-offset"
@@ -55,13 +55,12 @@ class Kind(StrEnum):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One thing that a right broker does not do.
+    """One violation of Kafka's guarantees.
 
     Attributes:
-        kind: what is wrong.
-        where: the partition, transaction or group, with the offset where there is one.
-        what: a sentence.
-        lines: of the history that show it, counted from 1.
+        where: the partition, transaction or group, with the offset if there is one.
+        what: a description of the violation.
+        lines: the history lines that show it, numbered from 1.
     """
 
     kind: Kind
@@ -78,18 +77,18 @@ _SHOWN_MAX: Final = 20
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What was found: nothing, where all that happened is allowed. `str` of it is for people."""
+    """The findings of a check. `str(report)` gives a readable summary."""
 
     findings: tuple[Finding, ...]
 
     @property
     def is_clean(self) -> bool:
-        """Whether nothing was found."""
+        """True if there are no findings."""
         return not self.findings
 
     @property
     def kinds(self) -> frozenset[Kind]:
-        """What is wrong, each once."""
+        """The distinct kinds of the findings."""
         return frozenset(finding.kind for finding in self.findings)
 
     def __str__(self) -> str:

@@ -1,4 +1,4 @@
-"""One partition as the readings of its log show it: transactions from their first record to their marker."""
+"""Reconstructs one partition's log, and the transactions in it, from the full reads in a history."""
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
@@ -10,7 +10,7 @@ from exactlog.testing.history_format import COMMIT, NOT_SAID, Batch, LogRead, Pl
 
 
 class State(Enum):
-    """What became of a record that stands in a log."""
+    """The transactional state of a record in a log."""
 
     PLAIN = "outside of transactions"
     COMMITTED = "committed"
@@ -19,19 +19,17 @@ class State(Enum):
 
     @property
     def is_visible(self) -> bool:
-        """Whether a reader of committed records sees it."""
+        """True if a read_committed consumer sees the record."""
         return self in {State.PLAIN, State.COMMITTED}
 
 
 class Stretch(msgspec.Struct):
-    """The part that a transaction has in one log.
+    """One transaction's offset range in one log, from its first record to its marker.
 
     Attributes:
-        producer_id: of its batches.
-        producer_epoch: of the last of them.
-        first_offset: of its first record.
-        marker: by which it ends; None while it is open.
-        transactions: whose records these are, as far as that is known; more than one if a marker is missing.
+        producer_epoch: the epoch of its last batch.
+        marker: the marker that ends it, or None while it is open.
+        transactions: the transactions known to own its records. There are several if a marker is missing.
     """
 
     producer_id: int
@@ -42,14 +40,13 @@ class Stretch(msgspec.Struct):
 
     @property
     def state(self) -> State:
-        """What became of its records."""
         if self.marker is None:
             return State.OPEN
         return State.COMMITTED if self.marker.marker == COMMIT else State.ABORTED
 
 
 class Standing(msgspec.Struct):
-    """A value that stands in a log."""
+    """A record found in a log."""
 
     offset: int
     value: str | None
@@ -58,34 +55,32 @@ class Standing(msgspec.Struct):
 
     @property
     def state(self) -> State:
-        """What became of it."""
         return State.PLAIN if self.stretch is None else self.stretch.state
 
 
 class LoneMarker(msgspec.Struct, frozen=True):
-    """A marker that ends nothing: its producer has nothing open. `before` is the producer's marker before it."""
+    """A marker whose producer has no open transaction in the log. `before` is that producer's previous marker."""
 
     marker: Batch
     before: Batch | None
     before_epoch: int
-    """The epoch of the data that `before` ended."""
+    """The epoch of the records that `before` ended."""
 
 
 class LogView(msgspec.Struct):
-    """A log as its last reading shows it; what was removed from its start meanwhile, as the readings before do.
+    """A log as of its last full read, with any deleted prefix restored from earlier reads.
 
     Attributes:
-        start: the first offset that is known.
-        end: the high watermark of the last reading.
-        began: the line of the last reading.
-        ended: the line of its outcome.
-        last: the last reading.
-        is_final: whether it is one in which all transactions have ended that were to.
-        batches: in order.
-        standing: every value, in the order of offsets.
-        stretches: of transactions, in the order of their first offsets.
-        lone_markers: those that end nothing.
-        stable_at: the last stable offset at each high watermark at which a batch ends.
+        start: the first known offset.
+        end: the high watermark of the last read.
+        began: the line of the last read's request.
+        ended: the line of the last read's outcome.
+        last: the outcome of the last read.
+        is_final: whether every transaction had time to complete before the last read.
+        standing: all records, in offset order.
+        stretches: the transactions' ranges, ordered by first offset.
+        lone_markers: markers that end no records.
+        stable_at: the correct last stable offset for each high watermark on a batch boundary.
     """
 
     place: Place
@@ -103,9 +98,9 @@ class LogView(msgspec.Struct):
 
 
 def view_log(place: Place, reads: Sequence[Operation], transaction_of: Callable[[Batch], str | None]) -> LogView:
-    """Put the readings of one log together; there is at least one, in the order in which they began.
+    """Merge the full reads of one log. `reads` must be non-empty and in request order.
 
-    `transaction_of` tells whose transaction a batch belongs to.
+    `transaction_of` returns the name of a batch's transaction, if it is known.
     """
     *earlier, latest = [_outcome(read) for read in reads]
     batches = list(latest.batches)
@@ -137,7 +132,7 @@ def _outcome(read: Operation) -> LogRead:
 
 def _follow(view: LogView, transaction_of: Callable[[Batch], str | None]) -> None:
     opened: dict[int, Stretch] = {}
-    markers: dict[int, tuple[Batch, int]] = {}  # the last of each producer, and the epoch of what it ended
+    markers: dict[int, tuple[Batch, int]] = {}  # per producer: its last marker, and the epoch that it ended
     view.stable_at[view.start] = view.start
     for batch in view.batches:
         if batch.marker is not None:
@@ -180,7 +175,7 @@ def _stand(
 
 
 def by_value(views: Iterable[LogView]) -> dict[str, list[tuple[LogView, Standing]]]:
-    """Where each value stands."""
+    """Map each value to the records that contain it."""
     found: dict[str, list[tuple[LogView, Standing]]] = {}
     for view in views:
         for standing in view.standing:

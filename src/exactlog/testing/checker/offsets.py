@@ -1,4 +1,4 @@
-"""Checks of the offsets of groups, and of copies that rest on them."""
+"""Checks of consumer group offsets, and of exactly-once copying between topics."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -12,14 +12,13 @@ from exactlog.testing.history_format import NOT_SAID, OffsetsRead, Place, PlaceO
 
 
 class _Write(msgspec.Struct, frozen=True):
-    """An offset that a group commits.
+    """An offset commit.
 
     Attributes:
-        offset: the offset.
-        begun: the line from which it may hold.
-        asked: the line from which it may be seen.
-        ended: the line by which it holds, if it ever does.
-        is_done: whether it certainly has held; None: nobody knows.
+        begun: the line of the request.
+        asked: the earliest line at which the offset may be visible.
+        ended: the line by which it had taken effect, if it ever did.
+        is_done: whether it took effect, or None if that is unknown.
     """
 
     offset: int
@@ -31,7 +30,7 @@ class _Write(msgspec.Struct, frozen=True):
 
 
 class _Read(msgspec.Struct, frozen=True):
-    """An offset of a group that was read; -1: there was none."""
+    """A fetched group offset. -1 means that the group had none."""
 
     offset: int
     operation: Operation
@@ -42,7 +41,7 @@ Key = tuple[str, Place]
 
 
 def group_offsets(facts: Facts) -> Iterator[Finding]:
-    """A group's offset is the last that was committed: none of an aborted transaction, none that another replaced."""
+    """Check that a fetched group offset is the latest committed one, and is not aborted or stale."""
     writes, reads = _writes(facts), _reads(facts)
     for key, of_key in reads.items():
         group, place = key
@@ -72,15 +71,15 @@ def _wrong(read: _Read, writes: list[_Write]) -> tuple[Kind, str, tuple[int, ...
             name = _name(same[0])
             return (
                 Kind.ABORTED_OFFSET,
-                f"{read.offset} was found, which {name} did not commit by then",
+                f"{read.offset} was found, but {name} had not committed it by then",
                 (same[0].begun,),
             )
-        return Kind.PHANTOM_OFFSET, f"{read.offset} was found, which nobody committed", ()
+        return Kind.PHANTOM_OFFSET, f"{read.offset} was found, but was never committed", ()
     newer = [next((later for later in due if later.begun > write.ended), None) for write in able]
     replaced_by = newer[0]
     if replaced_by is not None and None not in newer:
         kind = Kind.LOST_OFFSET if replaced_by.transaction is not None else Kind.STALE_OFFSET
-        what = f"{read.offset} was found, which {replaced_by.offset} had replaced"
+        what = f"{read.offset} was found, but {replaced_by.offset} had replaced it"
         return kind, what, (able[0].begun, replaced_by.begun)
     return None
 
@@ -129,9 +128,9 @@ def _reads(facts: Facts) -> dict[Key, list[_Read]]:
 
 
 def copies(facts: Facts) -> Iterator[Finding]:
-    """What a group has read, by its offset, its transactions have copied: every record that is seen, once, no other.
+    """Check that each visible record below a group's offset was copied exactly once, and that no other was copied.
 
-    It rests on the last stable reading of the group's offset, the logs of both sides and `sources` in the sends.
+    The check uses the last stable fetch of the group's offset, both logs, and the `sources` of the sends.
     """
     copied = _copied(facts)
     reads = _reads(facts)
@@ -153,18 +152,18 @@ def copies(facts: Facts) -> Iterator[Finding]:
 
 def _copy_finding(count: int, offset: int, end: int, *, is_due: bool, is_known: bool) -> tuple[Kind, str] | None:
     if count > 1:
-        return Kind.COPY_TWICE, f"it was copied {count} times"
+        return Kind.COPY_TWICE, f"the record was copied {count} times"
     if not count:
-        return (Kind.COPY_MISSING, f"it was not copied, and the offset is {end}") if is_due else None
+        return (Kind.COPY_MISSING, f"the record was not copied, but the group's offset is {end}") if is_due else None
     if is_due:
         return None
     if offset >= end:
-        return Kind.COPY_UNCOUNTED, f"it was copied, and the offset is {end}"
-    return (Kind.COPY_OF_NOTHING, "it was copied, and no committed record stands there") if is_known else None
+        return Kind.COPY_UNCOUNTED, f"the record was copied, but the group's offset is only {end}"
+    return (Kind.COPY_OF_NOTHING, "a copy exists, but no committed record has this offset") if is_known else None
 
 
 def _copied(facts: Facts) -> dict[Key, Counter[int]]:
-    """How often each record was copied by the transactions of each group that are seen."""
+    """Count the visible copies of each source record, per group."""
     found: dict[Key, Counter[int]] = {}
     for value in facts.values.values():
         if value.transaction is None or not value.request.sources:
@@ -181,7 +180,7 @@ def _offset_requests(transaction: Transaction) -> list[SendOffsets]:
 
 
 def _is_settled(facts: Facts, group: str, read: _Read) -> bool:
-    """Whether nothing was left to end when the offset was read."""
+    """Return True if none of the group's transactions could still commit when the offset was fetched."""
     asked = [end.began for end in _ends(facts, group) if end.began > read.operation.began]
     open_still = [
         transaction
@@ -202,7 +201,7 @@ def _is_of(transaction: Transaction, group: str) -> bool:
 
 
 def _first_offset(facts: Facts, group: str, place: Place) -> int:
-    """Where the group began: at what it committed outside of transactions first, else at the first record."""
+    """Return the group's starting offset: its first non-transactional commit, or else 0."""
     for operation in facts.history.operations:
         request = operation.request
         if isinstance(request, SendOffsets) and request.transaction is None and request.group == group:

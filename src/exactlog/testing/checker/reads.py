@@ -1,4 +1,4 @@
-"""Checks of what consumers are given, and of the offsets and lists that a broker sends along."""
+"""Checks of the records that consumers receive, and of the offsets and aborted lists in fetch responses."""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from exactlog.testing.history_format import (
 
 
 def aborted_reads(facts: Facts) -> Iterator[Finding]:
-    """A reader of committed records is given none that was aborted or refused, nor one before its commit."""
+    """Check that read_committed never returns a record that is aborted, rejected or not yet committed."""
     for operation, poll, polled in facts.polls():
         if not poll.is_committed:
             continue
@@ -38,31 +38,34 @@ def aborted_reads(facts: Facts) -> Iterator[Finding]:
 def _aborted_read(value: Value | None, standing: Standing | None, poll: Operation) -> tuple[Kind, str] | None:
     transaction = None if value is None else value.transaction
     if value is not None and value.send.has_failed:
-        return Kind.ABORTED_READ, f"it was refused in line {value.send.ended}"
+        return Kind.ABORTED_READ, f"its send was rejected in line {value.send.ended}"
     if transaction is not None and transaction.declared is Fate.ABORTED:
         return Kind.ABORTED_READ, f"transaction {transaction.name} was not committed"
     if transaction is not None and transaction.commit_asked > poll.ended:
-        return Kind.EARLY_READ, f"the commit of {transaction.name} was asked for in line {transaction.commit_asked}"
+        return (
+            Kind.EARLY_READ,
+            f"the commit of {transaction.name} was not requested until line {transaction.commit_asked}",
+        )
     if standing is not None and standing.state is State.ABORTED:
         return Kind.ABORTED_READ, "an ABORT marker follows it"
     return None
 
 
 def unstable_reads(facts: Facts) -> Iterator[Finding]:
-    """A reader of committed records is given none at or behind the last stable offset it is told."""
+    """Check that read_committed returns no record at or after the reported last stable offset."""
     for operation, poll, polled in facts.polls():
         stable = polled.last_stable_offset
         beyond = [offset for offset, _ in polled.records if offset >= stable]
         if poll.is_committed and stable != NOT_SAID and beyond:
-            what = f"a record was given out, though the last stable offset is {stable}"
+            what = f"a record was returned although the last stable offset is {stable}"
             yield Finding(Kind.UNSTABLE_READ, _at(operation, beyond[0]), what, (operation.ended,))
 
 
-# --- what lies in a poll --------------------------------------------------------------------------------------------
+# Contents of a poll
 
 
 class _Span(msgspec.Struct, frozen=True):
-    """A poll and the offsets it read: from `start` to before `end`."""
+    """A poll and the offset range [start, end) that it covered."""
 
     operation: Operation
     poll: Poll
@@ -72,13 +75,13 @@ class _Span(msgspec.Struct, frozen=True):
 
 
 def skipped_records(facts: Facts) -> Iterator[Finding]:
-    """A reader that passes over a record is given it, if its isolation lets it see it."""
+    """Check that a poll returns every record in its range that its isolation level makes visible."""
     for span in _spans(facts):
         place = place_of(span.operation)
         given = {offset for offset, _ in span.polled.records}
         for offset, text, lines in _due(facts, span, facts.views.get(place)):
             if offset not in given:
-                what = f"{text!r} stands between {span.start} and {span.end}, and was not given to who read that"
+                what = f"{text!r} is between {span.start} and {span.end}, but the poll of that range did not return it"
                 yield Finding(Kind.SKIPPED_RECORD, f"{place}@{offset}", what, (*lines, span.operation.ended))
 
 
@@ -106,13 +109,13 @@ def _spans(facts: Facts) -> Iterator[_Span]:
         start = poll.position if poll.position != NOT_SAID else position.get(key, records[0][0] if records else 0)
         behind = records[-1][0] + 1 if records else start
         end = polled.next_position if polled.next_position != NOT_SAID else behind
-        # Records that the log start has passed meanwhile were not there to be given.
+        # Records below the log start offset were deleted and cannot be returned.
         yield _Span(operation, poll, polled, max(start, polled.log_start_offset), end)
         position[key] = end
 
 
 def nonmonotonic_reads(facts: Facts) -> Iterator[Finding]:
-    """Within a session offsets rise, from poll to poll and from record to record."""
+    """Check that offsets increase within a consumer session, both within and across polls."""
     reached: dict[tuple[str, Place], tuple[int, int]] = {}
     for operation, poll, polled in facts.polls():
         key = (poll.session, place_of(operation))
@@ -120,14 +123,14 @@ def nonmonotonic_reads(facts: Facts) -> Iterator[Finding]:
         last = max(last, poll.position - 1)
         for offset, text in polled.records:
             if offset <= last:
-                what = f"{text!r} was read when the reader had come to {last + 1}"
+                what = f"{text!r} was read after the consumer had reached offset {last + 1}"
                 yield Finding(Kind.NONMONOTONIC_READ, _at(operation, offset), what, (line, operation.ended))
             last = max(last, offset)
         reached[key] = (max(last, polled.next_position - 1), operation.ended)
 
 
 def values_read(facts: Facts) -> Iterator[Finding]:
-    """At one offset every reader finds the same value, and it is one that was sent."""
+    """Check that all readers see the same value at an offset, and that the value was sent to that partition."""
     read: dict[tuple[Place, int], tuple[str | None, int]] = {}
     for view in facts.views.values():
         for found in view.standing:
@@ -141,15 +144,15 @@ def values_read(facts: Facts) -> Iterator[Finding]:
                 yield Finding(Kind.REPLAY_DIFFERS, f"{place}@{offset}", what, (line, operation.ended))
             value = None if text is None else facts.values.get(text)
             if text is not None and (value is None or value.place != place):
-                what = f"{text!r} was read, and was not sent to this partition"
+                what = f"{text!r} was read, but was never sent to this partition"
                 yield Finding(Kind.PHANTOM_RECORD, f"{place}@{offset}", what, (operation.ended,))
 
 
-# --- what the broker says -------------------------------------------------------------------------------------------
+# Offsets that the broker reports
 
 
 class _Said(msgspec.Struct, frozen=True):
-    """What an answer said of a partition; -1: nothing."""
+    """The offsets that one response reported for a partition. -1 means not reported."""
 
     operation: Operation
     place: Place
@@ -181,7 +184,7 @@ def _sayings(facts: Facts) -> Iterator[_Said]:
 
 
 def offsets_going_back(facts: Facts) -> Iterator[Finding]:
-    """Last stable offset, high watermark and log start never go back, as long as one answer follows another."""
+    """Check that the last stable offset, high watermark and log start never decrease between sequential requests."""
     sayings = list(_sayings(facts))
     for kind, name, values in (
         (Kind.STABLE_OFFSET_BACK, "last stable offset", [said.stable for said in sayings]),
@@ -191,7 +194,7 @@ def offsets_going_back(facts: Facts) -> Iterator[Finding]:
         by_end = sorted(zip(sayings, values, strict=True), key=lambda pair: pair[0].operation.ended)
         highest: dict[Place, tuple[int, int]] = {}
         done = 0
-        for said, value in zip(sayings, values, strict=True):  # in the order in which they were asked
+        for said, value in zip(sayings, values, strict=True):  # in request order
             while done < len(by_end) and by_end[done][0].operation.ended < said.operation.began:
                 earlier, offset = by_end[done]
                 highest[earlier.place] = max(
@@ -200,31 +203,34 @@ def offsets_going_back(facts: Facts) -> Iterator[Finding]:
                 done += 1
             before, line = highest.get(said.place, (NOT_SAID, 0))
             if NOT_SAID < value < before:
-                what = f"the {name} was {before}, and is {value} later"
+                what = f"the {name} went back from {before} to {value}"
                 yield Finding(kind, str(said.place), what, (line, said.operation.ended))
 
 
 def stable_offsets(facts: Facts) -> Iterator[Finding]:
-    """The last stable offset is not above the first record of an open transaction, and below it only for a while."""
+    """Check that the last stable offset never passes an open transaction, and that it eventually catches up."""
     for said in _sayings(facts):
         if NOT_SAID in {said.stable, said.high}:
             continue
         view = facts.views.get(said.place)
         highest = said.high if view is None else view.stable_at.get(said.high, said.high)
         if said.stable > highest:
-            what = f"the last stable offset is {said.stable} at a high watermark of {said.high}, and may be {highest}"
+            what = (
+                f"the last stable offset is {said.stable}, but at high watermark {said.high} it can be at most "
+                f"{highest}"
+            )
             yield Finding(Kind.STABLE_OFFSET_TOO_HIGH, str(said.place), what, (said.operation.ended,))
         is_final = isinstance(said.operation.request, ReadLog) and said.operation.request.is_final
         if is_final and said.stable < highest:
-            what = f"the last stable offset is {said.stable} at the end, where no transaction before {highest} is open"
+            what = f"the final last stable offset is {said.stable}, but no transaction before {highest} is open"
             yield Finding(Kind.STABLE_OFFSET_BEHIND, str(said.place), what, (said.operation.ended,))
 
 
 def aborted_lists(facts: Facts) -> Iterator[Finding]:
-    """With the records of a fetch come all aborted transactions that reach into them, by first offset, and no others.
+    """Check that a fetch lists exactly the aborted transactions that overlap its records, with their first offsets.
 
-    It may name some more that begin behind the records, as Kafka does, whose index is sparse. Without records it need
-    not name any.
+    The list may also include transactions that begin after the records, as Kafka's does because its index is sparse. An
+    empty fetch need not list any.
     """
     for span in _spans(facts):
         told = span.polled.aborted
@@ -237,9 +243,9 @@ def aborted_lists(facts: Facts) -> Iterator[Finding]:
 
 
 def aborted_list_order(facts: Facts) -> Iterator[Finding]:
-    """Aborted transactions come in the order of their first offsets.
+    """Check that aborted transactions are listed in order of first offset.
 
-    Apache Kafka names them in the order of their markers, and its clients sort them.
+    Apache Kafka lists them in marker order instead, and its clients sort them.
     """
     for operation, _, polled in facts.polls():
         firsts = [first for _, first in polled.aborted or ()]
@@ -251,7 +257,7 @@ def aborted_list_order(facts: Facts) -> Iterator[Finding]:
 def _wrong_entries(view: LogView, span: _Span, told: tuple[tuple[int, int], ...]) -> Iterator[str]:
     if not span.poll.is_committed:
         if told:
-            yield f"who reads all records was sent aborted transactions: {list(told)}"
+            yield f"a read_uncommitted fetch listed aborted transactions: {list(told)}"
         return
     reaching = [
         (stretch.producer_id, stretch.first_offset)
@@ -260,11 +266,11 @@ def _wrong_entries(view: LogView, span: _Span, told: tuple[tuple[int, int], ...]
     ]
     for entry in reaching:
         if entry not in told and entry[1] < span.end and span.start < span.end:
-            yield f"producer {entry[0]} aborted what it began at {entry[1]}, which the fetch up to {span.end} left out"
+            yield f"the fetch up to {span.end} omits the aborted transaction of producer {entry[0]} at {entry[1]}"
     for entry in told:
-        # Of one that began before anything that is known, nobody can tell where.
+        # An entry that begins before the known part of the log cannot be checked.
         if entry not in reaching and entry[1] >= view.start:
-            yield f"producer {entry[0]} is said to have aborted what it began at {entry[1]}, and has not"
+            yield f"the fetch lists an aborted transaction of producer {entry[0]} at {entry[1]}, which does not exist"
     if len(set(told)) != len(told):
         yield f"the list names a transaction twice: {list(told)}"
 

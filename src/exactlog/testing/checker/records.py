@@ -1,4 +1,4 @@
-"""Checks of records: that each stands where it was acknowledged, once, in order, the same for every reading."""
+"""Checks that each record is stored once, in order, at its acknowledged offset, and is the same in every read."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ from exactlog.testing.history_format import NOT_SAID, Batch, LogRead, Place, Sen
 
 
 def lost_writes(facts: Facts) -> Iterator[Finding]:
-    """What was acknowledged, and its transaction committed, is in the log and is seen."""
+    """Check that every acknowledged and committed value is in the log and is visible."""
     for value in facts.values.values():
         view = facts.views.get(value.place)
         if view is None or not value.is_promised:
@@ -22,24 +22,24 @@ def lost_writes(facts: Facts) -> Iterator[Finding]:
                 what = f"{value.text!r} was committed, but an ABORT marker follows it"
                 yield Finding(Kind.LOST_WRITE, _at(view, standing[0].offset), what, lines)
         elif value.send.ended < view.began and not _is_removed(value, view):
-            what = f"{value.text!r} was acknowledged, and is not in the log"
+            what = f"{value.text!r} was acknowledged, but is not in the log"
             yield Finding(Kind.LOST_WRITE, _at(view, value.offset), what, lines)
 
 
 def _is_removed(value: Value, view: LogView) -> bool:
-    # Where it was acknowledged without an offset, nobody can tell whether the log start has passed it.
+    # A value acknowledged without an offset may have been deleted if the log start has moved at all.
     return value.offset < view.start and (value.offset != NOT_SAID or view.start > 0)
 
 
 def duplicates(facts: Facts) -> Iterator[Finding]:
-    """What an idempotent producer sends once stands in one place, retries or not."""
+    """Check that a value from an idempotent producer is stored only once, despite retries."""
     for text, standing in facts.standing.items():
         value = facts.values.get(text)
         if len(standing) > 1 and (value is None or value.request.is_idempotent):
             places = ", ".join(_at(view, found.offset) for view, found in standing)
             lines = () if value is None else (value.send.began,)
             yield Finding(
-                Kind.DUPLICATE, _at(*_first(standing)), f"{text!r} was sent once and stands at {places}", lines
+                Kind.DUPLICATE, _at(*_first(standing)), f"{text!r} was sent once but is stored at {places}", lines
             )
 
 
@@ -49,7 +49,7 @@ def _first(standing: list[tuple[LogView, Standing]]) -> tuple[LogView, int]:
 
 
 def phantom_records(facts: Facts) -> Iterator[Finding]:
-    """What stands in a log has been sent to that partition."""
+    """Check that every value in a log was sent to that partition."""
     for text, standing in facts.standing.items():
         value = facts.values.get(text)
         for view, found in standing:
@@ -59,29 +59,29 @@ def phantom_records(facts: Facts) -> Iterator[Finding]:
 
 
 def refused_writes(facts: Facts) -> Iterator[Finding]:
-    """What was refused is not in the log."""
+    """Check that no rejected value is in a log."""
     for text, standing in facts.standing.items():
         value = facts.values.get(text)
         if value is not None and value.send.has_failed:
             view, found = standing[0]
-            what = f"{text!r} was refused, and stands in the log"
+            what = f"{text!r} was rejected, but is in the log"
             yield Finding(Kind.REFUSED_WRITE, _at(view, found.offset), what, (value.send.ended,))
 
 
 def wrong_offsets(facts: Facts) -> Iterator[Finding]:
-    """A record stands at the offset that was acknowledged."""
+    """Check that every record is stored at its acknowledged offset."""
     for text, standing in facts.standing.items():
         value = facts.values.get(text)
         if value is None or value.offset == NOT_SAID:
             continue
         offsets = [found.offset for view, found in standing if view.place == value.place]
         if offsets and value.offset not in offsets:
-            what = f"{text!r} was acknowledged at offset {value.offset} and stands at {offsets[0]}"
+            what = f"{text!r} was acknowledged at offset {value.offset} but is stored at {offsets[0]}"
             yield Finding(Kind.WRONG_OFFSET, f"{value.place}@{value.offset}", what, (value.send.ended,))
 
 
 def reordered_records(facts: Facts) -> Iterator[Finding]:
-    """What an idempotent producer sends to one partition stands there in the order in which it was sent."""
+    """Check that an idempotent producer's records are stored in send order in each partition."""
     last: dict[tuple[str, Place], tuple[int, Operation]] = {}
     for operation in facts.history.operations:
         request = operation.request
@@ -94,13 +94,13 @@ def reordered_records(facts: Facts) -> Iterator[Finding]:
                 continue
             before, by = last.get((request.worker, place), (NOT_SAID, operation))
             if offsets[0] <= before:
-                what = f"{text!r} of {request.worker} stands before what it sent earlier, at {before}"
+                what = f"{text!r} of {request.worker} is stored before a value that was sent earlier, at {before}"
                 yield Finding(Kind.REORDERED, f"{place}@{offsets[0]}", what, (by.began, operation.began))
             last[request.worker, place] = (max(before, offsets[-1]), operation)
 
 
 def replay_differences(facts: Facts) -> Iterator[Finding]:
-    """Two readings of a log find the same where both have read."""
+    """Check that two full reads of a log agree where they overlap."""
     latest: dict[Place, tuple[Operation, LogRead]] = {}
     for operation in sorted(facts.history.operations, key=lambda found: found.ended):
         read = operation.outcome
@@ -124,7 +124,7 @@ def _differences(
         if ones.get(offset) != others.get(offset):
             what = f"{_shown(ones.get(offset))} was read first, {_shown(others.get(offset))} later"
             yield Finding(Kind.REPLAY_DIFFERS, f"{place}@{offset}", what, lines)
-            return  # what follows differs as well
+            return  # report only the first difference
 
 
 def _between(read: LogRead, start: int, end: int) -> dict[int, Batch]:
@@ -141,21 +141,21 @@ def _shown(batch: Batch | None) -> str:
 
 
 def offsets_of_batches(facts: Facts) -> Iterator[Finding]:
-    """Batches follow each other: no offset is in two of them, none is left out, and none lies behind the end."""
+    """Check that batches are contiguous, do not overlap, and end at the high watermark."""
     for view in facts.views.values():
         expected = view.start
         for batch in view.batches:
-            # The first one may begin before the log start, which can lie inside of it.
+            # The log start offset can be inside the first batch.
             is_first_cut = batch is view.batches[0] and batch.base_offset <= expected <= batch.last_offset
             if batch.base_offset != expected and not is_first_cut:
-                what = f"a batch begins here, where {expected} comes next"
+                what = f"a batch begins here, but offset {expected} was expected"
                 yield Finding(Kind.OFFSETS_BROKEN, _at(view, batch.base_offset), what, (view.ended,))
             if batch.values and len(batch.values) != batch.last_offset - batch.base_offset + 1:
                 what = f"a batch of {len(batch.values)} values ends at {batch.last_offset}"
                 yield Finding(Kind.OFFSETS_BROKEN, _at(view, batch.base_offset), what, (view.ended,))
             expected = batch.next_offset
         if expected != view.end:
-            what = f"the last batch ends here, the high watermark is {view.end}"
+            what = f"the last batch ends here, but the high watermark is {view.end}"
             yield Finding(Kind.OFFSETS_BROKEN, _at(view, expected), what, (view.ended,))
 
 

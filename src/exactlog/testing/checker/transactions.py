@@ -1,4 +1,4 @@
-"""Checks of transactions: whole or not at all, ended once, by markers that say how, and by nobody who was fenced."""
+"""Checks of transaction atomicity, markers, fencing, epochs and sequence numbers."""
 
 from collections.abc import Iterator
 
@@ -8,15 +8,15 @@ from exactlog.testing.checker.logs import LogView, LoneMarker, State, Stretch
 from exactlog.testing.history import NEVER, Operation
 from exactlog.testing.history_format import NOT_SAID, Batch, End
 
-_SEQUENCES = 2**31  # 0 follows the highest
+_SEQUENCES = 2**31  # sequence numbers wrap around to 0
 
 
 def torn_transactions(facts: Facts) -> Iterator[Finding]:
-    """All records of a transaction are seen by readers of committed records, or none."""
+    """Check that read_committed sees either all records of a transaction or none."""
     for transaction in facts.transactions.values():
         seen, unseen = _parts(facts, transaction)
         if seen and unseen:
-            what = f"seen is {_some(seen)}; not seen is {_some(unseen)}"
+            what = f"visible: {_some(seen)}; not visible: {_some(unseen)}"
             yield Finding(Kind.TORN_TRANSACTION, _named(transaction), what, _lines_of(transaction))
 
 
@@ -41,7 +41,7 @@ def _parts(facts: Facts, transaction: Transaction) -> tuple[list[str], list[str]
 
 
 def contradicting_ends(facts: Facts) -> Iterator[Finding]:
-    """A transaction that has been committed cannot be aborted, nor the other way."""
+    """Check that a transaction's commit and abort did not both succeed."""
     for transaction in facts.transactions.values():
         done = [end for end in transaction.ends if end.has_succeeded]
         ways = {end.request.is_commit for end in done if isinstance(end.request, End)}
@@ -53,7 +53,7 @@ def contradicting_ends(facts: Facts) -> Iterator[Finding]:
 
 
 def fenced_producers(facts: Facts) -> Iterator[Finding]:
-    """Once a producer has its epoch, an earlier one of the same transactional id writes and commits no more."""
+    """Check that a producer cannot write or commit after a newer one with its transactional id has initialized."""
     for operation, init, initialised in facts.inits():
         for transaction in facts.transactions.values():
             is_earlier = (
@@ -80,7 +80,7 @@ def _after(init: Operation, transaction: Transaction) -> Iterator[Finding]:
 
 
 def missing_markers(facts: Facts) -> Iterator[Finding]:
-    """A transaction that is over has a marker in each partition it wrote to, before the next of its producer begins."""
+    """Check that an ended transaction has a marker in each partition, before its producer's next transaction."""
     for view in facts.views.values():
         for stretch in view.stretches:
             first, *more = stretch.transactions or [""]
@@ -95,15 +95,15 @@ def missing_markers(facts: Facts) -> Iterator[Finding]:
 
 
 def _is_decided(transaction: Transaction) -> bool:
-    """Whether it shows elsewhere how it ended, though its client was not told."""
+    """Return True if the outcome was inferred although the client never received it."""
     return transaction.declared is Fate.UNKNOWN and transaction.fate is not Fate.UNKNOWN
 
 
 def extra_markers(facts: Facts) -> Iterator[Finding]:
-    """A transaction has one marker in a partition.
+    """Check that a transaction has only one marker in a partition.
 
-    A marker that ends no records is right for a transaction none of whose records has come so far, and where a
-    coordinator or a leader that took over has written again what it could not know to be written.
+    A marker that ends no records is valid in two cases: none of the transaction's records reached the partition, or a
+    new coordinator or leader rewrote a marker because it could not know that it was already written.
     """
     for view in facts.views.values():
         ended = {name for stretch in view.stretches for name in stretch.transactions}
@@ -135,7 +135,7 @@ def _is_extra(lone: LoneMarker, facts: Facts) -> bool:
     known = {transaction.begin.producer_id for transaction in facts.transactions.values()}
     if lone.marker.producer_id in known:
         return True
-    # Of another's producer: only where each transaction has an epoch of its own it is certain.
+    # For a producer outside the history, the marker is certainly extra only if each transaction has its own epoch.
     before = lone.before
     return (
         before is not None
@@ -146,14 +146,14 @@ def _is_extra(lone: LoneMarker, facts: Facts) -> bool:
 
 def _extra_marker(view: LogView, lone: LoneMarker) -> Finding:
     before = (
-        "" if lone.before is None else f"; the one before, {lone.before.marker}, stands at {lone.before.base_offset}"
+        "" if lone.before is None else f"; the previous marker ({lone.before.marker}) is at {lone.before.base_offset}"
     )
-    what = f"a marker ({lone.marker.marker}) of {_producer(lone.marker)} ends nothing{before}"
+    what = f"a marker ({lone.marker.marker}) of {_producer(lone.marker)} ends no transaction{before}"
     return Finding(Kind.EXTRA_MARKER, f"{view.place}@{lone.marker.base_offset}", what, (view.ended,))
 
 
 def wrong_markers(facts: Facts) -> Iterator[Finding]:
-    """A marker says how its transaction ended, and its epoch is not below that of the records."""
+    """Check that a marker matches its transaction's outcome, and that its epoch is not below that of the records."""
     for view in facts.views.values():
         for stretch in view.stretches:
             marker = stretch.marker
@@ -176,10 +176,10 @@ def _contradictions(facts: Facts, stretch: Stretch, marker: Batch, where: str) -
 
 
 def epochs_and_sequences(facts: Facts) -> Iterator[Finding]:
-    """In one log the epoch of a producer does not go back, and its sequences follow each other."""
+    """Check that a producer's epoch never decreases in a log, and that its sequence numbers are contiguous."""
     for view in facts.views.values():
         last: dict[int, Batch] = {}  # the last batch of each producer, markers included
-        sequences: dict[int, tuple[int, int]] = {}  # its epoch and the sequence that comes next
+        sequences: dict[int, tuple[int, int]] = {}  # each producer's epoch and next sequence number
         for batch in view.batches:
             if batch.producer_id == NOT_SAID:
                 continue
@@ -193,19 +193,19 @@ def epochs_and_sequences(facts: Facts) -> Iterator[Finding]:
 
 def _sequence(view: LogView, batch: Batch, sequences: dict[int, tuple[int, int]]) -> Iterator[Finding]:
     if batch.base_sequence == NOT_SAID or view.place.topic.startswith("__"):
-        return  # what the broker writes itself needs no sequence, and Kafka gives it any
+        return  # the broker's own writes need no sequence number, and Kafka uses arbitrary ones
     count = batch.last_offset - batch.base_offset + 1
     known = sequences.get(batch.producer_id)
     if known is not None:
         epoch, expected = known
         expected = expected if epoch == batch.producer_epoch else 0
         if batch.base_sequence != expected:
-            what = f"a batch of {_producer(batch)} has sequence {batch.base_sequence}, where {expected} comes next"
+            what = f"a batch of {_producer(batch)} has sequence {batch.base_sequence}, but {expected} was expected"
             yield Finding(Kind.SEQUENCE_BROKEN, f"{view.place}@{batch.base_offset}", what, (view.ended,))
     sequences[batch.producer_id] = (batch.producer_epoch, (batch.base_sequence + count) % _SEQUENCES)
 
 
-# --- words ----------------------------------------------------------------------------------------------------------
+# Formatting
 
 
 def _named(transaction: Transaction) -> str:

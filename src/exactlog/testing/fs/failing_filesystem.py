@@ -1,4 +1,4 @@
-"""A file system that fails: it loses, reorders, fills up, breaks, and stops where a test wants it to."""
+"""An in-memory file system that simulates I/O errors, a full disk, bit rot, crashes and power cuts."""
 
 import errno
 import os
@@ -72,7 +72,7 @@ class FailingFile:
 
 
 class FailingFileTree:
-    """All that is below a directory of a `FailingFilesystem`."""
+    """A directory tree of a `FailingFilesystem`."""
 
     def __init__(self, path: str, filesystem: "FailingFilesystem") -> None:
         self._path = path
@@ -83,22 +83,18 @@ class FailingFileTree:
 
 
 class FailingFilesystem(FailuresOnOrder):
-    """Files in memory that know what of them is durable, and whatever a test wants to go wrong with them.
+    """An in-memory file system that tracks which data is durable and injects faults on request.
 
-    Without an order it is a file system like the others, of any number of threads, for any function that takes one.
-    Only a test's own calls (`after_power_cut`, `flip_bit`, ...) are no operations: they are not listed and work after
-    a crash too.
+    Without faults it is an ordinary thread-safe `Filesystem`. The test helpers (`after_power_cut`, `flip_bit` and so
+    on) are not recorded as operations, and they still work after a crash.
 
     Args:
-        content: what is there at first, all of it durable: what an earlier one left, say.
-        capacity_bytes: see below.
-        sector_bytes: what the disk writes whole or not at all: 512 or 4096 bytes on real ones. Smaller ones tear
-            small writes, too.
+        content: the initial, durable content, such as the result of an earlier `after_power_cut`.
+        sector_bytes: the unit of atomic writes. Real disks use 512 or 4096. A smaller value also tears small writes.
 
     Attributes:
-        capacity_bytes: how many bytes all files together may have; None: any number. What goes beyond raises
-            `OSError(ENOSPC)`: a write is done as far as there is room, and nothing new gets a name when there is none.
-            May be set at any time.
+        capacity_bytes: the total size limit, or None. It can be changed at any time. Exceeding it raises
+            `OSError(ENOSPC)`: a write stores as much as fits, and no new name can be created on a full disk.
     """
 
     def __init__(
@@ -115,29 +111,29 @@ class FailingFilesystem(FailuresOnOrder):
         if content is not None:
             self._take_over(content, "", self._root, {})
 
-    # --- what is left -----------------------------------------------------------------------------------------
+    # State after a crash
 
     def after_power_cut(self, chance: Random | None = None) -> MemoryFilesystem:
-        """What is found when the power is back, if it fails now; it does not, here.
+        """Return the files that a power cut at this moment would leave. This file system is not changed.
 
-        Without `chance` that is only what is certain: bytes and sizes as of the last sync of each file, names as of
-        the last sync of each directory. With it, it is that and any part of the rest that POSIX and a disk allow:
-        each 512-byte sector of a file, its size and each name in any state it went through since, so that later
-        writes are found where earlier ones are not, lost ones read as zeros, and names come without their bytes.
+        Without `chance`, only durable state survives: each file and directory as of its last sync. With `chance`, a
+        random part of the rest also survives, as POSIX allows. Each sector, file size and directory entry can be in any
+        state that it had since its last sync. So a later write can survive an earlier one, lost sectors read as zeros,
+        and a file can exist without its data.
         """
         with self._lock:
             return FoundTree(self._root, no_luck if chance is None else lambda: some_luck(chance)).copy()
 
     def after_kill(self) -> MemoryFilesystem:
-        """What is found when the process was killed: all that was handed to the operating system."""
+        """Return the files that killing the process would leave: every write survives, synced or not."""
         with self._lock:
             return FoundTree(self._root, all_luck).copy()
 
-    # --- room -------------------------------------------------------------------------------------------------
+    # Disk space
 
     @property
     def used_bytes(self) -> int:
-        """The bytes of all files that have a name."""
+        """The total size of all files that have not been deleted."""
         files: dict[FileInode, None] = {}
         todo = [self._root]
         while todo:
@@ -149,36 +145,36 @@ class FailingFilesystem(FailuresOnOrder):
         return sum(len(file.content) for file in files)
 
     def room_for(self, growth: int) -> int:
-        """How many of so many more bytes there is room for."""
+        """Return how many of `growth` additional bytes fit on the disk."""
         if self.capacity_bytes is None or growth <= 0:
             return growth
         return min(growth, max(0, self.capacity_bytes - self.used_bytes))
 
-    # --- bits -------------------------------------------------------------------------------------------------
+    # Bit rot
 
     def flip_bit(self, path: str, byte: int, bit: int) -> None:
-        """Turns one bit (0 the lowest) of a file over, in memory and on the disk: nobody is told.
+        """Silently flip one bit of a file, both in the page cache and on disk. Bit 0 is the lowest.
 
         Raises:
-            OSError: there is no such file.
-            ValueError: it has no such byte.
+            OSError: the file does not exist.
+            ValueError: `byte` is outside the file.
         """
         with self._lock:
             inode = self._file(path)
             if not 0 <= byte < len(inode.content):
-                raise ValueError(f"{path} has {len(inode.content)} bytes, none at {byte}")
+                raise ValueError(f"{path} has {len(inode.content)} bytes, so byte {byte} is out of range")
             inode.flip(byte, bit)
 
     def flip_random_bit(self, path: str, chance: Random) -> tuple[int, int]:
-        """Turns a bit over that `chance` chooses; the byte and the bit. Raises as `flip_bit` does."""
+        """Flip a random bit and return its (byte, bit) position. Raises the same errors as `flip_bit`."""
         size = len(self._file(path).content)
         if size == 0:
-            raise ValueError(f"{path} has no bytes")
+            raise ValueError(f"{path} is empty")
         byte, bit = chance.randrange(size), chance.randrange(8)
         self.flip_bit(path, byte, bit)
         return byte, bit
 
-    # --- the port ---------------------------------------------------------------------------------------------
+    # The Filesystem interface
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> FailingFile:
         with self.carried_out("create" if create else "open", path):
@@ -244,7 +240,7 @@ class FailingFilesystem(FailuresOnOrder):
             inode = self._existing(source)
             replaced = new_directory.entries.get(new_name)
             if replaced is inode:
-                return  # two names of one file both stay (rename(2))
+                return  # rename(2) keeps both names if they are links to the same file
             if f"{target}/".startswith(f"{source}/"):
                 raise _error(errno.EINVAL, target)
             if f"{source}/".startswith(f"{target}/"):
@@ -273,7 +269,7 @@ class FailingFilesystem(FailuresOnOrder):
         return FailingFileTree(path, self)
 
     def sync_all(self, path: str) -> None:
-        """Makes all files and names below a directory durable, as `open_tree(path).sync_all()` does."""
+        """Make every file and name under a directory durable, like `open_tree(path).sync_all()`."""
 
         def fail() -> None:
             for inode in _below(self._directory(path)):
@@ -283,7 +279,7 @@ class FailingFilesystem(FailuresOnOrder):
             for inode in _below(self._directory(path)):
                 inode.sync()
 
-    # --- inside -----------------------------------------------------------------------------------------------
+    # Internals
 
     def _find(self, path: str) -> Inode | None:
         found: Inode | None = self._root
@@ -315,7 +311,7 @@ class FailingFilesystem(FailuresOnOrder):
         return found
 
     def _place(self, path: str) -> tuple[DirectoryInode, str]:
-        """The directory that a path names something in, and the name."""
+        """Return the parent directory and the last component of a path."""
         names = _names(path)
         if not names:
             raise _error(errno.EISDIR, path)
@@ -356,7 +352,7 @@ def _refuse_to_replace(replaced: Inode | None, *, by: Inode, path: str) -> None:
 
 
 def _below(directory: DirectoryInode) -> Iterator[Inode]:
-    """The directory, and all that is in it and below."""
+    """Yield the directory and everything under it."""
     yield directory
     for inode in directory.entries.values():
         if isinstance(inode, DirectoryInode):

@@ -1,8 +1,8 @@
-"""Files and directories in memory that know what of them a power cut may take.
+"""In-memory files and directories that track what a power cut can lose.
 
-One rule for all of it: what was not synced since it changed (a sector of a file, its size, a name in a directory) is
-found again in any of the states it went through since it was certain, each on its own. POSIX promises no order and no
-atomicity before a sync; a disk writes sectors whole; file systems fill what was never written with zeros.
+The model has one rule. After a power cut, each unsynced item (a sector, a file size or a directory entry) is
+independently in any state that it had since it was last durable. POSIX guarantees neither ordering nor atomicity before
+a sync, disks write whole sectors, and file systems fill unwritten ranges with zeros.
 """
 
 from collections.abc import Callable, Hashable, Iterator
@@ -15,67 +15,67 @@ Key = TypeVar("Key", bound=Hashable)
 State = TypeVar("State")
 
 Luck = Callable[[], bool]
-"""Asked change by change, oldest first: had that one reached the disk?"""
+"""Decides, for each unsynced change from oldest to newest, whether it reached the disk."""
 
 
 def no_luck() -> Luck:
-    """Only what is certain is found."""
+    """Lose every unsynced change."""
     return lambda: False
 
 
 def all_luck() -> Luck:
-    """All is found as it was left."""
+    """Keep every unsynced change."""
     return lambda: True
 
 
 def some_luck(chance: Random) -> Luck:
-    """None, all, or some share of the changes had reached the disk."""
+    """Keep none, all, or a random fraction of the unsynced changes."""
     share = chance.choice((0.0, chance.random(), 1.0))
     return lambda: chance.random() < share
 
 
 class Unsynced(Generic[Key, State]):
-    """What each of several things has been since it was last certain, oldest first."""
+    """The states that each item has had since it was last durable, oldest first."""
 
     def __init__(self) -> None:
         self._states: dict[Key, list[State]] = {}
         self._dirty: set[Key] = set()
 
     def change(self, key: Key, before: State, after: State) -> None:
-        """One of them changes."""
+        """Record a change of one item."""
         self._states.setdefault(key, [before]).append(after)
         self._dirty.add(key)
 
     def sync(self) -> None:
-        """What has changed since the last sync, well or failed, becomes certain."""
+        """Make durable the items changed since the last sync attempt, whether that attempt succeeded or failed."""
         for key in self._dirty:
             del self._states[key]
         self._dirty.clear()
 
     def drop(self) -> None:
-        """A sync failed: no later one will try these changes again, and whether they are on the disk is unknown."""
+        """Record a failed sync. The changes may or may not be on disk, and later syncs will not retry them."""
         self._dirty.clear()
 
     def states(self, key: Key) -> list[State]:
-        """All states of one of them, the certain one first; none if the live one is certain."""
+        """Return an item's states, starting with the durable one. The list is empty if its current state is durable."""
         return self._states.get(key, [])
 
     def find(self, luck: Luck) -> Iterator[tuple[Key, State]]:
-        """The state in which each that is not certain is found."""
+        """Yield the state of each unsynced item after a power cut."""
         for key, (found, *later) in self._states.items():
             for state in later:
                 if not luck():
                     break
-                found = state  # noqa: PLW2901  the next one, with luck
+                found = state  # noqa: PLW2901  this change survived
             yield key, found
 
 
 class FileInode:
-    """The bytes of a file.
+    """A file's content.
 
     Attributes:
-        content: as they are read now.
-        links: how many names the file has.
+        content: the bytes that a read returns now.
+        links: the number of hard links.
     """
 
     def __init__(self, sector_bytes: int) -> None:
@@ -86,7 +86,7 @@ class FileInode:
         self._size = Unsynced[None, int]()
 
     def write(self, content: bytes | bytearray | memoryview, position: int) -> None:
-        """Writes sector by sector: so the size, too, goes through every bound of a sector on its way."""
+        """Write sector by sector, so that a power cut can leave the file size at any sector boundary."""
         for sector, start, end in self._spans(position, position + len(content)):
             before, size = self._sector(sector), len(self.content)
             self.content.extend(bytes(max(0, start - size)))
@@ -111,14 +111,14 @@ class FileInode:
         self._size.drop()
 
     def flip(self, byte: int, bit: int) -> None:
-        """Turns a bit over, in memory and on the disk."""
+        """Flip a bit in the current content and in every state that may be on disk."""
         sector, position = divmod(byte, self._sector_bytes)
         states = self._sectors.states(sector)
         states[:] = [_flipped(state, position, bit) for state in states]
         self.content[byte] ^= 1 << bit
 
     def find(self, make_luck: Callable[[], Luck]) -> bytes:
-        """The bytes that are there after a power cut."""
+        """Return the content after a power cut."""
         found = bytearray(self.content)
         for sector, content in self._sectors.find(make_luck()):
             start = sector * self._sector_bytes
@@ -133,7 +133,7 @@ class FileInode:
         return bytes(self.content[sector * self._sector_bytes : (sector + 1) * self._sector_bytes])
 
     def _spans(self, start: int, end: int) -> Iterator[tuple[int, int, int]]:
-        """Each sector between two positions, and from where to where it is meant."""
+        """Yield (sector, start, end) for each sector that overlaps the byte range."""
         while start < end:
             sector = start // self._sector_bytes
             bound = min(end, (sector + 1) * self._sector_bytes)
@@ -142,11 +142,11 @@ class FileInode:
 
 
 class DirectoryInode:
-    """The names in a directory.
+    """A directory's entries.
 
     Attributes:
-        entries: as they are listed now.
-        links: 1; 0 once it is removed.
+        entries: the entries that a listing returns now.
+        links: 1, or 0 after the directory is removed.
     """
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class DirectoryInode:
         self._names = Unsynced[str, Inode | None]()
 
     def enter(self, name: str, inode: "Inode | None") -> None:
-        """Gives a name to an inode, whatever had it before; takes it away with None."""
+        """Bind a name to an inode, replacing any existing entry. None removes the entry."""
         before = self.entries.pop(name, None)
         self._names.change(name, before, inode)
         if before is not None:
@@ -171,7 +171,7 @@ class DirectoryInode:
         self._names.drop()
 
     def find(self, luck: Luck) -> "dict[str, Inode]":
-        """The names that are there after a power cut, looking at this directory alone."""
+        """Return the entries after a power cut, ignoring renames between directories."""
         found: dict[str, Inode | None] = {**self.entries, **dict(self._names.find(luck))}
         return {name: inode for name, inode in found.items() if inode is not None}
 
@@ -183,12 +183,12 @@ Place = tuple[DirectoryInode, str]
 
 
 class FoundTree:
-    """What is found below a directory when the power is back.
+    """The directory tree after a power cut.
 
-    Directories lose and keep names independently of each other, but for what every file system in use sees to: a
-    rename may leave both names (UFS writes the new one first) but not none of them (ext4 and XFS do both in one
-    transaction), and never leaves a directory two. Only where the directory of the old name was synced since, and
-    that of the new one was not, is the old name certain to be gone and the new one not certain to be there.
+    Directories lose entries independently, except for the rename guarantees that real file systems give. A rename may
+    leave both names (UFS writes the new one first), but not neither (ext4 and XFS change both in one transaction), and
+    a directory never has two names. The exception is when the source directory was synced after the rename and the
+    target directory was not: then the old name is gone and the new one may be missing.
     """
 
     def __init__(self, root: DirectoryInode, make_luck: Callable[[], Luck]) -> None:
@@ -199,7 +199,7 @@ class FoundTree:
         self._bring_back_what_has_no_name()
 
     def copy(self) -> MemoryFilesystem:
-        """The tree as files in memory of their own."""
+        """Copy the tree into a new in-memory file system."""
         copy = MemoryFilesystem()
         paths: dict[FileInode, str] = {}
         todo = [(self._root, "")]
@@ -218,7 +218,9 @@ class FoundTree:
         return copy
 
     def _names(self, directory: DirectoryInode) -> dict[str, Inode]:
-        """The names found in a directory; old names of directories are put aside, as there may be newer ones."""
+        """Return a directory's surviving entries. Old names of subdirectories are held back, as newer ones
+        may exist.
+        """
         if directory not in self._entries:
             found = directory.find(self._make_luck())
             self._put_aside[directory] = {
@@ -232,7 +234,7 @@ class FoundTree:
         return self._entries[directory]
 
     def _reached(self, start: Inode) -> dict[Inode, None]:
-        """All that is found by going from name to name."""
+        """Return every inode that is reachable from `start`."""
         reached = {start: None}
         todo = [start]
         while todo:
@@ -244,20 +246,20 @@ class FoundTree:
         return reached
 
     def _bring_back_what_has_no_name(self) -> None:
-        """Gives an old name back to each that was only renamed and is found under none of its names."""
+        """Restore the old name of each renamed inode that would otherwise be unreachable."""
         certain = _certain_places(self._root)
         while lost := self._lost(certain):
-            inode = max(lost, key=lambda inode: len(self._reached(inode)))  # first what others are found in
+            inode = max(lost, key=lambda inode: len(self._reached(inode)))  # restore parents first
             directory, name = lost[inode]
             reached = self._reached(self._root)
             self._names(directory)[name] = inode
-            while directory not in reached:  # renamed out of one that was removed since
+            while directory not in reached:  # its old directory was removed after the rename
                 above, name = certain[directory]
                 self._names(above)[name] = directory
                 directory = above
 
     def _lost(self, certain: dict[Inode, Place]) -> dict[Inode, Place]:
-        """What is found nowhere, though an old name of it was found, or was certain and not removed since."""
+        """Return the unreachable inodes that have a surviving old name, or a durable name and were not deleted."""
         reached = self._reached(self._root)
         lost: dict[Inode, Place] = {}
         for directory, old_names in self._put_aside.items():
@@ -271,7 +273,7 @@ class FoundTree:
 
 
 def _certain_places(root: DirectoryInode) -> dict[Inode, Place]:
-    """Where everything is that is certain to be somewhere."""
+    """Return the durable directory and name of every inode that has one."""
     places: dict[Inode, Place] = {}
     todo = [root]
     while todo:
@@ -285,7 +287,7 @@ def _certain_places(root: DirectoryInode) -> dict[Inode, Place]:
 
 
 def _flipped(content: bytes, position: int, bit: int) -> bytes:
-    """`content` with a bit turned over, if it reaches that far."""
+    """Return `content` with one bit flipped, or unchanged if `position` is past its end."""
     if position >= len(content):
         return content
     return content[:position] + bytes((content[position] ^ 1 << bit,)) + content[position + 1 :]

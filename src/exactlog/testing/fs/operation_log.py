@@ -1,4 +1,4 @@
-"""A list of what is done to a file system."""
+"""Records the operations on a file system."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -6,16 +6,16 @@ from typing import NamedTuple
 READS = frozenset({"open", "read_at", "read_file", "size", "file_size", "list_names", "exists"})
 SYNCS = frozenset({"sync_data", "sync", "sync_directory", "sync_all"})
 STEPS = SYNCS | {"create", "write_at", "truncate", "make_directories", "remove", "remove_directory", "rename", "link"}
-"""What changes something, on the disk or of its being certain: a crash between two others finds the same."""
+"""The operations that change content or durability. Crashing at any other operation leaves no new state."""
 
 
 class Operation(NamedTuple):
-    """One call of the file system port.
+    """One call to the file system.
 
     Attributes:
-        name: the method's; `open` that may make the file is `create`.
-        path: what it is about; the new one of `link` and `rename`.
-        size: bytes moved; 0 where none are.
+        name: the method name. `open(create=True)` is recorded as `create`.
+        path: the path, or the target path of `link` and `rename`.
+        size: the number of bytes read or written.
     """
 
     name: str
@@ -24,12 +24,12 @@ class Operation(NamedTuple):
 
 
 class OperationLog:
-    """What a file system was asked to do.
+    """The operations requested of a file system.
 
     Attributes:
-        operations: all of it, in order; also what failed.
-        before: called with each operation before it is carried out. It may wait, look around in the file system, or
-            raise what the operation is to raise, which is then neither carried out nor listed.
+        operations: all operations in order, including failed ones.
+        before: a hook that is called before each operation. It may block or inspect the file system. If it raises, the
+            operation fails with that exception and is neither executed nor recorded.
     """
 
     def __init__(self) -> None:
@@ -37,26 +37,26 @@ class OperationLog:
         self.before: Callable[[Operation], None] = _pass
 
     def note(self, operation: Operation) -> None:
-        """An operation is about to be carried out."""
+        """Run the `before` hook and record the operation."""
         self.before(operation)
         self.operations.append(operation)
 
     def names(self, *kinds: str) -> list[str]:
-        """The names of the operations so far; only those of some kinds, where given."""
+        """Return the names of the recorded operations, filtered by `kinds` if any are given."""
         return [operation.name for operation in self.operations if not kinds or operation.name in kinds]
 
     @property
     def steps(self) -> int:
-        """How many of the operations so far change something: where a crash makes a difference."""
+        """The number of recorded operations that change content or durability."""
         return len(self.names(*STEPS))
 
     @property
     def bytes_read(self) -> int:
-        """How many bytes were read so far."""
+        """The total number of bytes read."""
         return sum(operation.size for operation in self.operations if operation.name in {"read_at", "read_file"})
 
     def clear(self) -> None:
-        """Forgets the operations so far."""
+        """Discard the recorded operations."""
         self.operations.clear()
 
 

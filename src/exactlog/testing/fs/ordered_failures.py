@@ -1,4 +1,4 @@
-"""What a test can order of a file system: that operations fail, that the machine stops, that syncs wait."""
+"""Fault injection for the failing file system: I/O errors, crashes and blocked syncs."""
 
 import errno
 import os
@@ -11,21 +11,21 @@ from typing import Self
 
 from exactlog.testing.fs.operation_log import READS, STEPS, SYNCS, Operation, OperationLog
 
-_FAILING = (READS | STEPS) - {"exists"}  # which answers False whatever is wrong, as `os.path.exists` does
+_FAILING = (READS | STEPS) - {"exists"}  # `exists` returns False on any error, like `os.path.exists`
 
 
 class Crashed(BaseException):
-    """The machine has stopped: this operation was not done, and none after it will be.
+    """The simulated machine has crashed. This operation was not executed, and no later one will be.
 
-    It is no `Exception`: nothing behind the operation tidies up, as nothing does in a process that is gone.
+    It is not an `Exception`, so error handlers do not clean up, just as they would not in a dead process.
     """
 
 
 class Failure:
-    """An order to fail. As a context manager it is lifted at the end of the block.
+    """An injected I/O error. Used as a context manager, it is removed at the end of the block.
 
     Attributes:
-        count: how many operations it has made fail.
+        count: the number of operations that it has failed.
     """
 
     def __init__(self, names: frozenset[str], path_pattern: str, error: int, *, times: int | None, after: int) -> None:
@@ -37,11 +37,11 @@ class Failure:
         self._after = after
 
     def lift(self) -> None:
-        """From now on these operations succeed again."""
+        """Remove the fault, so that the operations succeed again."""
         self._times = 0
 
     def meet(self, operation: Operation) -> None:
-        """Raises the ordered `OSError` if this operation is to fail."""
+        """Raise the injected `OSError` if it applies to this operation."""
         if operation.name not in self._names or not fnmatchcase(operation.path, self._path_pattern):
             return
         if self._after > 0:
@@ -60,7 +60,7 @@ class Failure:
 
 
 class SyncGate:
-    """Holds syncs back, on whatever threads they are, until it is opened again."""
+    """Blocks syncs on all threads while it is closed."""
 
     def __init__(self) -> None:
         self._changed = Condition()
@@ -69,7 +69,7 @@ class SyncGate:
 
     @contextmanager
     def closed(self) -> Iterator[None]:
-        """Nothing passes before the block ends."""
+        """Keep the gate closed until the block ends."""
         with self._changed:
             self._is_closed = True
         try:
@@ -80,7 +80,7 @@ class SyncGate:
                 self._changed.notify_all()
 
     def pass_through(self) -> None:
-        """Waits until it is open."""
+        """Wait until the gate is open."""
         with self._changed:
             self._waiting += 1
             self._changed.notify_all()
@@ -88,17 +88,17 @@ class SyncGate:
             self._waiting -= 1
 
     def wait_for_arrival(self, timeout_s: float) -> bool:
-        """Whether somebody waits before it, or does in time."""
+        """Wait until a sync is blocked at the gate. Return False on timeout."""
         with self._changed:
             return self._changed.wait_for(lambda: self._waiting > 0, timeout_s)
 
 
 def _nothing() -> None:
-    """Most operations that fail just have not happened."""
+    """Do nothing, because most failed operations have no effect."""
 
 
 class FailuresOnOrder(OperationLog):
-    """What every operation of a failing file system goes through, and what a test orders of it."""
+    """The base class of `FailingFilesystem` that records operations and applies injected faults to them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -116,45 +116,47 @@ class FailuresOnOrder(OperationLog):
         times: int | None = 1,
         after: int = 0,
     ) -> Failure:
-        """Orders operations to fail; they do nothing but raise `OSError`.
+        """Make operations raise `OSError` without taking effect.
 
-        A sync that fails drops what it was to write, as Linux does: the pages count as written, so a later sync
-        succeeds although they are not on the disk (fsync(2), "EIO"; the same of a directory's names).
+        A failed sync drops its dirty pages, as Linux does: a later sync succeeds although the data is not on disk (see
+        EIO in fsync(2)). The same applies to directory entries.
 
         Args:
-            operation_names: as in `Operation.name`.
-            path_pattern: of the operation's path, as the shell's; `*` stands for `/` too.
-            error: the `errno` they fail with.
-            times: how many of them; None: all, until it is lifted.
-            after: how many of them succeed first.
+            operation_names: values of `Operation.name`.
+            path_pattern: a glob for the operation's path, in which `*` also matches `/`.
+            error: the `errno` to fail with.
+            times: how many operations fail. None means all, until `lift` is called.
+            after: how many matching operations succeed first.
 
         Raises:
-            ValueError: no operation of that name can fail.
+            ValueError: a name is not an operation that can fail.
         """
         if not operation_names or not _FAILING.issuperset(operation_names):
-            raise ValueError(f"{operation_names}: what can fail is {', '.join(sorted(_FAILING))}")
+            raise ValueError(
+                f"cannot inject a failure into {operation_names}; what can fail is {', '.join(sorted(_FAILING))}"
+            )
         failure = Failure(frozenset(operation_names), path_pattern, error, times=times, after=after)
         with self._lock:
             self._failures.append(failure)
         return failure
 
     def crash_at(self, step: int) -> None:
-        """Lets the machine stop at an operation that changes something (a step): `step` of them are still done.
+        """Crash the machine after `step` more operations that change content or durability.
 
-        That operation and all after it, on whatever thread and whatever they do, raise `Crashed`. `steps` tells after
-        a run without a crash how many there are.
+        The next such operation, and every operation after it on any thread, raises `Crashed`. After a run without a
+        crash, `steps` gives the number of possible crash positions.
         """
         with self._lock:
             self._steps_left = step
 
     @contextmanager
     def syncs_held(self) -> Iterator[None]:
-        """No sync of a file or a directory ends before the block does."""
+        """Block all file and directory syncs until the block ends."""
         with self._gate.closed():
             yield
 
     def wait_for_sync(self, *, timeout_s: float = 20) -> None:
-        """Waits until a sync is held back; raises `TimeoutError` when none is in time."""
+        """Wait until a sync is blocked, or raise `TimeoutError`."""
         if not self._gate.wait_for_arrival(timeout_s):
             raise TimeoutError(f"no sync began within {timeout_s} s")
 
@@ -162,10 +164,10 @@ class FailuresOnOrder(OperationLog):
     def carried_out(
         self, name: str, path: str, size: int = 0, *, when_refused: Callable[[], None] = _nothing
     ) -> Iterator[None]:
-        """Around each operation: follows the orders for it, and lets one at a time through.
+        """Wrap one operation: apply the injected faults, then run it under the lock.
 
         Args:
-            when_refused: what becomes of an operation that was made to fail.
+            when_refused: the side effect of the operation if a fault makes it fail.
         """
         operation = Operation(name, path, size)
         self._count_step(operation)
@@ -176,7 +178,7 @@ class FailuresOnOrder(OperationLog):
                 when_refused()
             raise
         with self._lock:
-            self._check_running(operation)  # the machine may have stopped while this one waited
+            self._check_running(operation)  # the machine may have crashed while this operation waited
             yield
 
     def _follow_orders(self, operation: Operation) -> None:

@@ -1,4 +1,4 @@
-"""What a workload asks of a broker, and the port through which it asks: a broker over a socket, or a model of one."""
+"""The calls that a workload makes, and the interface that a real broker or a model implements to serve them."""
 
 from typing import Protocol, TypeAlias
 
@@ -8,7 +8,7 @@ from exactlog.testing.history_format import NOT_SAID, Batch, Place, PlaceOffset
 
 
 class Producer(msgspec.Struct, frozen=True):
-    """Who writes: producer id and epoch, and the transactional id; None as that: no transactions."""
+    """A producer's identity. `transactional_id` is None for a producer without transactions."""
 
     producer_id: int = NOT_SAID
     producer_epoch: int = NOT_SAID
@@ -16,31 +16,31 @@ class Producer(msgspec.Struct, frozen=True):
 
 
 NOBODY = Producer()
-"""A producer without an id: nothing it sends is deduplicated."""
+"""A producer without an id, whose writes are not deduplicated."""
 
 
 class InitProducer(msgspec.Struct, frozen=True):
-    """Asks for a producer id and an epoch; ends with `Identified`."""
+    """Requests a producer id and an epoch. The response is `Identified`."""
 
     transactional_id: str | None
 
 
 class AddPartitions(msgspec.Struct, frozen=True):
-    """Adds a partition to the transaction, where the broker does not do that by itself; ends with `Answer`."""
+    """Adds a partition to a version 1 transaction. The response is `Answer`."""
 
     producer: Producer
     place: Place
 
 
 class AddOffsets(msgspec.Struct, frozen=True):
-    """Adds a group to the transaction, where the broker does not do that by itself; ends with `Answer`."""
+    """Adds a group to a version 1 transaction. The response is `Answer`."""
 
     producer: Producer
     group: str
 
 
 class Produce(msgspec.Struct, frozen=True):
-    """Writes one batch; ends with `Produced`."""
+    """Writes one batch. The response is `Produced`."""
 
     producer: Producer
     place: Place
@@ -49,7 +49,7 @@ class Produce(msgspec.Struct, frozen=True):
 
 
 class CommitOffsets(msgspec.Struct, frozen=True):
-    """Commits offsets of a group, in a transaction if the producer has one; ends with `Answer`."""
+    """Commits a group's offsets, in the producer's transaction if it has one. The response is `Answer`."""
 
     producer: Producer
     group: str
@@ -57,14 +57,14 @@ class CommitOffsets(msgspec.Struct, frozen=True):
 
 
 class EndTransaction(msgspec.Struct, frozen=True):
-    """Ends the transaction; ends with `Identified`: who writes the next one."""
+    """Ends the transaction. The response is `Identified`, with the id and epoch for the next transaction."""
 
     producer: Producer
     is_commit: bool
 
 
 class Fetch(msgspec.Struct, frozen=True):
-    """Reads whole batches; ends with `Fetched`."""
+    """Reads whole batches. The response is `Fetched`."""
 
     place: Place
     offset: int
@@ -73,7 +73,7 @@ class Fetch(msgspec.Struct, frozen=True):
 
 
 class FetchOffsets(msgspec.Struct, frozen=True):
-    """Asks for the offsets of a group; ends with `OffsetsFetched`."""
+    """Fetches a group's offsets. The response is `OffsetsFetched`."""
 
     group: str
     places: tuple[Place, ...]
@@ -81,7 +81,7 @@ class FetchOffsets(msgspec.Struct, frozen=True):
 
 
 class FindEnd(msgspec.Struct, frozen=True):
-    """Asks for the last stable offset or the high watermark; ends with `EndFound`."""
+    """Requests the last stable offset or the high watermark. The response is `EndFound`."""
 
     place: Place
     is_committed: bool
@@ -101,26 +101,26 @@ Call: TypeAlias = (
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What came back; `error_code` is Kafka's."""
+    """A response, with its Kafka error code."""
 
     error_code: int = 0
 
 
 class Identified(Answer, frozen=True):
-    """A producer id and an epoch; -1: none was told."""
+    """A producer id and an epoch, or -1 if the response had none."""
 
     producer_id: int = NOT_SAID
     producer_epoch: int = NOT_SAID
 
 
 class Produced(Answer, frozen=True):
-    """Where the batch stands."""
+    """The offset of the written batch."""
 
     base_offset: int = NOT_SAID
 
 
 class Fetched(Answer, frozen=True):
-    """Whole batches, the first of which may begin before the offset asked for, and what the broker said with them."""
+    """Whole batches and the partition's offsets. The first batch may begin before the requested offset."""
 
     batches: tuple[Batch, ...] = ()
     high_watermark: int = NOT_SAID
@@ -136,22 +136,22 @@ class OffsetsFetched(Answer, frozen=True):
 
 
 class EndFound(Answer, frozen=True):
-    """An end of a partition."""
+    """A partition's last stable offset or high watermark."""
 
     offset: int = NOT_SAID
 
 
 class Session(Protocol):
-    """A connection, with at most one call under way."""
+    """A connection with at most one call in flight."""
 
     def start(self, call: Call) -> None:
-        """Send a call. A connection that has broken shows in `finish`."""
+        """Send a call. A connection failure is reported by `finish`."""
 
     def finish(self) -> Answer | None:
-        """Wait for the answer; None: it will not come, and the call may have been carried out or may still be."""
+        """Wait for the response. Return None if it was lost, in which case the call's outcome is unknown."""
 
     def drop(self) -> None:
-        """Break the connection, whatever is under way; the next call makes a new one."""
+        """Close the connection, even with a call in flight. The next call reconnects."""
 
 
 class System(Protocol):
@@ -159,16 +159,16 @@ class System(Protocol):
 
     @property
     def transaction_version(self) -> int:
-        """2: a transaction takes in by itself what is written in it, and each has an epoch of its own; else 1."""
+        """2 if writes join a transaction implicitly and each transaction has its own epoch; otherwise 1."""
 
     def create_topic(self, name: str, partition_count: int) -> None:
-        """Create a topic that is not there yet."""
+        """Create a topic, which must not exist yet."""
 
     def connect(self) -> Session:
-        """A new connection."""
+        """Return a new connection."""
 
     def crash(self) -> None:
-        """Let the broker die and start again."""
+        """Kill the broker and restart it."""
 
     def close(self) -> None:
-        """Close what was opened."""
+        """Close all connections."""

@@ -1,4 +1,4 @@
-"""The requests of a workload's calls, and the answers that their responses are."""
+"""Encodes a workload's calls as Kafka requests, and decodes the responses."""
 
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -76,11 +76,11 @@ _LATEST: Final = -1
 _TIMESTAMP_MS: Final = TimestampMs(1_700_000_000_000)
 
 Reply = Callable[[bytes], Answer]
-"""What makes an answer of the body of a response."""
+"""Decodes a response body."""
 
 
 def coordinators_of(call: Call) -> set[tuple[int, str]]:
-    """Whose coordinators a call is for: `(key type, key)` of FindCoordinator."""
+    """Return the FindCoordinator `(key type, key)` pairs that a call needs."""
     match call:
         case InitProducer(transactional_id=str(transactional_id)):
             return {(1, transactional_id)}
@@ -91,7 +91,7 @@ def coordinators_of(call: Call) -> set[tuple[int, str]]:
 
 
 def request_of(call: Call, transaction_version: int) -> tuple[Message, int, Reply]:
-    """The request of a call, its version, and what makes an answer of the body of the response."""
+    """Return a call's request, its API version and the decoder of its response."""
     is_whole = transaction_version >= 2
     match call:
         case Fetch() | FetchOffsets() | FindEnd():

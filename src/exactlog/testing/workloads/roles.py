@@ -1,4 +1,4 @@
-"""What the workers of a workload do, round after round: write, in transactions or not; copy exactly once; read."""
+"""The roles in a workload: transactional and plain writers, exactly-once copiers, readers and an auditor."""
 
 from collections.abc import Sequence
 
@@ -8,14 +8,14 @@ from exactlog.testing.workloads.calls import NOBODY
 from exactlog.testing.workloads.workers import PAUSE, Steps, Worker, Writer
 
 SMALL_FETCH_BYTES = (1, 200, 500, 1000, 100_000)
-"""What a fetch may take: one batch, some, all."""
+"""Fetch size limits that return one batch, several batches or all of them."""
 _TRIES_TO_TAKE_OVER = 5
 
 
 class TransactionalWriter(Writer):
-    """Writes transactions over several partitions and ends them in every way.
+    """Writes multi-partition transactions and ends them in every possible way.
 
-    It commits, aborts, forgets them, goes on after it was fenced, or wants back what it has committed.
+    It commits, aborts, abandons a transaction, writes after being fenced, or tries to abort after committing.
     """
 
     def __init__(
@@ -26,7 +26,7 @@ class TransactionalWriter(Writer):
         self.transactional_id = name
 
     def rounds(self, count: int) -> Steps[None]:
-        """So many transactions."""
+        """Run `count` transactions."""
         for _ in range(count):
             if self._producer is NOBODY and not (yield from self.init(self.transactional_id)):
                 continue
@@ -38,7 +38,7 @@ class TransactionalWriter(Writer):
         if not is_whole:
             if self.choose.random() < 0.5:
                 yield from self.end(transaction, is_commit=False)
-            self.give_up_producer()  # with a new epoch, what is under way cannot come any more
+            self.give_up_producer()  # a new epoch fences the requests still in flight
             return
         chance = self.choose.random()
         if chance < 0.55:
@@ -50,7 +50,7 @@ class TransactionalWriter(Writer):
         elif chance < 0.93:
             yield from self._be_fenced(transaction)
         else:
-            self.give_up_producer()  # forgotten: its successor ends it
+            self.give_up_producer()  # abandoned: the next producer epoch aborts it
 
     def _write(self, transaction: str) -> Steps[bool]:
         for _ in range(self.choose.randint(1, 4)):
@@ -60,7 +60,7 @@ class TransactionalWriter(Writer):
         return True
 
     def _contradict(self, transaction: str) -> Steps[None]:
-        """Commits, and then wants to abort what it has committed, as the producer that it was."""
+        """Commit, then try to abort the same transaction with the old epoch."""
         old = self._producer
         if not (yield from self.end(transaction, is_commit=True)):
             return
@@ -71,7 +71,7 @@ class TransactionalWriter(Writer):
             self._producer, self._sequences = successor, sequences
 
     def _be_fenced(self, transaction: str) -> Steps[None]:
-        """Its successor takes over and writes; then the old producer tries to go on."""
+        """Start a new producer epoch and write with it, then try to continue with the fenced one."""
         old = self._producer
         if not (yield from self.init(self.transactional_id)):
             return
@@ -87,7 +87,7 @@ class TransactionalWriter(Writer):
 
 
 class PlainWriter(Writer):
-    """Writes outside of transactions, with an id or without."""
+    """Writes without transactions, either idempotently or without a producer id."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class PlainWriter(Writer):
         self._is_idempotent = is_idempotent
 
     def rounds(self, count: int) -> Steps[None]:
-        """So many batches."""
+        """Write `count` batches."""
         for _ in range(count):
             if self._is_idempotent and self._producer is NOBODY and not (yield from self.init(None)):
                 continue
@@ -115,7 +115,7 @@ class PlainWriter(Writer):
 
 
 class Copier(Writer):
-    """Copies from one topic to another; what it copies and how far it has come commit together."""
+    """Copies one topic to another, committing the copies and its offsets in one transaction."""
 
     def __init__(
         self,
@@ -137,10 +137,10 @@ class Copier(Writer):
         self.transactional_id = name
 
     def rounds(self, count: int) -> Steps[None]:
-        """So many transactions, or tries where there was nothing to copy."""
+        """Poll `count` times, and copy each non-empty result in a transaction."""
         for number in range(count):
             if self._producer is NOBODY:
-                self._positions = None  # what was under way may have committed or not
+                self._positions = None  # the previous transaction may or may not have committed
                 if not (yield from self.init(self.transactional_id)):
                     continue
             if self._positions is None:
@@ -183,7 +183,7 @@ class Copier(Writer):
 
 
 class Reader(Worker):
-    """Reads on in some partition, looks at its ends, and starts somewhere else now and then."""
+    """Polls random partitions, and occasionally seeks back or requests the end offset."""
 
     def __init__(
         self, name: str, recorder: Recorder, *, seed: int, places: Sequence[Place], is_committed: bool
@@ -193,7 +193,7 @@ class Reader(Worker):
         self._is_committed = is_committed
 
     def rounds(self, count: int) -> Steps[None]:
-        """So many polls."""
+        """Poll `count` times."""
         sessions: dict[Place, tuple[str, int]] = {}
         for number in range(count):
             place = self.choose.choice(self._places)
@@ -210,7 +210,7 @@ class Reader(Worker):
 
 
 class Auditor(Worker):
-    """Reads everything, at the end and in between."""
+    """Reads every log in full, after each crash and at the end."""
 
     def __init__(
         self, name: str, recorder: Recorder, *, seed: int, places: Sequence[Place], groups: Sequence[str]
@@ -220,12 +220,12 @@ class Auditor(Worker):
         self._groups = groups
 
     def read_logs(self, places: Sequence[Place]) -> Steps[None]:
-        """Every log as it is."""
+        """Read each log in full."""
         for place in places:
             yield from self.read_log(place)
 
     def wait_for_stable_ends(self, *, tries_max: int) -> Steps[None]:
-        """Waits until every last stable offset is the high watermark; whoever reads the logs then sees if it is not."""
+        """Wait until each last stable offset reaches the high watermark. If one does not, the checks report it."""
         for place in self._places:
             for _ in range(tries_max):
                 stable = yield from self.find_end(place, is_committed=True)
@@ -234,7 +234,7 @@ class Auditor(Worker):
                     break
 
     def read_all(self, sources: Sequence[Place], internal: Sequence[Place]) -> Steps[None]:
-        """The offsets of all groups, every log, and every partition as consumers see it, from each batch on."""
+        """Read all group offsets and logs, then consume each partition from the start and from many other offsets."""
         for group in self._groups:
             yield from self.read_offsets(group, sources, is_stable=True)
         for place in (*self._places, *internal):
@@ -263,10 +263,10 @@ class Auditor(Worker):
 
 
 def take_over(names: Sequence[str], recorder: Recorder, *, seed: int, version: int) -> Steps[None]:
-    """Asks once more for each transactional id, which ends what is still open under it."""
+    """Initialize a new producer for each transactional id, which ends any transaction left open."""
     for name in names:
         writer = Writer(f"{name}/end", recorder, seed=seed, version=version, patience=1)
-        for _ in range(_TRIES_TO_TAKE_OVER):  # the broker may be about to die
+        for _ in range(_TRIES_TO_TAKE_OVER):  # the broker may be about to crash
             if (yield from writer.init(name)):
                 break
     yield PAUSE

@@ -1,8 +1,8 @@
-"""The workers of a workload: producers, copiers and readers, each a generator of calls.
+"""The base classes of a workload's workers. Each worker is a generator of calls.
 
-A worker yields a call and is sent the answer, None if it was lost; it yields `PAUSE` when it has recorded the outcome
-of a request and lets others go first. Its choices come from a random number generator of its own, so that they do not
-depend on how the workers take turns.
+A worker yields a call and receives the response, or None if the response was lost. After it records an outcome, it
+yields `PAUSE` to let other workers run. Each worker has its own random number generator, so its choices do not depend
+on scheduling.
 """
 
 from collections.abc import Generator, Sequence
@@ -60,14 +60,14 @@ from exactlog.testing.workloads.calls import (
 
 
 class Pause(Enum):
-    """Let others go first."""
+    """Yielded to let other workers run."""
 
     PAUSE = "pause"
 
 
 PAUSE: Final = Pause.PAUSE
 ATTEMPTS_MAX: Final = 300
-"""How often a call is sent again that is refused for now."""
+"""The maximum number of attempts for one call."""
 
 Result = TypeVar("Result")
 Steps: TypeAlias = Generator[Call | Pause, Answer | None, Result]
@@ -88,26 +88,25 @@ _FOR_NOW: Final = frozenset(
         ErrorCode.FENCED_LEADER_EPOCH,
     }
 )
-"""Refusals that have done nothing, and may not come again."""
+"""Errors that guarantee that the request had no effect, and that may be temporary."""
 
 
 class Worker:
-    """What every worker can do.
+    """The read operations and retry logic that all workers share.
 
     Attributes:
-        name: of the worker.
-        choose: where its choices come from.
+        choose: the worker's random number generator.
     """
 
     def __init__(self, name: str, recorder: Recorder, *, seed: int, patience: float = 0.7) -> None:
-        """`patience` is how likely it sends again what had no answer, rather than giving up."""
+        """Take `patience`, the probability of retrying after a lost response."""
         self.name = name
         self.choose = Random(f"{seed} {name}")  # noqa: S311  a choice, not a secret
         self._recorder = recorder
         self._patience = patience
 
     def _attempt(self, call: Call) -> Steps[tuple[Answer | None, bool]]:
-        """The answer to a call that is sent until it is not refused for now, and whether an attempt got none."""
+        """Send a call with retries. Return its response, if any, and whether any attempt's response was lost."""
         was_lost = False
         for _ in range(ATTEMPTS_MAX):
             answer = yield call
@@ -120,18 +119,18 @@ class Worker:
         return None, was_lost
 
     def _end_of(self, op: int, answer: Answer | None, *, was_lost: bool) -> Outcome | None:
-        """How a request ended that did not succeed; None: it did."""
+        """Return the outcome of an unsuccessful request, or None if it succeeded."""
         if answer is not None and not answer.error_code:
             return None
         if was_lost:
-            return Unknown(op=op, error="no answer")
+            return Unknown(op=op, error="no response")
         code = ErrorCode.REQUEST_TIMED_OUT if answer is None else ErrorCode(answer.error_code)
         return Failed(op=op, error=code.name)
 
     # --- reading ----------------------------------------------------------------------------------------------------
 
     def poll(self, session: str, place: Place, position: int, *, is_committed: bool, bytes_max: int) -> Steps[Polled]:
-        """One poll, as a consumer does it: it leaves out what was aborted, by the list that comes with the records."""
+        """Poll once. Like a real consumer, filter out aborted records using the response's aborted list."""
         op = self._recorder.next_op()
         request = Poll(
             op=op,
@@ -162,7 +161,7 @@ class Worker:
         return polled
 
     def read_offsets(self, group: str, places: Sequence[Place], *, is_stable: bool) -> Steps[dict[Place, int] | None]:
-        """The offsets of a group; None if they could not be read."""
+        """Return a group's offsets, or None if the request failed."""
         op = self._recorder.next_op()
         self._recorder.request(
             ReadOffsets(op=op, worker=self.name, group=group, places=tuple(places), is_stable=is_stable)
@@ -179,7 +178,7 @@ class Worker:
         return {offset.place: offset.offset for offset in answer.offsets}
 
     def find_end(self, place: Place, *, is_committed: bool) -> Steps[int]:
-        """The last stable offset or the high watermark; -1 if it was not told."""
+        """Return the last stable offset or the high watermark, or -1 if the request failed."""
         op = self._recorder.next_op()
         request = EndOffset(
             op=op, worker=self.name, topic=place.topic, partition=place.partition, is_committed=is_committed
@@ -197,7 +196,7 @@ class Worker:
         return found
 
     def read_log(self, place: Place, *, start: int = 0, is_final: bool = False, bytes_max: int = 2**20) -> Steps[None]:
-        """All batches from `start` to the high watermark."""
+        """Read all batches from `start` to the high watermark."""
         op = self._recorder.next_op()
         request = ReadLog(op=op, worker=self.name, topic=place.topic, partition=place.partition, is_final=is_final)
         self._recorder.request(request)
@@ -226,7 +225,7 @@ class Worker:
 
 
 def visible(fetched: Fetched, position: int, *, is_committed: bool) -> tuple[tuple[int, str | None], ...]:
-    """The records that a consumer hands out."""
+    """Return the records that a consumer would pass to the application."""
     to_come = sorted(fetched.aborted or (), key=lambda entry: entry[1])
     aborted: set[int] = set()
     found: list[tuple[int, str | None]] = []
@@ -244,7 +243,7 @@ def visible(fetched: Fetched, position: int, *, is_committed: bool) -> tuple[tup
 
 
 class Writer(Worker):
-    """A worker that writes; what it writes is numbered."""
+    """A worker that writes uniquely numbered values."""
 
     def __init__(self, name: str, recorder: Recorder, *, seed: int, version: int, patience: float = 0.7) -> None:
         super().__init__(name, recorder, seed=seed, patience=patience)
@@ -256,24 +255,25 @@ class Writer(Worker):
         self._begun = 0
 
     def new_values(self, count: int) -> tuple[str, ...]:
-        """Values that nobody has sent."""
+        """Return `count` values that have not been sent before."""
         first = self._written + 1
         self._written += count
         return tuple(f"{self.name}:{number}" for number in range(first, self._written + 1))
 
     def give_up_producer(self) -> None:
-        """The next transaction needs a new epoch."""
+        """Discard the producer id and epoch, so that the next write initializes new ones."""
         self._producer, self._sequences, self._is_doubtful = NOBODY, {}, False
 
     def doubt(self, *, was_lost: bool) -> None:
-        """A request without an answer may still be under way, and arrive when another has answered and all is over.
+        """Require a new epoch after this transaction if a response was lost under transaction version 1.
 
-        Without an epoch for each transaction it would then count for the next one (KAFKA-17754).
+        The lost request may still be in flight. Without a new epoch it could arrive late and take effect in the next
+        transaction (KAFKA-17754).
         """
         self._is_doubtful = self._is_doubtful or (was_lost and self._version < 2)
 
     def init(self, transactional_id: str | None) -> Steps[bool]:
-        """Gets a producer id and an epoch; false: not now."""
+        """Request a producer id and an epoch. Return True on success."""
         op = self._recorder.next_op()
         self.give_up_producer()
         if transactional_id is not None:
@@ -290,7 +290,7 @@ class Writer(Worker):
         return self._producer is not NOBODY
 
     def begin(self) -> str:
-        """Begins a transaction; returns its name."""
+        """Begin a transaction and return its name."""
         self._begun += 1
         name = f"{self.name}/{self._begun}"
         self._recorder.begin(
@@ -313,7 +313,7 @@ class Writer(Worker):
         transaction: str | None = None,
         sources: tuple[PlaceOffset, ...] = (),
     ) -> Steps[bool]:
-        """Sends values, again and again with the same sequence while nobody answers; false: they are not all there."""
+        """Send values, retrying with the same sequence number. Return True if they were acknowledged."""
         op = self._recorder.next_op()
         producer = self._producer
         is_idempotent = producer.producer_id != NOT_SAID
@@ -345,7 +345,7 @@ class Writer(Worker):
         return isinstance(outcome, Sent)
 
     def send_offsets(self, group: str, offsets: tuple[PlaceOffset, ...], *, transaction: str | None) -> Steps[bool]:
-        """Commits offsets; false: perhaps not."""
+        """Commit offsets. Return False if the request failed or its outcome is unknown."""
         op = self._recorder.next_op()
         producer = self._producer if transaction is not None else NOBODY
         request = SendOffsets(op=op, worker=self.name, group=group, offsets=offsets, transaction=transaction)
@@ -363,7 +363,7 @@ class Writer(Worker):
         return isinstance(outcome, Done)
 
     def end(self, transaction: str, *, is_commit: bool) -> Steps[bool]:
-        """Ends a transaction; false: it has not, or nobody knows, and the producer has to be made anew."""
+        """End a transaction. Return False, and discard the producer, if that failed or the outcome is unknown."""
         op = self._recorder.next_op()
         self._recorder.request(End(op=op, worker=self.name, transaction=transaction, is_commit=is_commit))
         answer, was_lost = yield from self._attempt(EndTransaction(self._producer, is_commit))
