@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from exactlog.testing.fs.failing_filesystem import FailingFilesystem
     from exactlog.testing.fs.operation_log import Operation
     from exactlog.testing.fs.ordered_failures import Crashed
-    from exactlog.testing.loop_thread import StandsStillError
+    from exactlog.testing.loop_thread import StalledError, StandsStillError
 
 __all__ = [
     "AsyncBroker",
@@ -26,10 +26,11 @@ __all__ = [
     "Fault",
     "MovableClock",
     "Operation",
+    "StalledError",
     "StandsStillError",
 ]
 
-_HOMES = {
+_MODULES = {
     "AsyncBroker": "exactlog.testing.async_broker",
     "Broker": "exactlog.testing.broker",
     "BrokerNotRunningError": "exactlog.testing.broker",
@@ -39,13 +40,14 @@ _HOMES = {
     "Fault": "exactlog.broker.faults.response_faults",
     "MovableClock": "exactlog.testing.clock",
     "Operation": "exactlog.testing.fs.operation_log",
+    "StalledError": "exactlog.testing.loop_thread",
     "StandsStillError": "exactlog.testing.loop_thread",
 }
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415  imported lazily
 
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(import_module(_MODULES[name]), name)

@@ -21,7 +21,7 @@ from exactlog.node.node import Node
 from exactlog.testing.broker_description import describe
 from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
-from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StandsStillError
+from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 
 Result = TypeVar("Result")
 
@@ -207,8 +207,8 @@ class Broker:
             self._thread.call(self._node.stop, timeout_s=_STOP_TIMEOUT_S)
         except LoopDiedError:
             pass  # nothing is left to stop
-        except StandsStillError:
-            with suppress(StandsStillError):  # the loop may be blocked completely
+        except StalledError:
+            with suppress(StalledError):  # the loop may be blocked completely
                 self._thread.call(self._kill_in_loop, timeout_s=_KILL_TIMEOUT_S)
             raise
 

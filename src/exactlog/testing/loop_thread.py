@@ -23,10 +23,14 @@ class LoopDiedError(ExactlogError):
     code = "broker-died"
 
 
-class StandsStillError(ExactlogError):
+class StalledError(ExactlogError):
     """A coroutine on the loop exceeded its timeout and is still running. The message has stack traces."""
 
     code = "broker-stands-still"
+
+
+StandsStillError = StalledError
+"""The original name of `StalledError`."""
 
 
 class LoopThread:
@@ -65,7 +69,7 @@ class LoopThread:
         try:
             done, _ = wait([future], timeout_s)
             if not done:
-                raise StandsStillError(f"{self._name} is not done after {timeout_s:g} s\n{self.describe()}")
+                raise StalledError(f"{self._name} is not done after {timeout_s:g} s\n{self.describe()}")
             return future.result()
         except CancelledError:
             if not self._ending.is_set():

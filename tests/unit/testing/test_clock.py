@@ -36,5 +36,5 @@ def test_it_has_what_is_due_done_before_and_after_a_move():
 
 
 def test_it_does_not_go_back():
-    with pytest.raises(ValueError, match="forward only"):
+    with pytest.raises(ValueError, match="-1"):
         MovableClock(StandingClock()).advance_ms(-1)

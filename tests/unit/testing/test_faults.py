@@ -16,7 +16,7 @@ class Crash(BaseException):
 def test_the_points_are_listed_with_what_has_happened_there():
     listed = {point.name: point.description for point in points()}
 
-    assert listed["storage.create.after_rename"] == "a new partition has its name, which is not synced yet"
+    assert listed["storage.create.after_rename"] == CREATE_AFTER_RENAME.description
 
 
 def test_an_exception_is_raised_at_the_point_and_only_within_the_block():

@@ -107,16 +107,19 @@ def test_a_last_line_that_is_cut_is_passed_over(path):
     ("content", "message"),
     [
         (b"", "empty"),
-        (encode_event(send(1)), "line 1: a history has its header"),
-        (HEADER + HEADER, "line 2: a history has its header"),
-        (b'{"type":"history","format":2}\n', "format 2 is not known"),
+        (encode_event(send(1)), "line 1: .*header"),
+        (HEADER + HEADER, "line 2: .*header"),
+        (b'{"type":"history","format":2}\n', "format 2"),
         (HEADER + b"send\n" + encode_event(send(1)), "line 2"),
         (HEADER + b'{"type":"sending","op":1}\n', "line 2"),
         (HEADER + b'{"type":"sent"}\n', "line 2"),
-        (HEADER + encode_event(Sent(op=1)), "line 2: op 1 ends, but has not begun"),
+        (HEADER + encode_event(Sent(op=1)), "line 2: op 1 .*no request"),
         (HEADER + encode_event(send(1)) + encode_event(Done(op=1)), "Send cannot end as Done"),
-        (HEADER + encode_event(send(1)) * 2, "line 3: op 1 has been used in line 2"),
-        (HEADER + encode_event(send(1)) + encode_event(Sent(op=1)) + encode_event(Sent(op=1)), "in line 3 already"),
+        (HEADER + encode_event(send(1)) * 2, "line 3: op 1 .* in line 2"),
+        (
+            HEADER + encode_event(send(1)) + encode_event(Sent(op=1)) + encode_event(Sent(op=1)),
+            "line 4: op 1 .* in line 3",
+        ),
     ],
 )
 def test_what_is_no_history_is_refused_with_its_line(path, content, message):

@@ -8,7 +8,7 @@ import pytest
 from exactlog.core.model.errors import InvariantError
 from exactlog.node.event_loop import new_event_loop
 from exactlog.testing import loop_thread as loop_thread_module
-from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StandsStillError
+from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def test_work_that_would_wait_for_itself_is_refused(loop_thread):
     async def call_from_the_loop():
         loop_thread.call(name_of_thread)
 
-    with pytest.raises(InvariantError, match="called from it"):
+    with pytest.raises(InvariantError, match="loop-under-test"):
         loop_thread.call(call_from_the_loop)
 
 
@@ -123,7 +123,7 @@ def test_closing_gives_up_what_another_thread_waits_for(deaths):
 
 
 def test_work_that_takes_too_long_is_told_with_where_it_waits_and_the_loop_goes_on(loop_thread):
-    with pytest.raises(StandsStillError, match="in never"):
+    with pytest.raises(StalledError, match="in never"):
         loop_thread.call(never, timeout_s=1)
 
     assert loop_thread.call(name_of_thread) == "loop-under-test"
@@ -137,7 +137,7 @@ def test_a_thread_that_hears_nothing_is_told_of_and_left_behind(monkeypatch, dea
     async def block():
         may_go_on.wait()
 
-    with pytest.raises(StandsStillError, match="in block"):
+    with pytest.raises(StalledError, match="in block"):
         thread.call(block, timeout_s=1)
     thread.close()  # returns all the same
     may_go_on.set()

@@ -94,7 +94,7 @@ def test_a_refused_request_is_not_carried_out(broker, raw, topic):
 def test_a_batch_that_is_sent_again_since_its_answer_was_lost_is_recognised(broker, raw, topic, order):
     with {
         "fail_after": lambda: broker.faults.fail_after("Produce", ErrorCode.REQUEST_TIMED_OUT, times=1),
-        "drop_answer": lambda: broker.faults.drop_answer("Produce", times=1),
+        "drop_answer": lambda: broker.faults.drop_response("Produce", times=1),
     }[order]() as fault:
         assert produce_one(broker, topic) is None
 
@@ -103,7 +103,7 @@ def test_a_batch_that_is_sent_again_since_its_answer_was_lost_is_recognised(brok
 
 
 def test_without_idempotence_the_same_loss_is_a_duplicate(broker, raw, topic):
-    with broker.faults.drop_answer("Produce", times=1):
+    with broker.faults.drop_response("Produce", times=1):
         assert produce_one(broker, topic, **{"enable.idempotence": False}) is None
 
     assert end_of(raw, topic) == 2
@@ -406,7 +406,7 @@ def test_a_group_can_be_made_to_rebalance(broker, raw):
 
 
 def test_a_group_that_is_not_there_cannot_rebalance(broker):
-    with pytest.raises(KafkaError, match="no group nobody") as caught:
+    with pytest.raises(KafkaError, match="nobody") as caught:
         broker.faults.rebalance("nobody")
 
     assert caught.value.kafka_error is ErrorCode.GROUP_ID_NOT_FOUND

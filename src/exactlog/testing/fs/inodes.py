@@ -218,9 +218,7 @@ class FoundTree:
         return copy
 
     def _names(self, directory: DirectoryInode) -> dict[str, Inode]:
-        """Return a directory's surviving entries. Old names of subdirectories are held back, as newer ones
-        may exist.
-        """
+        """Return a directory's surviving entries, holding back old names of subdirectories that may have moved."""
         if directory not in self._entries:
             found = directory.find(self._make_luck())
             self._put_aside[directory] = {

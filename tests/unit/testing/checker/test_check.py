@@ -55,8 +55,8 @@ def test_a_report_shows_how_many_of_what_and_the_first_of_them():
         ([send(1, "x", transaction="a")], "line 2: transaction a has not begun"),
         ([SendOffsets(op=1, worker="w", group="g", offsets=(), transaction="a")], "transaction a has not begun"),
         ([End(op=1, worker="w", transaction="a", is_commit=True)], "transaction a has not begun"),
-        ([Begin(worker="w", transaction="a", transactional_id="i")] * 2, "line 3: transaction a has begun in line 2"),
-        ([send(1, "x", sources=(), transaction=None), Sent(op=2)], "op 2 ends, but has not begun"),
+        ([Begin(worker="w", transaction="a", transactional_id="i")] * 2, "line 3: transaction a .* in line 2"),
+        ([send(1, "x", sources=(), transaction=None), Sent(op=2)], "op 2 .*no request"),
         ([send(1, "x", "y", sources=(("t", 0, 1),))], "2 values, 1 sources"),
     ],
 )

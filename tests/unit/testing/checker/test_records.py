@@ -11,7 +11,7 @@ def test_an_acknowledged_record_of_a_committed_transaction_that_is_not_in_the_lo
     story = transaction("x", "y").log(start=0, end=0)
 
     assert story.kinds == {"lost-write"}
-    assert "'x' was acknowledged, and is not in the log" in str(story.report())
+    assert "'x' was acknowledged, but is not in the log" in str(story.report())
 
 
 def test_a_committed_record_that_an_abort_marker_follows_is_lost():
@@ -138,4 +138,4 @@ def test_a_record_is_looked_for_in_its_own_partition():
 def test_a_finding_says_what_where_and_by_which_lines():
     (found,) = Story().send("x", at=0, outcome=DONE).log(start=0, end=0).report().findings
 
-    assert str(found) == "lost-write: t-0@0: 'x' was acknowledged, and is not in the log (line 2, 3)"
+    assert str(found) == "lost-write: t-0@0: 'x' was acknowledged, but is not in the log (line 2, 3)"
