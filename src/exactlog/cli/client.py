@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from exactlog.cli.settings import Settings
-from exactlog.client.adapters import connect
+from exactlog.client.adapters import ClientUrlError, connect
 from exactlog.client.ports import Client, ClientSettings
 
 Result = TypeVar("Result")
@@ -24,7 +24,7 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
 
     async def run() -> Result:
         _let_termination_interrupt()
-        async with connect(f"kafka://{settings.bootstrap}", ClientSettings(deadline_ms=DEADLINE_MS)) as client:
+        async with _connect(settings.bootstrap) as client:
             return await work(client)
 
     settings.start_logging()
@@ -32,6 +32,17 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
         return asyncio.run(run())
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
+
+
+def _connect(bootstrap: str) -> Client:
+    try:
+        return connect(f"kafka://{bootstrap}", ClientSettings(deadline_ms=DEADLINE_MS))
+    except ClientUrlError as error:
+        # The client's hint describes a URL, but the option takes plain addresses.
+        raise ClientUrlError(
+            f"{bootstrap!r} is not a valid broker address",
+            hint="Set --bootstrap to HOST:PORT, or to several addresses separated by commas.",
+        ) from error
 
 
 def _let_termination_interrupt() -> None:

@@ -65,7 +65,7 @@ def global_options(*, is_root: bool) -> list[click.Parameter]:
             ["-b", "--bootstrap"],
             metavar="HOST:PORT",
             envvar=BOOTSTRAP_VARIABLE if is_root else None,
-            callback=_store,
+            callback=_store_bootstrap,
             expose_value=False,
             help=f"Broker address. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}.",
         ),
@@ -179,6 +179,11 @@ def import_command(module: str, name: str) -> click.Command:
 def _add_global_options(command: click.Command, *, is_root: bool) -> None:
     own = {name for parameter in command.params for name in parameter.opts}
     command.params.extend(option for option in global_options(is_root=is_root) if own.isdisjoint(option.opts))
+
+
+def _store_bootstrap(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    """Store the address without a `kafka://` prefix, so that the Python API's URLs work here too."""
+    _store(context, parameter, value and value.removeprefix("kafka://"))
 
 
 def _store(context: click.Context, parameter: click.Parameter, value: object) -> None:

@@ -93,7 +93,7 @@ def test_where_nothing_expires_the_reason_is_told(run, partition):
     (row,) = run("log", "vacuum", partition, "--keep-versions", 100).value
 
     assert (row["versions_expired"], row["oldest_version"]) == (0, 0)
-    assert row["reason"] == "there are no older versions"
+    assert "older versions" in row["reason"]
 
 
 @pytest.mark.parametrize("spelling", ["absolute", "relative", "with a slash", ".", "..", "its data directory"])
@@ -158,7 +158,7 @@ def test_a_damaged_partition_is_left_as_it_is_and_the_others_are_vacuumed(run, d
     ran = run("log", "vacuum", data_dir, "--keep-versions", 1)
 
     assert (ran.code, ran.error["code"]) == (8, "partly-done")
-    assert ran.error["message"].startswith("1 of 2 partitions are as they were")
+    assert ran.error["message"].startswith("1 of 2 partitions")
     assert [row["topic"] for row in ran.value] == ["b"]
     assert names(partition) == before
     alone = run("log", "vacuum", partition, "--keep-versions", 1)

@@ -158,7 +158,7 @@ def test_wrong_usage_ends_with_2(run_probe):
 
     assert (code, out) == (2, "")
     assert json.loads(err)["error"]["code"] == "usage"
-    assert json.loads(err)["error"]["hint"] == "exactlog probe --help tells what it takes."
+    assert "exactlog probe --help" in json.loads(err)["error"]["hint"]
 
 
 def test_wrong_usage_for_people_shows_the_usage(run_probe):

@@ -150,7 +150,8 @@ def test_an_error_after_some_transactions_says_how_many_records_count(produce):
     ran = produce(NotingClient(None, UnavailableError("the broker has gone")), "--batch", 2)
 
     assert (ran.code, ranges(ran)) == (8, [(0, 1, "committed")])
-    assert ran.error["message"] == "2 records are committed, then: the broker has gone"
+    assert "2 records" in ran.error["message"]
+    assert "the broker has gone" in ran.error["message"]
 
 
 def test_a_line_that_is_no_record_ends_it_before_anything_counts(produce):

@@ -2,6 +2,8 @@ import uuid
 
 import pytest
 
+from exactlog.core.model.error_code import ErrorCode
+
 
 @pytest.fixture
 def name():
@@ -127,7 +129,7 @@ def test_what_of_a_topic_was_altered_before_something_failed_is_told(run, name):
     ran = run("topic", "alter", name, "-p", 2, "-c", "retention.msec=1")
 
     assert (ran.code, ran.error["code"]) == (8, "partly-done")
-    assert ran.error["message"].startswith(f"topic {name} has 2 partitions now, then: ")
+    assert ran.error["message"].startswith(f"topic {name} now has 2 partitions")
     assert len(run("topic", "describe", name).value["partitions"]) == 2
     assert run("topic", "alter", name, "-c", "retention.msec=1").code == 1
 
@@ -146,3 +148,33 @@ def test_deleting_needs_a_yes_and_asks_no_question(run, exactlog_topic):
     assert ran.code == 2
     assert "--yes" in ran.error["hint"]
     assert run("topic", "describe", exactlog_topic).code == 0
+
+
+def test_create_accepts_a_replication_factor(run, name):
+    assert run("topic", "create", name, "--replication-factor", 1).value["created"] is True
+
+
+def test_create_with_more_replicas_than_brokers_shows_the_brokers_reason(run, name):
+    ran = run("topic", "create", name, "--replication-factor", 3)
+
+    assert (ran.code, ran.error["kafka_error"]) == (1, ErrorCode.INVALID_REPLICATION_FACTOR)
+    assert "3" in ran.error["message"].replace(name, "")
+
+
+@pytest.mark.parametrize("replicas", [0, 32_768])
+def test_create_with_an_impossible_replication_factor_is_a_usage_error(run, name, replicas):
+    assert run("topic", "create", name, "--replication-factor", replicas).code == 2
+
+
+def test_bootstrap_accepts_a_kafka_url(run, exactlog_broker, exactlog_topic):
+    listed = run("topic", "list", "-b", f"kafka://{exactlog_broker.bootstrap_servers}").value
+
+    assert exactlog_topic in [row["topic"] for row in listed]
+
+
+def test_invalid_bootstrap_address_gets_a_hint_about_the_option(run):
+    ran = run("topic", "list", "-b", "127.0.0.1:port")
+
+    assert (ran.code, ran.error["code"]) == (2, "invalid-url")
+    assert "--bootstrap" in ran.error["hint"]
+    assert "kafka://" not in ran.err

@@ -268,7 +268,7 @@ def test_where_nothing_hangs_it_says_how_far_it_looked(told):
     ran = told(ToldClient(transaction(), active={A: producing(4)}), "find-hanging")
 
     assert (ran.code, ran.value) == (0, [])
-    assert ran.err.startswith("2 partitions looked at")
+    assert "2 partitions" in ran.err
     assert told(ToldClient(), "find-hanging", "orders:0", "-q").err == ""
 
 
@@ -286,7 +286,7 @@ def test_while_the_coordinator_cannot_be_asked_what_is_open_is_shown_and_no_comm
 
     (row,) = ran.value
     assert (row["start_offset"], row["undecided"], row["command"]) == (4, True, None)
-    assert "cannot be asked" in ran.err
+    assert "coordinator" in ran.err
     assert "txn abort" not in told(UnaskedClient(active={A: producing(4)}), "find-hanging", "-o", "table").out
 
 

@@ -21,6 +21,7 @@ from exactlog.client.ports import (
     TopicDescription,
     TopicListing,
 )
+from exactlog.client.replication import check_replication_factor
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.core.model.ids import TopicPartition
@@ -61,18 +62,35 @@ def topic() -> None:
 @click.option(
     "-c", "--config", "assignments", metavar="KEY=VALUE", multiple=True, help="Topic configuration; repeatable."
 )
+@click.option(
+    "--replication-factor",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Replicas of each partition. Default: the cluster's default. One replica on a multi-broker cluster logs a "
+    "warning.",
+)
 @click.option("--if-not-exists", is_flag=True, help="Succeed if the topic exists, even with different settings.")
 @click.pass_obj
 def create(
-    settings: Settings, /, *, name: str, partitions: int | None, assignments: tuple[str, ...], if_not_exists: bool
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    partitions: int | None,
+    assignments: tuple[str, ...],
+    replication_factor: int | None,
+    if_not_exists: bool,
 ) -> None:
     """Create the topic NAME. Clients can use it immediately."""
     configs = dict(map(split_assignment, assignments))
     count = BROKER_DEFAULT if partitions is None else partitions
+    replicas = check_replication_factor(replication_factor)
 
     async def work(client: Client) -> Row:
         try:
-            created = await client.create_topic(name, partition_count=count, configs=configs)
+            created = await client.create_topic(
+                name, partition_count=count, replication_factor=replicas, configs=configs
+            )
         except KafkaError as error:
             if error.kafka_error is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise

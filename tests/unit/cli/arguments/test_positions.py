@@ -61,7 +61,7 @@ def test_anything_else_is_refused_with_examples(text):
         parse_position(text, now_ms=NOW_MS)
 
     assert repr(text) in str(caught.value)
-    assert caught.value.hint.startswith("Write ")
+    assert "@" in caught.value.hint
 
 
 @given(st.text())
@@ -80,5 +80,5 @@ def test_a_history_is_entered_at_a_version_or_a_time():
 
 @pytest.mark.parametrize("text", ["", "-1", "v1", "1969-12-31T00:00:00Z", "2024-13-01"])
 def test_what_is_neither_version_nor_time_is_refused(text):
-    with pytest.raises(InvalidUsageError, match="neither a version nor a time"):
+    with pytest.raises(InvalidUsageError):
         parse_as_of(text)

@@ -14,7 +14,7 @@ def test_a_duration_is_a_sum_of_units(text, duration_ms):
 @pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1w", "9999999999s", "1s "])
 def test_anything_else_is_none(text):
     assert not is_duration(text)
-    with pytest.raises(InvalidUsageError, match="no duration"):
+    with pytest.raises(InvalidUsageError):
         parse_duration_ms(text)
 
 

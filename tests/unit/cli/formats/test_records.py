@@ -118,22 +118,22 @@ def test_every_field_of_a_read_record_is_optional():
 @pytest.mark.parametrize(
     ("line", "fault"),
     [
-        ("no json", "line 4 is no record: JSON is malformed"),
-        ("[]", "line 4 is no record: Expected `object`, got `array`"),
-        ('{"vlaue": "x"}', "line 4 is no record: Object contains unknown field `vlaue`"),
-        ('{"value": 1}', "line 4 is no record: Expected"),
-        ('{"value": {"base64": "?"}}', "line 4 is no record: Invalid base64 encoded string"),
-        ('{"value": {"hex": "00"}}', "line 4 is no record: Object contains unknown field `hex`"),
-        ('{"headers": {"a": "b"}}', "line 4 is no record: Expected `array`, got `object`"),
-        ('{"headers": [["a"]]}', "line 4 is no record: Expected `array` of length 2"),
-        ('{"partition": -1}', "line 4 is no record: Expected `int` >= 0"),
-        ('{"timestamp": true}', "line 4 is no record: Expected"),
-        (r'{"value": "\ud800"}', "line 4 is no record"),
-        ("\ud800", "line 4 is no record"),
+        ("no json", "line 4 is not a valid record: JSON is malformed"),
+        ("[]", "line 4 is not a valid record: Expected `object`, got `array`"),
+        ('{"vlaue": "x"}', "line 4 is not a valid record: Object contains unknown field `vlaue`"),
+        ('{"value": 1}', "line 4 is not a valid record: Expected"),
+        ('{"value": {"base64": "?"}}', "line 4 is not a valid record: Invalid base64 encoded string"),
+        ('{"value": {"hex": "00"}}', "line 4 is not a valid record: Object contains unknown field `hex`"),
+        ('{"headers": {"a": "b"}}', "line 4 is not a valid record: Expected `array`, got `object`"),
+        ('{"headers": [["a"]]}', "line 4 is not a valid record: Expected `array` of length 2"),
+        ('{"partition": -1}', "line 4 is not a valid record: Expected `int` >= 0"),
+        ('{"timestamp": true}', "line 4 is not a valid record: Expected"),
+        (r'{"value": "\ud800"}', "line 4 is not a valid record"),
+        ("\ud800", "line 4 is not a valid record"),
         ('{"control": true}', "line 4 is a transaction marker"),
     ],
 )
-def test_a_line_that_is_no_record_is_refused_naming_line_and_field(line, fault):
+def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):
     with pytest.raises(InvalidUsageError) as caught:
         parse_record(line, number=4)
 
