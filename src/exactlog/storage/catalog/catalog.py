@@ -12,9 +12,10 @@ them from a thread of their own.
 
 import json
 import sqlite3
+import tempfile
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from enum import StrEnum
 from uuid import UUID
 
@@ -27,18 +28,27 @@ from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 CATALOG_NAME = "catalog.db"
 
 _FORMAT_VERSION = 1
+_STRICT_TABLES_SINCE = (3, 37)
+_HINTS = {
+    sqlite3.SQLITE_BUSY: "stop the other program that has the file open",
+    sqlite3.SQLITE_CANTOPEN: "check that the directory exists and that this user can write to it",
+    sqlite3.SQLITE_FULL: "free some disk space",
+    sqlite3.SQLITE_IOERR: "check the disk for errors and for free space",
+    sqlite3.SQLITE_PERM: "check that this user can write to the file and its directory",
+    sqlite3.SQLITE_READONLY: "check that this user can write to the file and its directory",
+}
 _BROKER_CONFIG = "broker_config."
 _SCHEMA = """
-CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT;
+CREATE TABLE IF NOT EXISTS settings (name TEXT NOT NULL PRIMARY KEY, value TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS topics (
-    name TEXT PRIMARY KEY,
+    name TEXT NOT NULL PRIMARY KEY,
     id TEXT NOT NULL UNIQUE,
     partitions INTEGER NOT NULL CHECK (partitions > 0),
     config TEXT NOT NULL,
     state TEXT NOT NULL CHECK (state IN ('creating', 'live', 'deleting')),
     created_ms INTEGER NOT NULL
-) STRICT;
-CREATE TABLE IF NOT EXISTS partition_plans (topic_id TEXT PRIMARY KEY, partitions INTEGER NOT NULL) STRICT;
+);
+CREATE TABLE IF NOT EXISTS partition_plans (topic_id TEXT NOT NULL PRIMARY KEY, partitions INTEGER NOT NULL);
 """
 
 
@@ -92,9 +102,9 @@ class Catalog:
                 self._connection.close()
                 raise
         except sqlite3.DatabaseError as error:
-            raise DamageError(
-                f"{self._path}: not readable as a catalog: {error}", hint="restore the file from a copy"
-            ) from error
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF  # the primary result code
+            hint = _HINTS.get(code, "restore the file from a backup")
+            raise DamageError(f"{self._path}: cannot open the catalog: {error}", hint=hint) from error
 
     @contextmanager
     def _working(self) -> Iterator[None]:
@@ -239,6 +249,8 @@ class Catalog:
             raise
 
     def _prepare(self) -> None:
+        _tolerate_strict_tables(self._connection)
+        self._connection.execute("PRAGMA fullfsync = ON")  # only macOS needs it: see `storage.fs.sync`
         self._connection.execute("PRAGMA journal_mode = DELETE")
         # FULL, and the unlinking of the journal, which is what commits, is synced as well: a power cut right afterwards
         # would otherwise roll back.
@@ -262,3 +274,30 @@ class Catalog:
 
     def _put(self, name: str, value: str) -> None:
         self._connection.execute("INSERT OR REPLACE INTO settings VALUES (?, ?)", (name, value))
+
+
+@contextmanager
+def open_catalog_copy(content: bytes) -> Iterator[sqlite3.Connection]:
+    """Open a private copy of a catalog from the bytes of its file, so that SQLite never touches the original."""
+    if hasattr(sqlite3.Connection, "deserialize"):  # SQLite 3.36 or later
+        with closing(sqlite3.connect(":memory:")) as connection:
+            connection.deserialize(content)
+            _tolerate_strict_tables(connection)
+            yield connection
+        return
+    with tempfile.NamedTemporaryFile(prefix="exactlog-catalog-") as file:
+        file.write(content)
+        file.flush()
+        with closing(sqlite3.connect(file.name)) as connection:
+            _tolerate_strict_tables(connection)
+            yield connection
+
+
+def _tolerate_strict_tables(connection: sqlite3.Connection) -> None:
+    """Let an old SQLite use a catalog whose tables are STRICT, as exactlog 0.1.0 created them.
+
+    SQLite before 3.37 reports the keyword as a malformed schema. With `writable_schema` it ignores the keyword. This
+    must be the connection's first statement.
+    """
+    if sqlite3.sqlite_version_info < _STRICT_TABLES_SINCE:
+        connection.execute("PRAGMA writable_schema = ON")

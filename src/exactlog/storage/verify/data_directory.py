@@ -25,7 +25,7 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
-from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState
+from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal, redo_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME
 from exactlog.storage.fs.filesystem import Filesystem
@@ -241,18 +241,15 @@ def decode_catalog(content: bytes) -> list[CatalogTopic]:
     """
     if not content:
         raise DamageError("the file is empty")
-    connection = sqlite3.connect(":memory:")
     try:
-        connection.deserialize(content)
-        problems = [str(row[0]) for row in connection.execute("PRAGMA integrity_check(10)")]
-        if problems != ["ok"]:
-            raise DamageError("; ".join(problems))
-        rows = connection.execute("SELECT name, id, partitions, config, state, created_ms FROM topics ORDER BY name")
-        return [_decode_topic(*row) for row in rows]
+        with open_catalog_copy(content) as connection:
+            problems = [str(row[0]) for row in connection.execute("PRAGMA integrity_check(10)")]
+            if problems != ["ok"]:
+                raise DamageError("; ".join(problems))
+            query = "SELECT name, id, partitions, config, state, created_ms FROM topics ORDER BY name"
+            return [_decode_topic(*row) for row in connection.execute(query)]
     except (sqlite3.Error, ValueError, MemoryError) as error:
         raise DamageError(f"not readable as a catalog: {error}") from error
-    finally:
-        connection.close()
 
 
 def _decode_topic(  # noqa: PLR0917  a row of the table

@@ -1,6 +1,7 @@
 """The catalog outlives its process, gives nothing twice, and says when it cannot be read."""
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from uuid import UUID, uuid4
 
@@ -8,7 +9,14 @@ import pytest
 
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
-from exactlog.storage.catalog.catalog import BrokerScope, Catalog, CatalogRefusedError, CatalogTopic, TopicState
+from exactlog.storage.catalog.catalog import (
+    BrokerScope,
+    Catalog,
+    CatalogRefusedError,
+    CatalogTopic,
+    TopicState,
+    open_catalog_copy,
+)
 
 
 @pytest.fixture
@@ -213,3 +221,39 @@ def test_what_the_disk_refuses_is_an_os_error_that_names_the_catalog(tmp_path):
 
     assert catalog.get("name") is None
     catalog.close()
+
+
+def test_catalog_that_cannot_be_created_does_not_suggest_a_restore(tmp_path):
+    with pytest.raises(DamageError) as caught:
+        Catalog(str(tmp_path / "missing" / "catalog.db"))
+
+    assert "restore" not in caught.value.hint
+
+
+def test_new_catalog_has_no_strict_tables(open_catalog, path):
+    open_catalog().put("node_id", "1")
+
+    assert b"STRICT" not in Path(path).read_bytes()
+
+
+@pytest.mark.parametrize("keyword", ["STRICT", "FUTURE"])
+def test_old_sqlite_opens_a_catalog_with_a_table_option_that_it_does_not_know(open_catalog, path, monkeypatch, keyword):
+    """A new SQLite treats FUTURE as an old one treats STRICT."""
+    open_catalog().put("node_id", "7")
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("PRAGMA writable_schema = ON")
+        connection.execute("UPDATE sqlite_master SET sql = sql || ' ' || ? WHERE type = 'table'", (keyword,))
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 31, 1))
+
+    catalog = open_catalog()
+    catalog.put("cluster_id", "c")
+
+    assert (catalog.get("node_id"), catalog.get("cluster_id")) == ("7", "c")
+
+
+def test_catalog_copy_opens_without_deserialize(open_catalog, path, monkeypatch):
+    open_catalog().put("node_id", "7")
+    monkeypatch.setattr(sqlite3, "Connection", object)
+
+    with open_catalog_copy(Path(path).read_bytes()) as copy:
+        assert copy.execute("SELECT value FROM settings WHERE name = 'node_id'").fetchall() == [("7",)]
