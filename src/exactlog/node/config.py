@@ -5,6 +5,7 @@ quoted (`"flush.mode" = "commit"`). In the environment a key is `EXACTLOG_` and 
 `EXACTLOG_FLUSH_MODE`.
 """
 
+import re
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -29,6 +30,7 @@ ENVIRONMENT_PREFIX: Final = "EXACTLOG_"
 ENVIRONMENT_OTHERS: Final = frozenset(
     {
         "EXACTLOG_BOOTSTRAP",
+        "EXACTLOG_JOURNAL_STORE",
         "EXACTLOG_KILL_AT",
         # of exactlog.journal.eventsourcing
         "EXACTLOG_REPLICATE",
@@ -38,6 +40,10 @@ ENVIRONMENT_OTHERS: Final = frozenset(
         "EXACTLOG_URL",
     }
 )
+# Kubernetes sets these in every pod for each Service named `exactlog` or `exactlog-*`. It also sets `..._PORT` to a
+# URL, which must not be mistaken for the configuration key `port`.
+_SERVICE_VARIABLE: Final = re.compile(r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)")
+_SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://.+")
 FILE_TABLE: Final = "broker"
 
 
@@ -124,6 +130,8 @@ def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
     for variable, text in environment.items():
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in ENVIRONMENT_OTHERS:
             continue
+        if _SERVICE_VARIABLE.fullmatch(variable) or (variable.endswith("_PORT") and _SERVICE_URL.fullmatch(text)):
+            continue
         shouted = variable.removeprefix(ENVIRONMENT_PREFIX)
         if shouted not in names:
             nearest = nearest_name(shouted, names)
@@ -143,7 +151,7 @@ def _settings_of_file(file: Path) -> list[Setting]:
     except OSError as error:
         raise ConfigError(f"cannot read configuration file {file}: {error.strerror}") from error
     except ValueError as error:  # not UTF-8, or not TOML
-        hint = 'A key that begins with another key\'s whole name needs quotes: "connections.max.idle.ms" = 1000.'
+        hint = _hint_for_invalid_toml(file, error)
         raise ConfigError(f"configuration file {file} is not valid TOML: {error}", hint=hint) from error
     foreign = [name for name in document if name != FILE_TABLE]
     table = document.get(FILE_TABLE, {})
@@ -154,6 +162,16 @@ def _settings_of_file(file: Path) -> list[Setting]:
             hint=f"Put the keys under a line [{FILE_TABLE}].",
         )
     return [_setting(name, _text_of_toml(name, value, file), place=str(file)) for name, value in _flatten(table)]
+
+
+def _hint_for_invalid_toml(file: Path, error: ValueError) -> str:
+    if isinstance(error, UnicodeDecodeError):
+        return "Save the file as UTF-8."
+    if file.suffix == ".properties":
+        return f"Java properties are not supported. Write TOML: a [{FILE_TABLE}] line, then lines like port = 9092."
+    if "Cannot overwrite a value" in str(error):
+        return 'Set each key once, and quote a key that starts with another key: "connections.max.idle.ms" = 1000.'
+    return f'Write a [{FILE_TABLE}] line, then lines like port = 9092 or flush.mode = "commit".'
 
 
 def _flatten(table: Mapping[str, object], prefix: str = "") -> Iterable[tuple[str, object]]:

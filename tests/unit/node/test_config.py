@@ -64,8 +64,27 @@ def test_every_key_can_be_set_by_a_variable(key):
         load_config(environment={f"{variable}X": "1"})
 
 
-def test_variables_that_configure_something_else_are_left_alone():
-    load_config(environment={"EXACTLOG_BOOTSTRAP": "h:1", "EXACTLOG_KILL_AT": "x"})
+def test_variables_of_other_exactlog_commands_are_ignored():
+    environment = {"EXACTLOG_BOOTSTRAP": "h:1", "EXACTLOG_KILL_AT": "x", "EXACTLOG_JOURNAL_STORE": "memory:"}
+
+    assert load_config(environment=environment) == load_config()
+
+
+@pytest.mark.parametrize("service", ["EXACTLOG", "EXACTLOG_HEADLESS"])
+def test_kubernetes_service_variables_are_ignored(service):
+    environment = {
+        f"{service}_SERVICE_HOST": "127.0.0.1",
+        f"{service}_SERVICE_PORT": "9093",
+        f"{service}_SERVICE_PORT_KAFKA": "9093",
+        f"{service}_PORT": "tcp://127.0.0.1:9093",
+        f"{service}_PORT_9093_TCP": "tcp://127.0.0.1:9093",
+        f"{service}_PORT_9093_TCP_ADDR": "127.0.0.1",
+        f"{service}_PORT_9093_TCP_PORT": "9093",
+        f"{service}_PORT_9093_TCP_PROTO": "tcp",
+    }
+
+    assert load_config(environment=environment) == load_config()
+    assert load_config(environment=environment | {"EXACTLOG_PORT": "9094"}).port == 9094
 
 
 def message_of(*args, **kwargs):
