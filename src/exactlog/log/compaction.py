@@ -23,9 +23,10 @@ from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import is_internal
+from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.inline_background import InlineBackground
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
-from exactlog.log.table_location import DEFAULTS, TablePlace, place_of_table, read_catalog
+from exactlog.log.table_location import DEFAULTS, TablePlace, place_of_table, read_catalog, to_path
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables
@@ -244,7 +245,9 @@ def compact_topics(
         DamageError, UnavailableError, PartitionStoppedError: the first partition that could not be compacted; the
             others were.
     """
-    root, names = partitions_at(Path(path))
+    if isinstance(topics, str) or not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
+        raise InvalidArgumentError(f"topics must be a list of topic names, not {topics!r}")
+    root, names = partitions_at(to_path(path))
     done, failure = list[CompactedPartition](), None
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
         for place in run.places:

@@ -54,6 +54,10 @@ class DeltaStore:
     ) -> None:
         self.partition.close()
 
-    def _check_own(self, transaction: Transaction) -> None:
+    def _check_own(self, transaction: object) -> None:
+        if not isinstance(transaction, Transaction):
+            raise InvalidArgumentError(
+                f"expected a transaction from begin_transaction, not {type(transaction).__name__}"
+            )
         if transaction.partition is not self.partition:
             raise InvalidArgumentError("the transaction was begun on another partition")

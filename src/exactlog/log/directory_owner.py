@@ -13,15 +13,22 @@ from typing import Final
 from weakref import WeakSet, WeakValueDictionary
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.core.model.metrics import Registry
-from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.inline_background import InlineBackground
-from exactlog.log.table_location import DEFAULTS, parse_directory_name, place_of_table, read_catalog
+from exactlog.log.table_location import (
+    DEFAULTS,
+    CatalogFacts,
+    TablePlace,
+    parse_new_partition_name,
+    place_of_table,
+    read_catalog,
+)
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
+from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_replay import redo_journal
 from exactlog.storage.engines.files_engine import FilesEngine
@@ -127,14 +134,8 @@ class DirectoryOwner:
             self._lock.release()
 
     def _open(self, name: str) -> TableWriter:
-        if self._catalog is not None:
-            place = self._catalog.place_of(name)
-        else:
-            directory = f"{self._root}/{name}"
-            if not (self._filesystem.exists(directory) and self._filesystem.list_names(directory)):
-                self._create(name)
-            place = place_of_table(name, TableReader(self._filesystem, directory).snapshot())
-        log = self._store(place.leader_epoch).open(place.topic_partition, place.topic_id, place.config)
+        place, catalog = self._locate(name)
+        log = self._store(place.leader_epoch, catalog).open(place.topic_partition, place.topic_id, place.config)
         return TableWriter(
             log,
             place.config,
@@ -144,36 +145,52 @@ class DirectoryOwner:
             clock=self._clock,
         )
 
-    def _create(self, name: str) -> None:
-        parsed = parse_directory_name(name)
-        if parsed.topic is None:
+    def _locate(self, name: str) -> tuple[TablePlace, CatalogFacts | None]:
+        """Identify a partition and the catalog that it belongs to. Without a catalog, create it if it is missing.
+
+        A table that this library created belongs to no catalog, even after a broker has created one next to it. It
+        keeps its own topic id, configuration, node id and sequence of leader epochs.
+        """
+        directory = f"{self._root}/{name}"
+        exists = self._filesystem.exists(directory) and bool(self._filesystem.list_names(directory))
+        if exists and name not in self._filesystem.list_names(self._root):
+            # On a case-insensitive file system (the default on macOS), this would be a second writer of that table.
             raise InvalidArgumentError(
-                f"{name} cannot be made: it holds only a part of the topic's name",
-                hint="use a topic name of at most 200 characters",
+                f"cannot open {directory}: the file system ignores case, and another table has this name",
+                hint="spell the name exactly as the existing directory does, or choose another topic name",
             )
-        fault = reason_name_is_invalid(parsed.topic)
-        if fault is not None:
-            raise InvalidArgumentError(f"{name} cannot be made: the topic name is invalid: {fault}")
-        store = self._store(_FIRST_EPOCH)
+        if self._catalog is None:
+            if not exists:
+                self._create(name)
+        else:
+            try:
+                return self._catalog.place_of(name), self._catalog
+            except NotFoundError:
+                if not exists or find_owner(self._filesystem, directory) in self._catalog.topic_ids:
+                    raise  # no such table, or the remains of a topic that the broker will clean up
+        return place_of_table(name, TableReader(self._filesystem, directory).snapshot()), None
+
+    def _create(self, name: str) -> None:
+        topic_partition = parse_new_partition_name(name)
+        store = self._store(_FIRST_EPOCH, None)
         store.prepare()
-        topic_partition = TopicPartition(parsed.topic, parsed.partition)
         store.create(topic_partition, uuid.uuid4(), config=TopicConfig(), created_ms=self._clock.now_ms())
         store.sync_root()
 
-    def _store(self, leader_epoch: int) -> PartitionStore:
+    def _store(self, leader_epoch: int, catalog: CatalogFacts | None) -> PartitionStore:
         return PartitionStore(
             self._filesystem,
             self._root,
             open_files=self._open_files,
             clock=self._clock,
             settings=NodeSettings(
-                node_id=DEFAULTS.node_id if self._catalog is None else self._catalog.node_id,
+                node_id=DEFAULTS.node_id if catalog is None else catalog.node_id,
                 leader_epoch=leader_epoch,
                 flush_mode=FlushMode.COMMIT,
                 checkpoint_interval=DEFAULTS.delta_checkpoint_interval,
                 checkpoint_min_interval_ms=DEFAULTS.delta_checkpoint_min_interval_ms,
                 versions_keep=DEFAULTS.delta_versions_keep,
-                boot_epoch=None if self._catalog is None else self._catalog.boot_epoch,
+                boot_epoch=None if catalog is None else catalog.boot_epoch,
             ),
             background=InlineBackground(on_sync_failed=self.ownership.fail),
             mark_dirty=_note_nothing,

@@ -6,6 +6,7 @@ from typing import TypeAlias
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
+from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
@@ -18,6 +19,8 @@ RecordLike: TypeAlias = NewRecord | Content | tuple[Content | None, Content | No
 """A record; or its value alone; or its key and its value."""
 
 _TIMESTAMP_MS_MAX = 2**63 - 1
+_RECORD_OVERHEAD_MAX = 36  # the attributes byte, the timestamp delta and five 32-bit varints
+_HEADER_OVERHEAD_MAX = 10  # two 32-bit varints
 
 
 def copy_records(records: Iterable[RecordLike]) -> tuple[NewRecord, ...]:
@@ -26,7 +29,7 @@ def copy_records(records: Iterable[RecordLike]) -> tuple[NewRecord, ...]:
     Raises:
         InvalidArgumentError: one is not a record.
     """
-    if isinstance(records, bytes | bytearray | memoryview | str | Mapping | NewRecord):
+    if isinstance(records, bytes | bytearray | memoryview | str | Mapping | NewRecord) or not _is_iterable(records):
         raise InvalidArgumentError(
             f"the records are a {type(records).__name__}, which is not a list of records",
             hint="put a single record into a list",
@@ -48,6 +51,8 @@ def build_stamped_batch(
         else NewRecord(record.value, record.key, record.headers, timestamp_ms=now_ms)
         for record in records
     ]
+    if compression is not Compression.NONE:
+        _check_uncompressed_size(stamped)
     try:
         batch = build_batch(stamped, compression=compression)
     except ValueError as error:
@@ -59,6 +64,22 @@ def build_stamped_batch(
         raise InvalidArgumentError(f"the records are refused: {verdict.message}")
     _check_timestamps(stamped, config, now_ms=now_ms)
     return verdict.header, batch
+
+
+def _check_uncompressed_size(records: list[NewRecord]) -> None:
+    """Reject a batch that no reader would decompress. `max.message.bytes` limits only the compressed size."""
+    size = sum(
+        _RECORD_OVERHEAD_MAX
+        + len(record.key or b"")
+        + len(record.value or b"")
+        + sum(_HEADER_OVERHEAD_MAX + len(name.encode()) + len(value or b"") for name, value in record.headers)
+        for record in records
+    )
+    if size > RECORDS_DECOMPRESSED_BYTES_MAX:
+        raise InvalidArgumentError(
+            f"the records take up to {size} bytes before compression; the limit is {RECORDS_DECOMPRESSED_BYTES_MAX}",
+            hint="split them into several appends",
+        )
 
 
 def _check_timestamps(records: list[NewRecord], config: TopicConfig, *, now_ms: int) -> None:
@@ -79,7 +100,7 @@ def _copy_record(record: RecordLike, index: int) -> NewRecord:
     try:
         match record:
             case NewRecord():
-                headers = tuple((_check_name(name), _copy_nullable(value)) for name, value in record.headers)
+                headers = tuple(map(_copy_header, record.headers))
                 timestamp_ms = _check_timestamp(record.timestamp_ms)
                 return NewRecord(_copy_nullable(record.value), _copy_nullable(record.key), headers, timestamp_ms)
             case bytes() | bytearray() | memoryview() | str():
@@ -106,14 +127,26 @@ def _copy(content: object) -> bytes:
     raise TypeError(f"a {type(content).__name__} is neither bytes nor str")
 
 
-def _check_name(name: object) -> str:
+def _is_iterable(records: object) -> bool:
+    return isinstance(records, Iterable) or hasattr(records, "__getitem__")
+
+
+def _copy_header(header: object) -> tuple[str, bytes | None]:
+    # Unpacking alone would split a two-letter key of a dict into a name and a value.
+    if not isinstance(header, tuple | list) or len(header) != 2:
+        raise TypeError("headers must be a list of (name, value) pairs")
+    name, value = header
     if not isinstance(name, str):
         raise TypeError(f"the name of a header is a str, not a {type(name).__name__}")
     name.encode()
-    return name
+    return name, _copy_nullable(value)
 
 
 def _check_timestamp(timestamp_ms: object) -> TimestampMs:
-    if not isinstance(timestamp_ms, int) or not NO_TIMESTAMP <= timestamp_ms <= _TIMESTAMP_MS_MAX:
+    if (
+        not isinstance(timestamp_ms, int)
+        or isinstance(timestamp_ms, bool)
+        or not NO_TIMESTAMP <= timestamp_ms <= _TIMESTAMP_MS_MAX
+    ):
         raise TypeError(f"timestamp_ms {timestamp_ms!r} is not a time in milliseconds since 1970")
     return TimestampMs(timestamp_ms)

@@ -3,9 +3,10 @@
 import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path
+from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Final, Literal, Self, TypedDict, Unpack
+from weakref import WeakSet
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendTerms, Committed, Unavailable
@@ -18,7 +19,7 @@ from exactlog.core.record.record_format import Record
 from exactlog.log.directory_owner import Claim, claim_partition
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, ReadOnlyError, TransactionEndedError
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
-from exactlog.log.table_location import parse_directory_name
+from exactlog.log.table_location import parse_directory_name, parse_new_partition_name, to_path
 from exactlog.log.table_writer import Outcome, TableWriter
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -64,13 +65,17 @@ def open_partition(
         DamageError: it cannot be opened; names the file, the version and what to do.
         OSError: the operating system refuses.
     """
-    given = Path(path)
+    given = to_path(path)
     parse_directory_name(given.name)
     if type(filesystem) is OsFilesystem:
         filesystem = None  # which means just that one, with its lock
     root = os.path.realpath(given.parent) if filesystem is None else str(given.parent)
-    claim = None if read_only else claim_partition(root, given.name, filesystem)
-    return Partition(f"{root}/{given.name}", OsFilesystem() if filesystem is None else filesystem, claim)
+    directory, disk = f"{root}/{given.name}", OsFilesystem() if filesystem is None else filesystem
+    if read_only:
+        return Partition(directory, disk, None)
+    if not disk.exists(root):
+        parse_new_partition_name(given.name)  # reject a bad name before the data directory is created
+    return Partition(directory, disk, claim_partition(root, given.name, filesystem))
 
 
 class Partition:
@@ -91,6 +96,7 @@ class Partition:
             if not filesystem.exists(directory):
                 raise NotFoundError(f"{directory} does not exist")
             self._table = TableReader(filesystem, directory)
+        _handles.add(self)
 
     @property
     def is_read_only(self) -> bool:
@@ -140,8 +146,8 @@ class Partition:
         """
         self._check_open()
         level = _check_isolation(isolation)
+        _check_number("from_offset", from_offset)
         _check_numbers(
-            from_offset=from_offset,
             to_offset=to_offset,
             as_of_version=as_of_version,
             as_of_timestamp=as_of_timestamp,
@@ -159,7 +165,7 @@ class Partition:
                 isolation=level,
                 include_control=include_control,
             )
-        return self._one_by_one(records)
+        return self._one_by_one(records, self._reading)
 
     def _newest_table(self) -> TableReader:
         """The reader, at the newest published version."""
@@ -169,10 +175,15 @@ class Partition:
             self._table.refresh()
         return self._table
 
-    def _one_by_one(self, records: Iterator[Record]) -> Iterator[Record]:
+    def _one_by_one(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
         """The same, each read while nobody else uses the reader."""
         while True:
-            with self._reading:
+            if lock is not self._reading:
+                raise PartitionClosedError(
+                    f"this read of {self.directory} began before the process forked",
+                    hint="in the child process, open the partition with read_only=True and read again",
+                )
+            with lock:
                 self._check_open()
                 record = next(records, None)
             if record is None:
@@ -222,6 +233,7 @@ class Partition:
             expected_origin_seq=expected_origin_seq,
         )
         _check_txn_id(txn_id)
+        compression = _check_compression(compression)
         copied = copy_records(records)
         if not copied:
             raise InvalidArgumentError("there is nothing to append", hint="an append has at least one record")
@@ -257,7 +269,7 @@ class Partition:
             ReadOnlyError: the partition was opened to be read.
         """
         writer = self._writer()
-        _check_numbers(offset=offset)
+        _check_number("offset", offset)
         return writer.move_log_start(offset)
 
     def maybe_checkpoint(self) -> bool:
@@ -297,6 +309,22 @@ class Partition:
     def _check_open(self) -> None:
         if self._is_closed:
             raise PartitionClosedError(f"{self.directory} was closed")
+
+    def _reset_reader(self) -> None:
+        """Drop the reader and its lock in a forked child. Another thread of the parent may have been using them."""
+        self._reading = threading.Lock()
+        self._table = None
+
+
+_handles: WeakSet[Partition] = WeakSet()
+
+
+def _reset_readers_after_fork() -> None:
+    for handle in list(_handles):
+        handle._reset_reader()  # noqa: SLF001  not part of the public API
+
+
+os.register_at_fork(after_in_child=_reset_readers_after_fork)
 
 
 class Transaction:
@@ -349,21 +377,31 @@ class Transaction:
             raise TransactionEndedError(f"the transaction was {self._end}", hint="begin another one")
 
 
-def _check_isolation(isolation: str) -> IsolationLevel:
-    level = _ISOLATIONS.get(isolation)
+def _check_isolation(isolation: object) -> IsolationLevel:
+    level = _ISOLATIONS.get(isolation) if isinstance(isolation, str) else None
     if level is None:
         raise InvalidArgumentError(f"isolation {isolation!r} is none of {', '.join(_ISOLATIONS)}")
     return level
 
 
-def _check_numbers(**numbers: object) -> None:
-    for name, number in numbers.items():
-        if number is None:
-            continue
-        if not isinstance(number, int) or isinstance(number, bool):
-            raise InvalidArgumentError(f"{name} is a {type(number).__name__}, not a number")
-        if not 0 <= number <= _NUMBER_MAX:
-            raise InvalidArgumentError(f"{name} {number} is not from 0 to {_NUMBER_MAX}")
+def _check_compression(compression: object) -> Compression:
+    if not isinstance(compression, int) or isinstance(compression, bool) or compression not in list(Compression):
+        choices = ", ".join(f"Compression.{codec.name}" for codec in Compression)
+        raise InvalidArgumentError(f"compression must be one of {choices}, not {compression!r}")
+    return Compression(compression)
+
+
+def _check_numbers(**optional_numbers: object) -> None:
+    for name, number in optional_numbers.items():
+        if number is not None:
+            _check_number(name, number)
+
+
+def _check_number(name: str, number: object) -> None:
+    if not isinstance(number, int) or isinstance(number, bool):
+        raise InvalidArgumentError(f"{name} must be an int, not {type(number).__name__}")
+    if not 0 <= number <= _NUMBER_MAX:
+        raise InvalidArgumentError(f"{name} must be between 0 and {_NUMBER_MAX}, not {number}")
 
 
 def _check_txn_id(txn_id: object) -> None:

@@ -1,5 +1,6 @@
 """Which table a directory is: as the catalog beside it says, or where there is none, as the table itself does."""
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -18,6 +19,7 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, NotFoundError
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
+from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
@@ -46,6 +48,8 @@ class CatalogFacts(Struct, frozen=True):
     """See `note_boot`."""
     topics: Mapping[str, CatalogTopic]
     """The live ones, by name."""
+    topic_ids: frozenset[UUID]
+    """The ids of all topics, including those that are being created or deleted."""
 
     def place_of(self, directory_name: str) -> TablePlace:
         """The partition in a directory of that name.
@@ -89,12 +93,14 @@ def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | Non
     try:
         node_id = catalog.get("node_id")
         leader_epoch = catalog.next_owner_epoch() if is_trial else catalog.advance_owner_epoch()
+        topics = catalog.topics()
         return CatalogFacts(
             path=str(path),
             node_id=DEFAULTS.node_id if node_id is None else int(node_id),
             leader_epoch=leader_epoch,
             boot_epoch=None if is_trial else note_boot(catalog, leader_epoch),
-            topics={topic.name: topic for topic in catalog.topics() if topic.state is TopicState.LIVE},
+            topics={topic.name: topic for topic in topics if topic.state is TopicState.LIVE},
+            topic_ids=frozenset(topic.topic_id for topic in topics),
         )
     finally:
         catalog.close()
@@ -127,6 +133,36 @@ def parse_directory_name(name: str) -> PartitionDirectoryName:
             hint="a partition's directory is called topic=NAME-part=NUMBER, as in data/topic=orders-part=0",
         )
     return parsed
+
+
+def parse_new_partition_name(name: str) -> TopicPartition:
+    """Parse the directory name of a partition that is about to be created.
+
+    Raises:
+        InvalidArgumentError: the name does not contain a complete, valid topic name.
+    """
+    parsed = parse_directory_name(name)
+    if parsed.topic is None:
+        raise InvalidArgumentError(
+            f"cannot create {name}: it contains only a shortened topic name",
+            hint="use a topic name of at most 200 characters",
+        )
+    fault = reason_name_is_invalid(parsed.topic)
+    if fault is not None:
+        raise InvalidArgumentError(f"cannot create {name}: the topic name is invalid: {fault}")
+    return TopicPartition(parsed.topic, parsed.partition)
+
+
+def to_path(path: object) -> Path:
+    """Convert a caller's `path` argument.
+
+    Raises:
+        InvalidArgumentError: it is not a path.
+    """
+    text = os.fspath(path) if isinstance(path, os.PathLike) else path
+    if not isinstance(text, str) or "\0" in text:
+        raise InvalidArgumentError(f"path must be a str or a Path without NUL characters, not {path!r}")
+    return Path(text)
 
 
 def _validate(overrides: Mapping[str, str], what: str) -> TopicConfig:

@@ -95,3 +95,20 @@ def test_a_fork_in_the_middle_of_an_append_of_another_thread_refuses_too(path):
             go_on.set()
             thread.join()
         assert [record.value for record in mine.read()] == [b"a"]
+
+
+def test_read_only_handle_works_in_a_child_that_forked_while_another_thread_was_reading(path):
+    with open_partition(path) as writer:
+        writer.append([b"a", b"b"])
+
+    with open_partition(path, read_only=True) as reader:
+        started = reader.read()
+        assert next(started).value == b"a"
+
+        def read_all():
+            assert [record.value for record in reader.read()] == [b"a", b"b"]
+
+        with reader._reading:  # what a thread holds in the middle of a read
+            assert in_a_fork(read_all) == ""
+            assert in_a_fork(lambda: next(started)) == "PartitionClosedError"
+        assert next(started).value == b"b"
