@@ -38,6 +38,7 @@ from exactlog.node.durability import Durability
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_cache, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -196,6 +197,7 @@ class _Parts:
         self._root = str(config.data_dir) if config.data_dir is not None else _ROOT_IN_MEMORY
         self._flush_mode = FlushMode(config.flush_mode)
         self._executor = ThreadPoolExecutor(_BACKGROUND_THREADS, thread_name_prefix="exactlog-background")
+        connections_max = _fit_descriptor_limit(config)  # before the file cache, which is sized by the raised limit
         node.filesystem.make_directories(self._root)
         self.catalog = _open_catalog(config)
         leader_epoch = self.catalog.advance_owner_epoch()
@@ -232,7 +234,9 @@ class _Parts:
         self.export = self._make_export()
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults)
-        self.server = TcpServer(self.dispatcher, _network_limits(config), node.metrics_registry, node.clock)
+        self.server = TcpServer(
+            self.dispatcher, _network_limits(config, connections_max), node.metrics_registry, node.clock
+        )
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
@@ -410,10 +414,33 @@ def _open_catalog(config: BrokerConfig) -> Catalog:
     return catalog
 
 
-def _network_limits(config: BrokerConfig) -> NetworkLimits:
+def _fit_descriptor_limit(config: BrokerConfig) -> int:
+    """Raise the open-file limit as far as the configuration needs, and return how many connections fit.
+
+    Connections must never take the descriptors that a commit needs, because a failed sync stops the broker.
+    """
+    files_wanted = 0 if config.data_dir is None else config.open_files_max
+    wanted = files_wanted + max(files_wanted, config.connections_max) + RESERVED_DESCRIPTORS
+    limit = raise_descriptor_limit(wanted)
+    files_max = fit_file_cache(files_wanted)
+    connections_max = max(1, min(config.connections_max, limit - files_max - RESERVED_DESCRIPTORS))
+    if (files_max, connections_max) != (files_wanted, config.connections_max):
+        _logger.log(
+            logging.WARNING if files_max < files_wanted else logging.INFO,
+            "the open-file limit is %d, so the broker keeps at most %d files and %d connections open; "
+            "raise the hard limit (ulimit -Hn) to %d to use open.files.max and connections.max in full",
+            limit,
+            files_max,
+            connections_max,
+            wanted,
+        )
+    return connections_max
+
+
+def _network_limits(config: BrokerConfig, connections_max: int) -> NetworkLimits:
     return NetworkLimits(
         frame_bytes_max=config.socket_request_max_bytes,
-        connections_max=config.connections_max,
+        connections_max=connections_max,
         idle_ms_max=config.connections_max_idle_ms,
     )
 

@@ -122,7 +122,7 @@ def test_packages_that_are_missing_are_named_with_what_brings_them(monkeypatch):
     found = list(check_packages())
 
     assert [finding.verdict for finding in found] == [Verdict.WARN] * 2
-    assert "pip install 'exactlog[kafka]'" in found[0].hint
+    assert "pip install '.[kafka]'" in found[0].hint
 
 
 def test_a_directory_that_is_not_there_yet_is_judged_by_where_it_will_be(tmp_path):
@@ -202,18 +202,12 @@ def test_a_clock_that_is_behind_is_told(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("soft", "verdict"), [(256, Verdict.WARN), (1024, Verdict.OK), (resource.RLIM_INFINITY, Verdict.OK)]
+    ("hard", "verdict"), [(256, Verdict.WARN), (1024, Verdict.OK), (resource.RLIM_INFINITY, Verdict.OK)]
 )
-def test_a_low_limit_of_open_files_is_a_warning(monkeypatch, soft, verdict):
-    monkeypatch.setattr(resource, "getrlimit", lambda which: (soft, 4096))
+def test_open_files_check_warns_only_if_the_hard_limit_is_low(monkeypatch, hard, verdict):
+    monkeypatch.setattr(resource, "getrlimit", lambda which: (256, hard))
 
     assert check_open_files().verdict is verdict
-
-
-def test_a_system_without_limits_is_no_fault(monkeypatch):
-    monkeypatch.setitem(sys.modules, "resource", None)
-
-    assert check_open_files().verdict is Verdict.OK
 
 
 # --- the broker -----------------------------------------------------------------------------------------------

@@ -1,6 +1,5 @@
 """Whether this machine has what a broker needs: Python, packages, disk, clock, open files."""
 
-import os
 import platform
 import shutil
 import statistics
@@ -14,6 +13,8 @@ from typing import Final
 
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
 from exactlog.core.model.limits import OPEN_FILES_MAX
+from exactlog.storage.fs.descriptor_limit import descriptor_limits
+from exactlog.storage.fs.sync import sync_descriptor
 
 PYTHON_MIN: Final = (3, 11)
 
@@ -58,7 +59,7 @@ def check_packages() -> Iterator[Finding]:
         try:
             yield ok(package, f"{package} {metadata.version(package)} is installed")
         except metadata.PackageNotFoundError:
-            hint = f"Run pip install 'exactlog[{extra}]' if you want it."
+            hint = f"Run pip install '.[{extra}]' in a clone of exactlog."
             yield warn(package, f"{package} is not installed", why=use, hint=hint)
 
 
@@ -134,20 +135,16 @@ def check_clock(data_directory: Path, *, now_s: float) -> Finding:
 
 
 def check_open_files() -> Finding:
-    """Whether as many files may be open as a broker opens."""
-    try:
-        import resource  # noqa: PLC0415  there is none on Windows
-    except ImportError:
-        return ok("open files", "the system does not tell its limit")
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_MAX + FILES_SPARE:
-        return ok("open files", f"{'any number' if soft == resource.RLIM_INFINITY else soft} may be open at a time")
-    highest = "unlimited" if hard == resource.RLIM_INFINITY else hard
+    """Check the hard limit on open files. The broker raises its soft limit by itself."""
+    _, hard = descriptor_limits()
+    message = "there is no limit" if hard == sys.maxsize else f"the hard limit is {hard}"
+    if hard >= OPEN_FILES_MAX + FILES_SPARE:
+        return ok("open files", message)
     return warn(
         "open files",
-        f"{soft} may be open at a time",
-        why=f"a broker keeps up to {OPEN_FILES_MAX} files open, and a socket for each connection",
-        hint=f"Run ulimit -n {OPEN_FILES_MAX + FILES_SPARE} first (at most {highest}), or lower open.files.max.",
+        message,
+        why=f"the broker will cache fewer than {OPEN_FILES_MAX} open files and accept few connections",
+        hint=f"Raise it (ulimit -Hn, or LimitNOFILE in systemd) to at least {OPEN_FILES_MAX + FILES_SPARE}.",
     )
 
 
@@ -169,7 +166,7 @@ def measure_sync(directory: Path) -> float:
             before = time.perf_counter()
             file.write(bytes(SYNC_BYTES))
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
             took.append(time.perf_counter() - before)
     return statistics.median(took) * 1000
 

@@ -8,17 +8,17 @@ What the port promises of durability is what POSIX promises: bytes are safe afte
 name is safe after `Filesystem.sync_directory` of its directory, and nothing else is.
 """
 
-import ctypes
 import errno
 import os
 import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from exactlog.storage.fs.sync import sync_descriptor, sync_volume
+
 Buffer = bytes | bytearray | memoryview
 
 _BUFFERS_PER_WRITE_MAX = 1024  # Linux's IOV_MAX
-_syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)  # Linux's; Python has no name for it
 
 
 class File(Protocol):
@@ -117,7 +117,7 @@ class OsFile:
                 position += sum(map(len, part))
             return
         size = sum(map(len, buffers))
-        written = os.pwritev(self._descriptor, buffers, position)
+        written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0  # not in macOS 10
         if written < size:  # a signal, a full disk or 2 GiB at once: the kernel may stop half-way
             rest = memoryview(b"".join(buffers))
             while written < size:
@@ -138,10 +138,10 @@ class OsFile:
         os.ftruncate(self._descriptor, size)
 
     def sync_data(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_descriptor(self._descriptor, data_only=True)
 
     def sync(self) -> None:
-        os.fsync(self._descriptor)
+        sync_descriptor(self._descriptor)
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -189,7 +189,7 @@ class OsFilesystem:
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_descriptor(descriptor)
         finally:
             os.close(descriptor)
 
@@ -210,11 +210,7 @@ class OsFileTree:
         os.close(self._descriptor)
 
     def sync_all(self) -> None:
-        if _syncfs is None:
-            os.sync()
-        elif _syncfs(self._descriptor):
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number), self._path)
+        sync_volume(self._descriptor, self._path)
 
 
 class MemoryFile:

@@ -7,6 +7,7 @@ user drops it, so a reader or a sync on another thread never meets a closed desc
 import threading
 from collections import OrderedDict
 
+from exactlog.storage.fs.descriptor_limit import fit_file_cache
 from exactlog.storage.fs.filesystem import File, Filesystem
 
 
@@ -15,7 +16,7 @@ class OpenFiles:
 
     def __init__(self, filesystem: Filesystem, *, files_max: int, read_only: bool = False) -> None:
         self._filesystem = filesystem
-        self._files_max = files_max
+        self._files_max = fit_file_cache(files_max)
         self._is_read_only = read_only
         self._files: OrderedDict[str, File] = OrderedDict()
         self._lock = threading.Lock()
