@@ -1,11 +1,8 @@
-"""What lets Spark start quickly, which the tests do dozens of times: `python -m tests.peers.spark_caches`."""
+"""Builds the class archive that speeds up the many Spark starts of the tests: `python -m tests.peers.spark_caches`."""
 
 import os
-import py_compile
-import shutil
 import sys
 import tempfile
-import zipfile
 from pathlib import Path
 
 from tests.peers.java_options import QUICK_START, SPARK_CLASSES
@@ -25,28 +22,10 @@ stream.foreachBatch(lambda rows, _: rows.collect()).trigger(availableNow=True).s
 """
 
 
-def add_bytecode(archive: Path) -> None:
-    """Put bytecode beside the modules of an archive, where Python never writes any itself.
-
-    The Python that plans a stream imports PySpark from one, and Spark gives it ten seconds, which no setting changes:
-    too few to compile it on a busy machine ("Python worker failed to connect back").
-    """
-    with tempfile.TemporaryDirectory(dir=archive.parent) as folder:
-        copy = Path(shutil.copy(archive, folder))
-        with zipfile.ZipFile(copy, "a") as modules:
-            names = set(modules.namelist())
-            for name in sorted(name for name in names if name.endswith(".py") and f"{name}c" not in names):
-                source = modules.extract(name, folder)
-                mode = py_compile.PycInvalidationMode.UNCHECKED_HASH
-                py_compile.compile(source, f"{source}c", f"{archive}/{name}", doraise=True, invalidation_mode=mode)
-                modules.write(f"{source}c", f"{name}c")
-        copy.replace(archive)
-
-
 def archive_classes(home: Path) -> None:
-    """Run one job that reads, shuffles and streams; Java archives its classes as it ends (class data sharing).
+    """Run one job that reads, shuffles and streams. The JVM archives its classes at exit (class data sharing).
 
-    To read and verify them is a third of a short session. An archive that another Java has made is passed over.
+    Loading and verifying classes takes a third of a short session. A JVM ignores an archive built by another version.
     """
     options = " ".join([*QUICK_START, "-Xlog:disable", f'"-XX:ArchiveClassesAtExit={SPARK_CLASSES}"'])
     environment = os.environ | {
@@ -62,7 +41,4 @@ def archive_classes(home: Path) -> None:
 
 
 if __name__ == "__main__":
-    installed = spark_home()
-    for zipped in installed.glob("python/lib/*.zip"):
-        add_bytecode(zipped)
-    archive_classes(installed)
+    archive_classes(spark_home())

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import explain, java_words
-from exactlog.pipeline.spark import pyspark_daemon
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
@@ -35,7 +34,9 @@ _QUERY_LOGGER: Final = "SQLQueryContextLogger"
 """Where PySpark writes the stack of every exception of Java, in the program itself."""
 
 _DRIVER_OPTIONS: Final = "spark.driver.extraJavaOptions"
-_DAEMON: Final = "spark.python.daemon.module"
+_BASELINE_COMPILER_ONLY: Final = "-XX:TieredStopAtLevel=1"
+_FEW_CORES: Final = 2
+"""With this many cores or fewer, the JVM's optimizing compiler competes with the tasks, so a local session omits it."""
 _JARS: Final = "spark.jars"
 _MASTER: Final = re.compile(r"local(-cluster)?(\[[\d*,\s]+\])?|spark://.+|k8s://.+|yarn")
 
@@ -129,10 +130,12 @@ def register(spark: "SparkSession") -> None:
     """Make `format("exactlog")` known in a session that was not made by `session`, and let `pushDown` act."""
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 
+    if is_running():
+        # First, because registering captures the workers' environment.
+        _prefer_installed_pyspark(spark.sparkContext)
+        _include_in_streams()
     spark.dataSource.register(ExactlogDataSource)
     spark.conf.set(FILTER_PUSHDOWN, "true")
-    if is_running():
-        _include_in_streams()
 
 
 def _is_submitted() -> bool:
@@ -196,8 +199,6 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():
         conf.setIfMissing(name, value)
-    if is_local and not conf.contains(_DAEMON) and pyspark_daemon.is_installed_for(os.environ["PYSPARK_PYTHON"]):
-        conf.set(_DAEMON, pyspark_daemon.MODULE)
     if master is not None:
         conf.setMaster(master)
     return conf
@@ -210,6 +211,14 @@ def _include_wheels(context: "SparkContext") -> None:
         name = path.rpartition("/")[2]
         if name.endswith(".whl") and name not in included:
             included.append(name)
+
+
+def _prefer_installed_pyspark(context: "SparkContext") -> None:
+    """Put `worker_startup` on the PYTHONPATH of Python workers. Its `sitecustomize` explains why."""
+    startup = str(Path(__file__).with_name("worker_startup"))
+    entries = context.environment.get("PYTHONPATH", "").split(os.pathsep)
+    if startup not in entries:
+        context.environment["PYTHONPATH"] = os.pathsep.join([startup, *filter(None, entries)])
 
 
 def _include_in_streams() -> None:
@@ -228,6 +237,10 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
     from pyspark.java_gateway import launch_gateway  # noqa: PLC0415
 
     options = wanted.get(_DRIVER_OPTIONS, "")
+    # The launcher is a JVM that only prints the driver's command line.
+    os.environ.setdefault("SPARK_LAUNCHER_OPTS", _BASELINE_COMPILER_ONLY)
+    if (conf.get("spark.master") or "").startswith("local") and (os.cpu_count() or 1) <= _FEW_CORES:
+        options = f"{_BASELINE_COMPILER_ONLY} {options}"  # The caller's options come later, so they override it.
     log_settings = Path(__file__).with_name("log4j2.properties")
     if "log4j2.configurationFile" not in options and log_settings.is_file():
         options = f"-Dlog4j2.configurationFile={log_settings.as_uri()} {options}"

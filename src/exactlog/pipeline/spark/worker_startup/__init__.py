@@ -1,0 +1,1 @@
+"""The directory that `session` adds to the PYTHONPATH of Python workers. It must hold only `sitecustomize`."""
