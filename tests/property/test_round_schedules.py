@@ -13,6 +13,7 @@ from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.model.error_code import NO_ERROR
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.storage.engines.port import RoundGuarantee
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.partition import audit_table
 from exactlog.testing import FailingFilesystem
@@ -40,6 +41,7 @@ class Schedule:
         self.disk, self.chance, self.refuses = disk, Random(seed), refuses
         self.rounds = SteppedCommitter(disk)
         self.partitions = [disk.make(place) for place in PLACES]
+        self.partitions[0].is_leading = self.partitions[0].is_always_tied = True  # As its coordinator would set them.
         self.asks, self.on_terms, self.ended, self.failures = [], [], [], []
 
     def step(self):
@@ -88,7 +90,7 @@ class Schedule:
         self.failures.append(self.disk.filesystem.fail(operation, path_pattern=path_pattern, times=times))
 
     def check_rounds_are_whole(self, partitions):
-        if self.rounds.committer.is_atomic or not self.refuses:
+        if self.rounds.committer.guarantee is RoundGuarantee.ATOMIC or not self.refuses:
             for producer_id in self.ended:
                 assert len({partition.committed.producers.get(producer_id) is None for partition in partitions}) == 1
 

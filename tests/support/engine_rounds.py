@@ -65,7 +65,14 @@ class Rounds:
 
     def write(self, *groups, durable=True, is_tied=False):
         size_bytes = sum(len(buffer) for group in groups for part in group.segments for buffer in part.buffers)
-        return PartitionWrite(self.name, self.directory, groups, size_bytes, durable, is_tied=is_tied)
+        return PartitionWrite(
+            name=self.name,
+            directory=self.directory,
+            groups=groups,
+            size_bytes=size_bytes,
+            durable=durable,
+            is_tied=is_tied,
+        )
 
 
 def other_rounds():

@@ -31,7 +31,7 @@ class SteppedCommitter:
             metrics=Registry(),
             on_sync_failed=_never,
         )
-        self.committer._thread = self
+        self.committer._writer._thread = self
         disk.store._mark_dirty = self.committer.mark_dirty
 
     def run(self, *queues):

@@ -15,8 +15,7 @@ from exactlog.core.transaction.draft import Draft
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import TransactionState
 from exactlog.core.transaction.transaction_record import TransactionRecord
-from exactlog.storage.partition.append_outcome import Appended
-from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.partition_log import Appended, PartitionLog
 from tests.conformance.mutants.mutant_registry import every, is_ours, mutant, wrap
 
 NOT_OURS = TopicPartition("", 0)

@@ -243,7 +243,7 @@ class _Produce(Struct, eq=False):
                 share.outcome = share.partition.append(
                     share.header, share.records, now_ms=self.now_ms, first_sequence_max=lowest
                 )
-                share.partition.when_committed(share.is_committed)
+                share.partition.when_committed(share.on_committed)
         if in_transaction:
             context, count = self.context, len(in_transaction)
             writer = writer_of(self.request, context, in_transaction[0].header)
@@ -363,13 +363,13 @@ class _Share(Struct, eq=False):
                 is_verified=True,
                 first_sequence_max=0 if produce.may_add else produce.context.broker.first_sequences.lowest(self.sender),
             )
-            partition.when_committed(self.is_committed)
+            partition.when_committed(self.on_committed)
             produce.note_taken()
         except Exception:  # the request would never be answered: its connection ends, and nobody else is hurt
             _logger.exception("a batch of a transaction could not be appended to %s", partition.topic_partition)
             produce.context.close("handler-error")
 
-    def is_committed(self, error: ErrorCode) -> None:
+    def on_committed(self, error: ErrorCode) -> None:
         """What came of its append is committed, or never will be."""
         outcome, partition = self.outcome, self.partition
         if error is not NO_ERROR:

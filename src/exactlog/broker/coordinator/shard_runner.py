@@ -93,6 +93,7 @@ class ShardRunner(Generic[AnyMachine]):
     ) -> None:
         self.machine = machine
         self._partition = partition
+        partition.is_always_tied = True
         self._rounds = rounds
         self._timers = timers
         self._clock = clock
@@ -136,16 +137,16 @@ class ShardRunner(Generic[AnyMachine]):
         work: Callable[[AnyMachine, int], Decision],
         *,
         asker: Waiter | None = None,
-        has_effects_now: bool = False,
+        on_effect_now: Callable[[Struct], None] | None = None,
     ) -> None:
         """Lets the rules decide something now, and does it. Rules that break stop this shard, and no other.
 
         Args:
             asker: whose request it is; it is sent away where nothing can be decided any more.
-            has_effects_now: whether effects are carried out before what decided them is committed: what they bring is
+            on_effect_now: whether effects are carried out before what decided them is committed: what they bring is
                 part of the same round, and that is whole or absent.
         """
-        if self._is_resigned or (has_effects_now and self._partition.failure is not None):  # nothing can be recorded
+        if self._is_resigned or (on_effect_now is not None and self._partition.failure is not None):
             send_away([] if asker is None else [asker])
             return
         decision = NOTHING
@@ -157,11 +158,11 @@ class ShardRunner(Generic[AnyMachine]):
             if decision.timers:
                 self._set_timers(decision.timers)
             answers, effects = decision.answers, decision.effects
-            if has_effects_now:
+            if on_effect_now is not None:
                 if answers:
                     self.when_committed(partial(self._conclude, answers, ()))
                 for effect in effects:
-                    self._have_done(effect)
+                    self._run_effect(on_effect_now, effect)
             elif answers or effects:
                 self.when_committed(partial(self._conclude, answers, effects))
         except Exception:
@@ -200,7 +201,7 @@ class ShardRunner(Generic[AnyMachine]):
             return
         tell(answers)
         for effect in effects:
-            self._have_done(effect)
+            self._run_effect(self._on_effect, effect)
 
     @property
     def is_settled(self) -> bool:
@@ -265,12 +266,12 @@ class ShardRunner(Generic[AnyMachine]):
         self._timer_keys.discard(key)
         self.decide(lambda machine, now_ms: machine.time_out(key, now_ms=now_ms))
 
-    def _have_done(self, effect: Struct) -> None:
+    def _run_effect(self, handler: Callable[[Struct], None], effect: Struct) -> None:
         """An effect is carried out; where that breaks, the next load of this shard sees that it is still to be done."""
         if self._is_resigned:
             return
         try:
-            self._on_effect(effect)
+            handler(effect)
         except Exception:
             _logger.critical(_STOPS, self._partition.topic_partition, exc_info=True)
             self._break()

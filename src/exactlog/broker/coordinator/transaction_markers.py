@@ -70,7 +70,7 @@ class _Job(Struct, eq=False):
     effect: WriteMarkers
     then: Callable[[], None]
     in_round_of: ShardRunner[TransactionShard] | None
-    is_told_at_once: bool
+    completes_on_append: bool
     identity: ProducerIdentity
     key: _Key
     partitions: tuple[TopicPartition, ...]
@@ -224,7 +224,7 @@ class MarkerWriter:
         then: Callable[[], None],
         *,
         in_round_of: ShardRunner[TransactionShard] | None = None,
-        is_told_at_once: bool = False,
+        completes_on_append: bool = False,
     ) -> None:
         """Writes all markers of an outcome, and calls `then` when they are committed.
 
@@ -233,7 +233,7 @@ class MarkerWriter:
         Args:
             in_round_of: whose outcome goes into the next round with them. Those that cannot be in it come after it,
                 if the outcome is committed; else never. None: it is committed.
-            is_told_at_once: calls `then` as soon as they are appended, if that can be now. For an outcome that goes
+            completes_on_append: calls `then` as soon as they are appended, if that can be now. For an outcome that goes
                 into the next round with them, where a round is whole or absent.
         """
         identity = ProducerIdentity(effect.producer_id, effect.producer_epoch)
@@ -245,7 +245,7 @@ class MarkerWriter:
                 return
             present.attempt += 1  # its outcome was not committed, or its shard is gone: it would be given up
             self._timers.cancel((self, key))
-        job = self._jobs[key] = _Job(effect, then, in_round_of, is_told_at_once, identity, key, effect.partitions)
+        job = self._jobs[key] = _Job(effect, then, in_round_of, completes_on_append, identity, key, effect.partitions)
         self._try(job)
 
     def stop(self) -> None:
@@ -263,7 +263,7 @@ class MarkerWriter:
             self._append_all(job, targets)
             return
 
-        job.is_told_at_once = False
+        job.completes_on_append = False
 
         async def append_when_ready() -> None:
             try:
@@ -308,7 +308,7 @@ class MarkerWriter:
             _logger.exception("the markers of %s could not be appended", job)
             self._try_again_later(job, job.partitions)
             return
-        if job.is_told_at_once and not job.failed and job.missing == 1 + len(on_their_way):
+        if job.completes_on_append and not job.failed and job.missing == 1 + len(on_their_way):
             self._end(job)  # they are committed with the outcome: nobody need wait for them
             return
         for log, then in on_their_way:
@@ -359,5 +359,5 @@ class MarkerWriter:
         job.attempt += 1
         job.partitions = partitions
         job.failed = {}
-        job.is_told_at_once = False
+        job.completes_on_append = False
         self._timers.set((self, job.key), RETRY_MS, try_again)

@@ -170,7 +170,7 @@ class TransactionWrites:
                 ADD_AFTER_DATA.reach()
             except Exception:
                 _logger.exception(_FAILED)
-            settling(partial(self._is_joined, writer, asked, joining))
+            settling(partial(self._on_joined, writer, asked, joining))
         else:
             for write in asked.values():
                 _safely(partial(write.refuse, error))
@@ -178,7 +178,7 @@ class TransactionWrites:
             for queued in self._queues.pop(key):
                 _safely(queued)
 
-    def _is_joined(
+    def _on_joined(
         self, writer: Writer, asked: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode
     ) -> None:
         for key in asked:

@@ -14,11 +14,11 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.broker.coordinator.end_txn_strategy import STRATEGIES, PendingEnd
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.pending_records import NewestForming
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
-from exactlog.broker.coordinator.transaction_fault_points import END_BEFORE_PREPARE
 from exactlog.broker.coordinator.transaction_markers import MarkerWriter
 from exactlog.broker.coordinator.transaction_orphans import Orphans
 from exactlog.broker.coordinator.transaction_writes import Held, ToldOfAdd, TransactionWrites, Writer
@@ -38,7 +38,6 @@ from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
 from exactlog.core.transaction.limits import TransactionLimits
 from exactlog.core.transaction.requests import (
     AddPartitionsRequest,
-    EndAnswer,
     EndRequest,
     ErrorAnswer,
     TransactionDescription,
@@ -99,7 +98,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             new_topic_id=new_topic_id,
             on_loaded=self._look_after,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
-            on_effect=self._carry_out_effect,
+            on_effect=self.write_markers,
             make_forming=NewestForming,
         )
         self.is_enabled = config.transactions_enabled
@@ -116,12 +115,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if self.is_enabled:
             topics.before_use(self._orphans.end_in)
         self._groups = groups
-        self._is_atomic = rounds.is_atomic
-        self._has_markers_in_round = rounds.is_atomic or rounds.is_ordered
-        self._ends: list[_EndOfTransaction] = []
-        """Those that go into the next round, markers and all, where that is atomic or ordered."""
-        self._ending_now: TransactionRunner | None = None
-        """Whose transaction is being ended in a round."""
+        self._end_strategy = STRATEGIES[rounds.guarantee](self, rounds)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _count(self, metrics: Registry) -> None:
@@ -226,40 +220,13 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     def end(self, request: EndRequest, waiter: Waiter, *, runner: TransactionRunner) -> None:
         """Ends a transaction of a shard, once all that was written in it is committed, and what came before is done."""
-        end = _EndOfTransaction(self, runner, request, waiter)
+        end = PendingEnd(self._end_strategy, runner, request, waiter)
         if request.transactional_id in runner.machine.waited_for:
             end.queue()
         else:
-            self.begin_end(end)
+            self._end_strategy.begin(end)
 
-    def begin_end(self, end: "_EndOfTransaction") -> None:
-        """What came before it is done."""
-        # An atomic round may hold what it ends: all of that is committed, or in it, or answered with an error.
-        unsettled = [] if self._is_atomic else self._unsettled(end.runner, end.request)
-        if unsettled:
-            end.wait(unsettled)
-        else:
-            self.let_end(end)
-
-    def let_end(self, end: "_EndOfTransaction") -> None:
-        """Nothing is in the way of its end: it is decided, now, or in the next round and with its markers."""
-        if not self._has_markers_in_round:
-            end.decide()
-            return
-        end.expect()
-        if not self._ends:
-            self._rounds.before_next_round(self._end_all)
-        self._ends.append(end)
-
-    def _end_all(self) -> None:
-        """A round is about to start. It is whole or absent, or holds no marker without the outcome before it."""
-        ends, self._ends = self._ends, []
-        for end in ends:
-            self._ending_now = end.runner
-            end.decide(has_effects_now=True)
-        self._ending_now = None
-
-    def _unsettled(self, runner: TransactionRunner, request: EndRequest) -> list[Settling]:
+    def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[Settling]:
         """Where something is decided of a transaction and not yet committed."""
         entry = runner.machine.entry(request.transactional_id)
         unsettled: list[Settling] = []
@@ -290,13 +257,14 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     # --- what happens without being asked -----------------------------------------------------------------------
 
-    def _carry_out_effect(self, effect: Struct) -> None:
+    def write_markers(
+        self, effect: Struct, *, in_round_of: TransactionRunner | None = None, completes_on_append: bool = False
+    ) -> None:
+        """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.carry_out`."""
         if not isinstance(effect, WriteMarkers):
             raise InvariantError(f"nobody carries this out: {effect!r}")
-        runner = self._ending_now
-        then = partial(self._note_written, effect, runner)
-        is_told_at_once = runner is not None and self._is_atomic
-        self.markers.carry_out(effect, then, in_round_of=runner, is_told_at_once=is_told_at_once)
+        then = partial(self._note_written, effect, in_round_of)
+        self.markers.carry_out(effect, then, in_round_of=in_round_of, completes_on_append=completes_on_append)
 
     def _note_written(self, effect: WriteMarkers, runner: TransactionRunner | None) -> None:
         """All markers are committed, or in the round that says so; a shard that is not loaded finds out at its load."""
@@ -308,6 +276,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     def _look_after(self, runner: TransactionRunner) -> None:
         """A shard begins to work."""
+        runner.partition.is_leading = True  # A round must write an outcome before the markers that depend on it.
         self._orphans.look_again()
 
         def expire() -> None:
@@ -349,67 +318,6 @@ class _CountingShard(TransactionShard):
         if isinstance(key, TimeoutCheck):
             self._timed_out_total.inc(len(decision.effects))
         return decision
-
-
-class _EndOfTransaction(Struct, eq=False):
-    """A transaction that is to end, once what was written in it is committed.
-
-    Where it has to queue behind others of its transactional id it waits for that itself, as a `Waiter`.
-    """
-
-    _coordinator: TransactionCoordinator
-    runner: TransactionRunner
-    request: EndRequest
-    _waiter: Waiter
-    _missing: int = 0
-    _is_expected: bool = False
-
-    def queue(self) -> None:
-        """Waits until what came before it has gone on."""
-        self.runner.decide(lambda shard, now_ms: shard.queue_end(self.request, self, now_ms=now_ms), asker=self)
-
-    def answer(self, outcome: Struct) -> None:
-        """It has; or it takes too long."""
-        error = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
-        if error is NO_ERROR:
-            self._is_expected = True
-            self._coordinator.begin_end(self)
-        else:
-            self._waiter.answer(EndAnswer(error_code=error))
-
-    def fail(self, error_code: ErrorCode) -> None:
-        """Nothing goes on any more."""
-        self._waiter.fail(error_code)
-
-    def expect(self) -> None:
-        """What comes from here on is no part of it."""
-        if not self._is_expected:
-            self._is_expected = True
-            self.runner.machine.expect_end(self.request.transactional_id)
-
-    def wait(self, settling: Sequence[Settling]) -> None:
-        """Waits for all of them; then it is decided, now or later. What comes meanwhile is no part of it.
-
-        What a round refuses was answered with an error: it is not part of what ends.
-        """
-        self.expect()
-        self._missing = 1 + len(settling)
-        for settle in settling:
-            settle(self._one_is_settled)
-        self._one_is_settled(NO_ERROR)
-
-    def decide(self, *, has_effects_now: bool = False) -> None:
-        """Lets the rules decide it."""
-        self.runner.decide(self._decide, asker=self._waiter, has_effects_now=has_effects_now)
-
-    def _one_is_settled(self, _: ErrorCode) -> None:
-        self._missing -= 1
-        if not self._missing:
-            self._coordinator.let_end(self)
-
-    def _decide(self, shard: TransactionShard, now_ms: int) -> Decision:
-        END_BEFORE_PREPARE.reach()
-        return shard.end(self.request, self._waiter, was_expected=self._is_expected, now_ms=now_ms)
 
 
 def _add(runner: TransactionRunner, request: AddPartitionsRequest, then: ToldOfAdd) -> None:

@@ -11,11 +11,23 @@ partitions; the one on plain files is not.
 """
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Protocol
 
 from msgspec import Struct
 
 from exactlog.storage.fs.filesystem import Buffer
+
+
+class RoundGuarantee(Enum):
+    """What a crash can leave of a round that spans partitions. It selects the EndTxn strategy."""
+
+    ATOMIC = auto()
+    """All of the round or none of it."""
+    ORDERED = auto()
+    """A prefix, if only the process crashes: partitions are written one at a time, leading partitions first."""
+    PER_PARTITION = auto()
+    """Any subset of the partitions, because they are written and synced in parallel."""
 
 
 class SegmentWrite(Struct, frozen=True, gc=False):
@@ -56,7 +68,7 @@ class GroupWrite(Struct, frozen=True, gc=False):
     commit: CommitWrite | None
 
 
-class PartitionWrite(Struct, frozen=True, gc=False):
+class PartitionWrite(Struct, frozen=True, kw_only=True, gc=False):
     """What one partition brings to a round: its groups, oldest first; all of them have a delta commit, or none has."""
 
     name: str

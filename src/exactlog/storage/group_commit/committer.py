@@ -1,20 +1,20 @@
-"""Runs rounds: gathers what partitions have waiting, hands it to the durability engine, takes the outcome back.
+"""The commit scheduler: decides when a round starts, collects its writes, and applies the outcomes.
 
-In flush mode `commit` one round is in flight at a time on a thread; what arrives meanwhile forms the next, with what
-comes right behind it (`quiet_turn`). In `interval` and `none` a round only hands bytes to the operating system, which
-is quicker than a thread switch, so it runs in place at the end of the loop's turn, and `interval` syncs on its own
-timer. There, and with a commit journal, delta versions follow within `PUBLICATION_DELAY_MS` on the thread.
+In flush mode `commit` a round is synced on the I/O thread, one round at a time. Writes that arrive meanwhile form the
+next round, after a short linger. In `interval` and `none` a round only writes to the page cache. That is faster than a
+thread switch, so the round runs inline on the event loop.
 
-A round takes all that waits, of every partition, or does not start: coordinators rely on that.
+A round takes the pending writes of every partition, or it does not start. The transaction coordinator relies on this:
+if one partition were left out, the outcome of a transaction could be acknowledged without its marker there.
 """
 
 import asyncio
 import logging
 import sys
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from concurrent.futures import Future
+from functools import partial
 from operator import attrgetter
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
@@ -22,14 +22,16 @@ from exactlog.storage.engines.port import (
     DurabilityEngine,
     NameRefused,
     PartitionWrite,
+    RoundGuarantee,
     StorageRefused,
-    SyncFailed,
     WriteOutcome,
 )
-from exactlog.storage.group_commit.io_thread import RoundThread
+from exactlog.storage.group_commit.interval_syncer import IntervalSyncer
 from exactlog.storage.group_commit.linger import QuietTurn
 from exactlog.storage.group_commit.metrics import RoundMetrics
-from exactlog.storage.partition.append_outcome import DELETED
+from exactlog.storage.group_commit.publisher import Publisher
+from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, RoundState, illegal_transition
+from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.settings import FlushMode
 
@@ -37,22 +39,30 @@ _logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-PUBLICATION_DELAY_MS = 80  # the promise is 100 ms; versions of many partitions cost more than their rounds do
-_FLUSH_POLL_S = 0.001
-_IS_LEADING = attrgetter("is_leading")
-PATIENCE_MS = 10
-"""So long what nobody waits for may wait for a round that is due anyway."""
-_NOT_GIVEN = "%s could not be asked for its part of a round"
-_NOT_TAKEN_IN = "%s could not take in how its round ended"
-REFUSED_RETRY_DELAY_MS = 1_000  # a disk that is full stays so for a while
+DEFERRED_WRITE_DELAY_MS = 10
+"""The longest time that a deferred write waits to share a round before it gets its own."""
+
+_FLUSH_POLL_S: Final = 0.001
+_IS_LEADING: Final = attrgetter("is_leading")
+_INCOMPLETE: Final = StorageRefused("the group commit was cancelled because one of its partitions failed", 0)
+
+# Looking up an enum member through its class is slow in Python 3.11.
+_IDLE: Final = RoundState.IDLE
+_SCHEDULED: Final = RoundState.SCHEDULED
+_GATHERING: Final = RoundState.GATHERING
+_WRITING: Final = RoundState.WRITING
+_PUBLISHING: Final = PublisherState.WRITING
 
 
 class RoundCommitter:
-    """The one place where what is decided becomes committed.
+    """Turns pending writes into committed ones. It owns the publisher and the interval syncer.
+
+    Used only on the event loop.
 
     Args:
-        publishes_in_round: whether rounds give what they commit its delta version; else that follows.
-        on_sync_failed: called once with the reason when a sync failed; nothing is answered and no round runs after it.
+        publishes_in_round: whether every round also publishes its delta versions. Otherwise the publisher does.
+        on_sync_failed: called once with the reason when a sync fails. After that, no round runs and no pending write
+            is acknowledged.
     """
 
     def __init__(
@@ -67,433 +77,308 @@ class RoundCommitter:
         on_sync_failed: Callable[[str], None],
     ) -> None:
         self._engine = engine
-        self._flush_mode = flush_mode
+        self._is_inline = flush_mode is not FlushMode.COMMIT
+        self._syncs_on_interval = flush_mode is FlushMode.INTERVAL
         self._publishes_in_round = publishes_in_round
         self._loop = loop
         self._clock = clock
-        self._on_sync_failed = on_sync_failed
-        self._thread = RoundThread()
-        self._quiet_turn = QuietTurn(loop, self._start_round)
+        self._metrics = RoundMetrics(metrics)
+        self._writer = RoundWriter(engine, loop=loop, metrics=self._metrics, on_sync_failed=on_sync_failed)
+        self._syncer = IntervalSyncer(self._writer)
+        self._publisher = Publisher(
+            self._writer,
+            loop=loop,
+            clock=clock,
+            metrics=self._metrics,
+            on_partition_failed=self._on_publication_failed_partition,
+            on_finished=self._schedule_if_needed,
+        )
+        self._linger = QuietTurn(loop, self._start_round)
+
+        self._state = _IDLE
         self._dirty: dict[PartitionLog, None] = {}
-        self._gathering: list[Callable[[], None]] = []
-        self._patient: list[Callable[[], None]] = []
-        self._is_gathering = False
-        self._lacks_a_part = False
-        self._patience_ends: asyncio.TimerHandle | None = None
-        self._unpublished: dict[PartitionLog, None] = {}
-        self._behind: dict[PartitionLog, None] = {}
-        """Those whose newest delta version may lie behind what is committed."""
-        self._unsynced: dict[PartitionLog, None] = {}
-        self._round_is_due = False
-        self._is_held = False
+        """Partitions with pending writes.
+
+        While this or `_gatherers` is not empty, a round is scheduled, or a running round or publication will schedule
+        one when it ends. Otherwise a request would wait until some unrelated append happens to start a round.
+        """
+        self._gatherers: list[Callable[[], None]] = []
+        """The callbacks of `before_next_round`. They run before the deferred ones, which write what they decide."""
+        self._deferred: list[Callable[[], None]] = []
+        """The callbacks of `with_next_round`."""
+        self._deferred_timer: asyncio.TimerHandle | None = None
+        self._is_incomplete = False
+        """Whether the round being assembled has lost a part. If any of its writes is tied, the whole round then fails.
+
+        Example: EndTxn appends its markers while the round is gathered, and the coordinator's partition then fails
+        before the outcome is written. Writing the markers alone would expose a transaction that recovery aborts.
+        """
+
+        self._is_in_read = False
+        """Whether requests from one socket read are being handled. An inline round then waits for `release`."""
         self._last_reader: Hashable = None
-        self._round_is_running = False
-        self._publication_is_due = False
-        self._publication_is_running = False
-        self._refused: set[PartitionLog] = set()  # by the disk, at publication; tried again later
-        self._sync_is_running = False
-        self._is_stopped = False
+
         self._uncommitted_bytes = 0
         self._uncommitted_max = sys.maxsize
         self._pause: Callable[[], None] = _nothing
         self._resume: Callable[[], None] = _nothing
         self._is_paused = False
-        self._metrics = RoundMetrics(metrics)
 
     @property
-    def is_atomic(self) -> bool:
-        """Whether a round is in place after a crash for all partitions that it touches, or for none."""
-        return self._engine.is_atomic_across_partitions
-
-    @property
-    def is_ordered(self) -> bool:
-        """Whether a round is written one partition after the other, what is leading first."""
-        return self._flush_mode is not FlushMode.COMMIT
+    def guarantee(self) -> RoundGuarantee:
+        """What a crash can leave of a round that spans partitions."""
+        if self._engine.is_atomic_across_partitions:
+            return RoundGuarantee.ATOMIC
+        return RoundGuarantee.ORDERED if self._is_inline else RoundGuarantee.PER_PARTITION
 
     def bound_uncommitted(self, bytes_max: int, *, pause: Callable[[], None], resume: Callable[[], None]) -> None:
-        """Calls `pause` when more bytes than that wait for their round, and `resume` when half of it does again."""
+        """Set up backpressure: call `pause` above `bytes_max` uncommitted bytes, and `resume` at half of that."""
         self._uncommitted_max, self._pause, self._resume = bytes_max, pause, resume
 
+    # --- adding work --------------------------------------------------------------------------------------------
+
     def mark_dirty(self, partition: PartitionLog, size_bytes: int) -> None:
-        """Tells that a partition has so many bytes more for the next round."""
+        """Include a partition in the next round. `size_bytes` is the change in its pending bytes."""
         self._dirty[partition] = None
         self._uncommitted_bytes += size_bytes
-        self._quiet_turn.has_appended = True
+        self._linger.has_appended = True
         if self._uncommitted_bytes > self._uncommitted_max and not self._is_paused:
             self._is_paused = True
             self._pause()
-        if not self._round_is_due:
-            self._need_round()
+        if self._state is _IDLE:
+            self._schedule()
 
     def before_next_round(self, gather: Callable[[], None]) -> None:
-        """Calls back once, when the next round is about to take what waits: what is appended then belongs to it.
+        """Schedule a round, and call `gather` once just before it collects its writes.
 
-        So who has many small things to append collects them, for as long as the round before it runs.
+        Whatever the callback appends is in that round. This lets a caller batch many small records.
         """
-        self._gathering.append(gather)
-        self._need_round()
+        self._gatherers.append(gather)
+        self._schedule()
 
     def with_next_round(self, gather: Callable[[], None]) -> None:
-        """As `before_next_round`, for what nobody waits for: it brings about no round, unless none comes for long."""
-        self._patient.append(gather)
-        if self._patience_ends is None:
-            self._patience_ends = self._loop.call_later(PATIENCE_MS / 1000, self._end_patience)
+        """Like `before_next_round`, but schedule a round only if none starts within `DEFERRED_WRITE_DELAY_MS`.
+
+        Use it for writes that no request is waiting for.
+        """
+        self._deferred.append(gather)
+        if self._deferred_timer is None:
+            self._deferred_timer = self._loop.call_later(DEFERRED_WRITE_DELAY_MS / 1000, self._on_deferred_timer)
 
     def hurry(self) -> None:
-        """Somebody waits for what was to go along with the next round."""
-        if self._patient and not self._is_gathering:  # else they are called in a moment
-            self._gathering += self._patient
-            self._patient = []
-            self._need_round()
+        """Schedule a round for the deferred writes, because a request now waits for one of them."""
+        if self._deferred and self._state is not _GATHERING:  # `_gather` is about to call them anyway.
+            self._gatherers += self._deferred
+            self._deferred = []
+            self._schedule()
 
     def withdraw(self) -> None:
-        """A coordinator breaks off: a round that is being gathered may hold markers without their outcome."""
-        self._lacks_a_part |= self._is_gathering
-
-    def _end_patience(self) -> None:
-        self._patience_ends = None
-        self.hurry()
-
-    def _need_round(self) -> None:
-        self._quiet_turn.has_appended = True
-        if not self._round_is_due and not self._round_is_running:
-            self._round_is_due = True
-            if self._flush_mode is FlushMode.COMMIT:
-                self._quiet_turn.wait()
-            elif not self._is_held:
-                self._loop.call_soon(self._start_round)
+        """Report that a coordinator failed. A round being gathered may now hold markers without their outcome."""
+        self._is_incomplete |= self._state is _GATHERING
 
     def hold(self) -> None:
-        """What is appended from here on waits for `release`, in the modes whose rounds run in place.
-
-        So a read from a socket makes one round at most. Rounds that sync wait for a quiet turn of the loop: they are
-        the better, the more connections share one.
-        """
-        if self._flush_mode is FlushMode.COMMIT:
-            self._quiet_turn.begin_read()
+        """Mark the start of a socket read, so that all of its requests share one round."""
+        if self._is_inline:
+            self._is_in_read = True
         else:
-            self._is_held = True
+            self._linger.begin_read()
 
     def release(self, reader: Hashable) -> None:
-        """Carries out what has been appended since `hold`.
+        """Mark the end of a socket read from the connection `reader`.
 
-        At once for whoever is read alone; where another one was read before, those of this turn of the loop share a
-        round, which costs more than what a small one brings.
-
-        Args:
-            reader: who was read.
+        If the previous read came from the same connection, an inline round starts immediately. Otherwise several
+        connections are active, and the round waits for the end of this loop iteration so that they share its cost.
         """
-        if self._flush_mode is FlushMode.COMMIT:
-            self._quiet_turn.end_read()
+        if not self._is_inline:
+            self._linger.end_read()
             return
-        self._is_held = False
+        self._is_in_read = False
         is_alone, self._last_reader = reader == self._last_reader, reader
-        if not self._round_is_due:
+        if self._state is not _SCHEDULED:
             return
         if is_alone:
             self._start_round()
         else:
             self._loop.call_soon(self._start_round)
 
+    # --- waiting and stopping -----------------------------------------------------------------------------------
+
     async def flush(self) -> None:
-        """Waits until all that was appended is committed and published, and synced unless the mode is `none`."""
+        """Wait until all appended data is committed, published and, unless the flush mode is `none`, synced."""
         self.hurry()
-        while not self._is_stopped and (self._is_busy or self._unpublished or self._publication_is_due):
+        while not self._writer.is_stopped and (self._state is not _IDLE or self._publisher.has_work):
             self.hurry()
-            if self._unpublished and not self._is_busy and not self._publication_is_due:
-                self._publish()
+            if self._state is _IDLE:
+                self._publisher.publish_if_unscheduled()
             await asyncio.sleep(_FLUSH_POLL_S)
-        while not self._is_stopped and (self._unsynced or self._sync_is_running):
-            self.sync()
+        while not self._writer.is_stopped and self._syncer.has_work:
+            self._syncer.sync()
             await asyncio.sleep(_FLUSH_POLL_S)
-
-    @property
-    def _has_work(self) -> bool:
-        """Whether something waits for a round."""
-        return bool(self._dirty or self._gathering)
-
-    @property
-    def _is_busy(self) -> bool:
-        """Whether a round is due or runs."""
-        return self._round_is_due or self._round_is_running
 
     async def between_rounds(self, work: Callable[[], T]) -> T:
-        """Does something on the thread of the rounds, while none is being carried out; raises what that does.
+        """Run a function on the I/O thread, between two writes. Return its result or raise its exception.
 
         Raises:
-            RuntimeError: the thread has ended.
+            RuntimeError: the I/O thread has stopped.
         """
-        done: Future[T] = Future()
-
-        def carry_out() -> None:
-            try:
-                done.set_result(work())
-            except BaseException as error:  # noqa: BLE001  it is his who waits
-                done.set_exception(error)
-
-        told = asyncio.wrap_future(done, loop=self._loop)  # before it is done: so it queues behind earlier rounds' ends
-        self._thread.submit(carry_out)
-        return await told
+        return await self._writer.run(work)
 
     async def published(self) -> list[PartitionLog] | None:
-        """Waits until all that is committed by now has its delta version.
-
-        What was committed in a topic that is deleted needs none.
+        """Wait until all data committed so far has a delta version. Deleted topics are skipped.
 
         Returns:
-            the partitions that stand still: they have stopped before that, or the disk refuses their versions; None
-            where the rounds have stopped meanwhile.
+            The stalled partitions, which are offline or cannot write their versions. None if the scheduler stopped.
         """
-        behind, self._behind = self._behind, {}
-        ends = {partition: partition.committed.end_offset for partition in behind}
-        still: dict[PartitionLog, None] = {}
-        try:
-            while ends and not self._is_stopped:
-                for partition, end_offset in list(ends.items()):
-                    if partition in self._refused or partition.failure not in (None, DELETED):
-                        still[partition] = None
-                        del ends[partition]
-                    elif partition.table.next_offset >= end_offset or partition.failure == DELETED:
-                        del ends[partition]
-                if ends:
-                    await asyncio.sleep(PUBLICATION_DELAY_MS / 1000)
-            return None if self._is_stopped else list(still)
-        finally:
-            self._behind.update(dict.fromkeys((*ends, *still)))
+        return await self._publisher.wait_published()
 
     def sync(self) -> None:
-        """Syncs what has been written since the last time (`interval`), unless the last time has not ended yet."""
-        if self._is_stopped or self._sync_is_running:
-            return
-        due, self._unsynced = self._unsynced, {}
-        taken = [(partition, partition.take_sync()) for partition in due]
-        round_ = [(partition, write) for partition, write in taken if write is not None]
-        if round_:
-            self._sync_is_running = True
-            partitions = [partition for partition, _ in round_]
-            self._run([write for _, write in round_], lambda outcomes: self._finish_sync(partitions, outcomes))
+        """Start the periodic sync of flush mode `interval`, unless the previous one is still running."""
+        self._syncer.sync()
 
     def stop(self) -> None:
-        """Starts no further round; one that runs ends without anybody being told."""
-        self._is_stopped = True
-        self._thread.stop()
+        """Start no more rounds. A running round is written to the end, but its waiters are not notified."""
+        self._writer.stop()
+
+    # --- scheduling ---------------------------------------------------------------------------------------------
+
+    def _enter(self, state: RoundState) -> None:
+        if state not in ROUND_TRANSITIONS[self._state]:
+            raise illegal_transition(self._state, state)
+        self._state = state
+
+    def _schedule(self) -> None:
+        self._linger.has_appended = True
+        if self._state is _IDLE:
+            self._enter(_SCHEDULED)
+            if not self._is_inline:
+                self._linger.wait()
+            elif not self._is_in_read:
+                self._loop.call_soon(self._start_round)
+
+    def _schedule_if_needed(self) -> None:
+        if self._dirty or self._gatherers:
+            self._schedule()
+
+    def _on_deferred_timer(self) -> None:
+        self._deferred_timer = None
+        self.hurry()
+
+    def _on_publication_failed_partition(self) -> None:
+        # An inline round may already be gathered and waiting for this publication. It has just lost a partition.
+        self._is_incomplete |= self._is_inline
+
+    # --- one round ----------------------------------------------------------------------------------------------
 
     def _start_round(self) -> None:
-        if not self._round_is_due and not self._has_work:  # carried out meanwhile
+        """Start a round if one is needed and possible. Wake-ups are never cancelled, so this call may be stale."""
+        state = self._state
+        if state is not _SCHEDULED and (state is not _IDLE or not (self._dirty or self._gatherers)):
             return
-        is_behind_publication = self._publication_is_running and self._flush_mode is FlushMode.COMMIT
-        if self._is_stopped or self._round_is_running or is_behind_publication:  # it follows when the thread is free
-            self._round_is_due = False
+        is_publishing = self._publisher.state is _PUBLISHING
+        if self._writer.is_stopped or (is_publishing and not self._is_inline):
+            if state is _SCHEDULED:
+                self._enter(_IDLE)  # The I/O thread is busy. The end of the publication schedules the round again.
             return
         self._gather()
-        if self._publication_is_running and any(partition.waits_for_publication for partition in self._dirty):
-            return  # rounds that run in place do so beside a publication, but not without one of their partitions
-        self._begin(*self._take_writes())
+        if is_publishing and any(partition.waits_for_publication for partition in self._dirty):
+            return  # An inline round may overlap a publication, but only if all of its partitions can take part.
+        partitions, writes = self._take_writes()
+        is_incomplete, self._is_incomplete = self._is_incomplete, False
+        if not writes:
+            self._schedule_if_needed()  # A callback may have registered for the following round.
+        elif is_incomplete and any(write.is_tied for write in writes):
+            self._finish_round(partitions, writes, [_INCOMPLETE] * len(writes))
+        elif self._is_inline:
+            self._finish_round(partitions, writes, self._writer.write(writes))
+        else:
+            self._enter(_WRITING)
+            self._writer.submit(writes, partial(self._finish_round, partitions, writes))
+
+    def _gather(self) -> None:
+        """Run the callbacks that append to this round."""
+        self._enter(_GATHERING)
+        if self._gatherers:
+            gatherers, self._gatherers = self._gatherers, []
+            _call_all(gatherers)
+        # Deferred callbacks get two passes, because a callback of the first pass can make a coordinator decide more
+        # records (a failed append notifies its waiters, for example). Those belong in this round, and `hurry` does not
+        # schedule another one while gathering. The passes are bounded so that the round always starts.
+        if self._deferred:
+            self._call_deferred()
+            if self._deferred:
+                self._call_deferred()
+        self._enter(_IDLE)
+
+    def _call_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        _call_all(deferred)
 
     def _take_writes(self) -> tuple[list[PartitionLog], list[PartitionWrite]]:
-        """The partitions that have a part in the next round, and their parts; what is leading first."""
+        """Collect the partitions of the round and their writes, leading partitions first."""
         dirty, self._dirty = self._dirty, {}
         now_ms = self._clock.now_ms()
         partitions: list[PartitionLog] = []
         writes: list[PartitionWrite] = []
-        others: list[PartitionLog] = []
+        without_write: list[PartitionLog] = []
         for partition in sorted(dirty, key=_IS_LEADING, reverse=True):
             try:
                 write = partition.take_write(now_ms=now_ms)
-            except Exception as error:  # whoever waits for it is told, and the others go on
-                _logger.exception(_NOT_GIVEN, partition.topic_partition)
-                _stop_alone(partition, error)
-                self._lacks_a_part = True
+            except Exception as error:  # noqa: BLE001  it is logged, and the partition's waiters get an error
+                fail_partition(partition, "preparing a group commit", error)
+                self._is_incomplete = True
                 continue
             if write is None:
-                others.append(partition)
+                without_write.append(partition)
             else:
                 partitions.append(partition)
                 writes.append(write)
-        if others and not self._publishes_in_round:
-            self._note_unpublished(others)
+        if without_write and not self._publishes_in_round:
+            self._publisher.add(without_write)  # They may have a table change, which needs a version but no data.
         return partitions, writes
-
-    def _begin(self, partitions: Sequence[PartitionLog], writes: Sequence[PartitionWrite]) -> None:
-        lacks_a_part, self._lacks_a_part = self._lacks_a_part, False
-        if not writes:
-            if self._has_work:  # who gathered for this round wants another one
-                self._need_round()
-        elif lacks_a_part and any(write.is_tied for write in writes):
-            self._finish_round(partitions, writes, [StorageRefused("a part of the round is missing", 0)] * len(writes))
-        elif self._flush_mode is not FlushMode.COMMIT:
-            self._finish_round(partitions, writes, self._carry_out(writes))
-        else:
-            self._round_is_running = True
-            self._run(writes, lambda outcomes: self._finish_round(partitions, writes, outcomes))
-
-    def _gather(self) -> None:
-        """Lets those append who have waited for a round to do so, and those who begin to wait because of that."""
-        self._round_is_due = self._is_gathering = True  # what they append is in this round
-        urgent, self._gathering = self._gathering, []
-        _call_all(urgent)
-        for _ in range(2):
-            patient, self._patient = self._patient, []
-            _call_all(patient)
-        self._round_is_due = self._is_gathering = False
-
-    def _run(self, writes: Sequence[PartitionWrite], then: Callable[[Sequence[WriteOutcome]], None]) -> None:
-        """Carries a round out on the thread and comes back to the loop with its outcome."""
-
-        def work() -> None:
-            outcomes = self._carry_out(writes)
-            try:
-                self._loop.call_soon_threadsafe(then, outcomes)
-            except RuntimeError:  # the loop was closed meanwhile (a kill): nobody is left to tell
-                return
-
-        self._thread.submit(work)
-
-    def _carry_out(self, writes: Sequence[PartitionWrite]) -> Sequence[WriteOutcome]:
-        try:
-            return self._engine.commit(writes)
-        except Exception as error:  # a defect of ours: what is on disk is as unknown as after a failed sync
-            _logger.exception("a round could not be carried out")
-            return [SyncFailed(f"a round could not be carried out: {error!r}")] * len(writes)
 
     def _finish_round(
         self, partitions: Sequence[PartitionLog], writes: Sequence[PartitionWrite], outcomes: Sequence[WriteOutcome]
     ) -> None:
-        self._round_is_running = False
-        if self._is_stopped or self._met_failed_sync(outcomes):
+        if self._state is _WRITING:
+            self._enter(_IDLE)
+        if not self._writer.accept(outcomes):
             return
         self._metrics.count_round(writes, outcomes)
-        self._observe_syncs()
         now_ms = self._clock.now_ms()
         for partition, write, outcome in zip(partitions, writes, outcomes, strict=True):
             self._uncommitted_bytes -= write.size_bytes
             try:
                 partition.complete_write(outcome, now_ms=now_ms)
-            except Exception as error:
-                _logger.exception(_NOT_TAKEN_IN, partition.topic_partition)
-                _stop_alone(partition, error)
+            except Exception as error:  # noqa: BLE001  it is logged, and the other partitions need their outcomes
+                fail_partition(partition, "applying a group commit", error)
             if isinstance(outcome, NameRefused):
-                self._publish_later(partition)
-        if self._flush_mode is FlushMode.INTERVAL:
-            self._unsynced.update(dict.fromkeys(partitions))
+                self._publisher.retry_later(partition)
+        if self._syncs_on_interval:
+            self._syncer.add(partitions)
         if not self._publishes_in_round:
-            self._behind.update(dict.fromkeys(partitions))
-            self._note_unpublished(partitions)
+            self._publisher.add_committed(partitions)
         if self._is_paused and self._uncommitted_bytes <= self._uncommitted_max // 2:
             self._is_paused = False
             self._resume()
-        if self._has_work:
-            self._follow_round()
+        if self._dirty or self._gatherers:
+            self._schedule_following_round()
 
-    def _follow_round(self) -> None:
-        if self._flush_mode is FlushMode.COMMIT:
-            self._round_is_due = True
-            self._quiet_turn.wait_after_burst()
-        else:
+    def _schedule_following_round(self) -> None:
+        if self._is_inline:
             self._start_round()
-
-    def _note_unpublished(self, partitions: Iterable[PartitionLog]) -> None:
-        """Has what is committed published within a moment; what the disk refused is tried again later."""
-        for partition in partitions:
-            is_noted = partition in self._unpublished or partition in self._refused
-            if not is_noted and partition.has_unpublished:
-                self._unpublished[partition] = None
-        if self._unpublished and not self._publication_is_due:
-            self._schedule_publication()
-
-    def _finish_sync(self, partitions: Sequence[PartitionLog], outcomes: Sequence[WriteOutcome]) -> None:
-        self._sync_is_running = False
-        if self._is_stopped or self._met_failed_sync(outcomes):
             return
-        self._observe_syncs()
-        for partition in partitions:
-            partition.complete_sync()
-
-    def _observe_syncs(self) -> None:
-        self._metrics.observe_syncs(self._engine.take_sync_seconds())
-
-    def _publish(self) -> None:
-        """Publishes a version for each partition that committed something since the last time."""
-        self._publication_is_due = True
-        due, self._unpublished = self._unpublished, {}
-        now_ms = self._clock.now_ms()
-        round_: list[tuple[PartitionLog, PartitionWrite]] = []
-        for partition in due:
-            try:
-                write = partition.take_publication(now_ms=now_ms)
-            except Exception as error:  # else nobody would be published any more
-                _logger.exception(_NOT_GIVEN, partition.topic_partition)
-                _stop_alone(partition, error)
-                continue
-            if write is not None:
-                round_.append((partition, write))
-        if self._is_stopped or not round_:
-            self._publication_is_due = False
-            return
-        self._publication_is_running = True
-        self._run([write for _, write in round_], lambda outcomes: self._finish_publication(round_, outcomes))
-
-    def _finish_publication(
-        self, round_: Sequence[tuple[PartitionLog, PartitionWrite]], outcomes: Sequence[WriteOutcome]
-    ) -> None:
-        self._publication_is_due = False
-        if self._is_stopped or self._met_failed_sync(outcomes):
-            return
-        self._observe_syncs()
-        now_ms = self._clock.now_ms()
-        for (partition, write), outcome in zip(round_, outcomes, strict=True):
-            try:
-                partition.complete_publication(outcome, now_ms=now_ms)
-            except Exception as error:
-                _logger.exception(_NOT_TAKEN_IN, partition.topic_partition)
-                _stop_alone(partition, error)
-            if isinstance(outcome, StorageRefused | NameRefused):
-                self._publish_later(partition)
-            if self.is_ordered and partition.failure not in (None, DELETED):  # a round may be gathered, and wait
-                self._lacks_a_part = True
-            self._metrics.count_versions(write, outcome)
-        self._publication_is_running = False
-        self._note_unpublished([partition for partition, _ in round_])
-        if self._has_work:
-            self._need_round()
-
-    def _publish_later(self, partition: PartitionLog) -> None:
-        """The disk has refused a publication: it is tried again when there may be room."""
-        self._refused.add(partition)
-        self._unpublished.pop(partition, None)
-        self._loop.call_later(REFUSED_RETRY_DELAY_MS / 1000, self._try_again, partition)
-
-    def _try_again(self, partition: PartitionLog) -> None:
-        """A publication was refused a while ago; what is committed is read all the same, and survives a crash."""
-        self._refused.discard(partition)
-        if not self._is_stopped:
-            self._note_unpublished([partition])
-
-    def _schedule_publication(self) -> None:
-        self._publication_is_due = True
-        self._loop.call_later(PUBLICATION_DELAY_MS / 1000, self._publish)
-
-    def _met_failed_sync(self, outcomes: Sequence[WriteOutcome]) -> bool:
-        for outcome in outcomes:
-            if isinstance(outcome, SyncFailed):
-                self._is_stopped = True
-                self._on_sync_failed(outcome.reason)
-                return True
-        return False
+        if self._state is _IDLE:
+            self._enter(_SCHEDULED)
+        self._linger.wait_after_burst()
 
 
-def _call_all(gathering: Iterable[Callable[[], None]]) -> None:
-    for gather in gathering:
+def _call_all(callbacks: Iterable[Callable[[], None]]) -> None:
+    for callback in callbacks:
         try:
-            gather()
-        except Exception:  # the round is one of others as well
-            _logger.exception("what was to go into a round is not in it")
-
-
-def _stop_alone(partition: PartitionLog, error: Exception) -> None:
-    """A partition that breaks an invariant of its own stops, and stops alone."""
-    partition.fail(f"{partition.topic_partition}: its part of a round could not be handled: {error!r}")
+            callback()
+        except Exception:  # The round also carries the writes of other callers.
+            _logger.exception("a callback failed to add its records to a group commit")
 
 
 def _nothing() -> None:
-    """What is called when nobody asked to be."""
+    pass

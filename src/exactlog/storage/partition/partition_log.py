@@ -18,6 +18,7 @@ All methods belong to the event loop's thread; only what `take_*` hands out trav
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from exactlog.core.deltalog.append_conditions import (
     Accepted,
@@ -35,7 +36,6 @@ from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
 from exactlog.core.model.metrics import Counter
-from exactlog.core.model.topic_name import TRANSACTION_STATE, is_internal
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.deltalog.checkpointer import Checkpointer
@@ -44,29 +44,30 @@ from exactlog.storage.engines.port import (
     GroupWrite,
     NameRefused,
     PartitionWrite,
+    SegmentWrite,
     StorageRefused,
     Stored,
     SyncFailed,
     WriteOutcome,
 )
 from exactlog.storage.fs.background import Lane
-from exactlog.storage.partition.append_outcome import DELETED, Appended, AppendRefused
 from exactlog.storage.partition.committed_log import CarriedGroups, ClosedVersion, CommittedLog, OpenedLog
-from exactlog.storage.partition.pending_changes import DecidedChanges
-from exactlog.storage.partition.pending_log import LogHead
-from exactlog.storage.partition.pending_versions import PendingVersion, PendingVersions, TableChange
+from exactlog.storage.partition.pending_log import Appended, AppendRefused, LogHead
+from exactlog.storage.partition.pending_versions import DecidedChanges, PendingVersion, PendingVersions, TableChange
 from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
-from exactlog.storage.partition.unsynced_segments import UnsyncedSegments
 from exactlog.storage.partition.waiters import WaitCallback, Waiting
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
-__all__ = ["HIGH_WATERMARK", "AppendRefused", "Appended", "PartitionLog"]
+__all__ = ["DELETED", "HIGH_WATERMARK", "AppendRefused", "Appended", "PartitionLog"]
 
 _logger = logging.getLogger(__name__)
 
 _RETIRE_POLL_S = 0.001
+
+DELETED: Final = "the topic was deleted"
+"""The `failure` of a partition whose topic was deleted. It needs no more delta versions."""
 
 HIGH_WATERMARK = -1
 """Instead of an offset to remove up to: all that is committed."""
@@ -108,10 +109,14 @@ class PartitionLog:
         self._versions = PendingVersions(opened.table.version)
         self._in_flight: list[CarriedGroups] = []
         self._publication = Publication(self.committed, settings)
-        self._is_internal = is_internal(topic_partition.topic)
         self._always_publishes_in_round = settings.publishes_in_round
-        self.is_leading = topic_partition.topic == TRANSACTION_STATE
-        self._unsynced = UnsyncedSegments(self._name, directory)
+        self.is_always_tied = False
+        """Set by the coordinator that keeps its state here. See `PartitionWrite.is_tied`."""
+        self.is_leading = False
+        """Set by the transaction coordinator before it appends an outcome. See `PartitionWrite.is_leading`."""
+        self._is_durable = settings.flush_mode is FlushMode.COMMIT
+        self._syncs_on_interval = settings.flush_mode is FlushMode.INTERVAL
+        self._unsynced = _UnsyncedSegments(self._name, directory)
         self._waiting = Waiting()
         self._waiting_for_version = Waiting()
         self._reset_decisions()
@@ -121,7 +126,7 @@ class PartitionLog:
         self._publication.rewind()
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
         self._head = LogHead(self.committed, self._versions, self.settings, files=self._files, directory=self.directory)
-        self._changes = DecidedChanges(self.table, self._publication.versions)
+        self._changes = DecidedChanges(self.table, [version.pending for version in self._publication.versions])
         if self._changes.segments_leaving == len(self.segments):  # a removal that is being published is not undone
             self._head.begin_segment(self.committed.end_offset)
         self._has_markers = False  # among what waits for a round
@@ -368,8 +373,17 @@ class PartitionLog:
         else:
             self._in_flight = [CarriedGroups((group,), None) for group in self._head.take_forming()]
         writes = [carried.group_write() for carried in self._in_flight]
-        is_tied, self._has_markers = self._is_internal or self._has_markers, False
-        return self._write(writes, size_bytes=size_bytes, is_tied=is_tied)
+        is_tied, self._has_markers = self.is_always_tied or self._has_markers, False
+        return PartitionWrite(
+            name=self._name,
+            directory=self.directory,
+            groups=writes,
+            size_bytes=size_bytes,
+            durable=self._is_durable,
+            topic_id=self._topic_id,
+            is_tied=is_tied,
+            is_leading=self.is_leading,
+        )
 
     def complete_write(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Takes in how the round ended; a failed sync ends the node and never arrives here."""
@@ -400,14 +414,17 @@ class PartitionLog:
         if not publication.is_parked and not self._waiting_for_version:
             closed = [publication.close(pending, now_ms=now_ms) for pending in self._versions.take_committed()]
             publication.begin(closed, now_ms=now_ms)
-        return self._write(publication.hand_out(), is_fixed=publication.is_fixed) if publication.versions else None
-
-    def _write(
-        self, groups: Sequence[GroupWrite], *, size_bytes: int = 0, is_tied: bool = False, is_fixed: bool = False
-    ) -> PartitionWrite:
-        durable = self.settings.flush_mode is FlushMode.COMMIT
+        if not publication.versions:
+            return None
         return PartitionWrite(
-            self._name, self.directory, groups, size_bytes, durable, self._topic_id, is_tied, self.is_leading, is_fixed
+            name=self._name,
+            directory=self.directory,
+            groups=publication.hand_out(),
+            size_bytes=0,
+            durable=self._is_durable,
+            topic_id=self._topic_id,
+            is_leading=self.is_leading,
+            is_fixed=publication.is_fixed,
         )
 
     def complete_publication(self, outcome: WriteOutcome, *, now_ms: int) -> None:
@@ -471,7 +488,7 @@ class PartitionLog:
             version = carried.version
             for group in carried.groups:
                 self.committed.commit(group)
-                if self.settings.flush_mode is FlushMode.INTERVAL:
+                if self._syncs_on_interval:
                     self._unsynced.add(group.segment, is_new=group.is_new_segment)
                 if version is None:
                     self._versions.commit_next()
@@ -498,3 +515,40 @@ class PartitionLog:
         for callback in [*self._waiting.take_all(), *self._waiting_for_version.take_all()]:
             callback(error)
         self.committed.notify()
+
+
+class _UnsyncedSegments:
+    """Gathers segments until they are taken to be synced.
+
+    Attributes:
+        is_syncing: whether some were taken and their sync has not ended.
+    """
+
+    def __init__(self, partition_name: str, directory: str) -> None:
+        self.is_syncing = False
+        self._partition_name = partition_name
+        self._directory = directory
+        self._segments: dict[Segment, bool] = {}
+
+    def add(self, segment: Segment, *, is_new: bool) -> None:
+        """Bytes of a segment were written; `is_new` where its name has to be synced too."""
+        self._segments[segment] = self._segments.get(segment, False) or is_new
+
+    def take(self) -> PartitionWrite | None:
+        """All of them, as a round that writes nothing and syncs them; None where there are none."""
+        taken, self._segments = self._segments, {}
+        if not taken:
+            return None
+        self.is_syncing = True
+        writes = [SegmentWrite(segment.path, segment.size, [], is_new) for segment, is_new in taken.items()]
+        return PartitionWrite(
+            name=self._partition_name,
+            directory=self._directory,
+            groups=[GroupWrite(writes, None)],
+            size_bytes=0,
+            durable=True,
+        )
+
+    def clear(self) -> None:
+        """Their files are going away."""
+        self._segments = {}

@@ -1,17 +1,33 @@
 """The head of a partition's log, which is what is decided: offsets are given, bytes wait or are on their way."""
 
+from msgspec import Struct
+
 from exactlog.core.log.producer_state import ProducerEntry, ProducerStates
-from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, ProducerEpoch, ProducerId, TimestampMs
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
 from exactlog.core.record.batch_format import BatchHeader, decode_header, place, set_log_append_time
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.partition.active_segment import HeadSegment
-from exactlog.storage.partition.append_outcome import Appended
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.pending_versions import PendingVersions
 from exactlog.storage.partition.write_group import Group
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import LogSettings
+
+
+class Appended(Struct, frozen=True, gc=False):
+    """The batch has its place, now or since an earlier try; to be told once it is committed."""
+
+    base_offset: Offset
+    log_append_time_ms: TimestampMs
+
+
+class AppendRefused(Struct, frozen=True, gc=False):
+    """The batch may not be appended; nothing was."""
+
+    error_code: ErrorCode
+    message: str
 
 
 class LogHead:

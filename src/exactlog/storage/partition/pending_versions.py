@@ -4,13 +4,14 @@ What is appended joins the open version. A version is closed when its document i
 be told its number as the one to expect next. A removal or a change of settings is a version of its own.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
 from exactlog.core.deltalog.commit_format import TableMetadata
-from exactlog.core.deltalog.table_state import TableSegment
+from exactlog.core.deltalog.table_state import TableSegment, TableState
 from exactlog.core.model.errors import InvariantError
+from exactlog.core.model.ids import Offset
 from exactlog.storage.partition.write_group import Group
 from exactlog.storage.segments.segment import Segment
 
@@ -159,3 +160,38 @@ class PendingVersions:
         self._versions.append(version)
         self.newest = version.number
         return version
+
+
+class DecidedChanges:
+    """The table as it will be, as far as it matters before its versions are published.
+
+    Attributes:
+        log_start_offset: the first offset that will be left.
+        metadata: what the table will say of itself.
+        segments_leaving: how many of the first segments will have been removed.
+
+    Args:
+        publishing: the versions on the way to be published.
+    """
+
+    __slots__ = ("log_start_offset", "metadata", "segments_leaving")
+
+    def __init__(self, table: TableState, publishing: Iterable[PendingVersion]) -> None:
+        self.log_start_offset: Offset = table.log_start_offset
+        self.metadata: TableMetadata | None = table.metadata
+        self.segments_leaving = 0
+        for version in publishing:
+            if version.change is not None:
+                self.decide(version.change)
+
+    def decide(self, change: TableChange) -> None:
+        """One more is decided."""
+        if change.log_start_offset is not None:
+            self.log_start_offset = Offset(change.log_start_offset)
+        self.segments_leaving += len(change.removed)
+        self.metadata = change.metadata or self.metadata
+
+    def publish(self, change: TableChange | None) -> None:
+        """The oldest one is in the table now."""
+        if change is not None:
+            self.segments_leaving -= len(change.removed)

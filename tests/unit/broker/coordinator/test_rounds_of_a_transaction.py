@@ -15,7 +15,7 @@ TRANSACTIONS = 10
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """What nobody waits for goes along with the next round, however late that is."""
-    monkeypatch.setattr(round_committer, "PATIENCE_MS", 3_600_000)
+    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
 
 
 @pytest.mark.parametrize(

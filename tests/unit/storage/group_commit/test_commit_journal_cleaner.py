@@ -14,6 +14,7 @@ from exactlog.storage.engines import commit_journal_carryover as journal_remaind
 from exactlog.storage.engines import commit_journal_engine as journal_engine
 from exactlog.storage.group_commit.commit_journal_cleaner import FILE_AGE_MS_MAX, JournalUpkeep
 from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.states import PublisherState
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.partitions import (
@@ -158,7 +159,7 @@ async def test_without_rounds_no_file_is_made(upkept):
 
 async def test_a_file_does_not_go_before_all_that_it_holds_has_its_version(upkept):
     """Else nothing would tell a start that the bytes are committed."""
-    upkept.rounds._publication_is_due = True  # so none begins
+    upkept.rounds._publisher.state = PublisherState.SCHEDULED  # No timer is set, so no publication starts.
     await upkept.append(*batches_of(2))
     await upkept.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
@@ -167,8 +168,8 @@ async def test_a_file_does_not_go_before_all_that_it_holds_has_its_version(upkep
         await asyncio.sleep(0.005)
     assert upkept.files == names(1)
     assert upkept.left() == VALUES[:2]
-    upkept.rounds._publication_is_due = False
-    upkept.rounds._note_unpublished([upkept.partition])
+    upkept.rounds._publisher.state = PublisherState.IDLE
+    upkept.rounds._publisher.add([upkept.partition])
     await asyncio.wait([upkept.upkeep._running])
 
     assert names(1)[0] not in upkept.files
@@ -273,10 +274,10 @@ OTHER = TopicPartition("another", 0)
 async def stopped(upkept):
     """The partition has stopped, with three rounds that have no version, and another one goes on."""
     other = upkept.disk.make(OTHER)
-    upkept.rounds._publication_is_due = True  # so none begins
+    upkept.rounds._publisher.state = PublisherState.SCHEDULED  # No timer is set, so no publication starts.
     await upkept.append(*batches_of(3))
     upkept.partition.fail("somebody else writes there")
-    upkept.rounds._publication_is_due = False
+    upkept.rounds._publisher.state = PublisherState.IDLE
     return other
 
 

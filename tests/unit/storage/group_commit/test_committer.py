@@ -175,7 +175,7 @@ async def test_what_nobody_waits_for_has_a_round_of_its_own_where_none_comes(ser
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_who_begins_to_wait_brings_about_the_round_also_while_another_one_runs(serve, monkeypatch, is_running):
-    monkeypatch.setattr(round_committer, "PATIENCE_MS", 3_600_000)
+    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
     served.engine.is_gated = True
@@ -193,7 +193,7 @@ async def test_who_begins_to_wait_brings_about_the_round_also_while_another_one_
 
 
 async def test_who_asks_for_nothing_is_not_left_behind_by_a_flush(serve, monkeypatch):
-    monkeypatch.setattr(round_committer, "PATIENCE_MS", 3_600_000)
+    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
     served.committer.with_next_round(lambda: served.append(partition, batch_of(b"patient")))
@@ -216,7 +216,7 @@ async def test_who_cannot_gather_keeps_nobody_from_the_round(serve, caplog):
     await served.committer.flush()
 
     assert (ask.offset, later.offset) == (0, 1)
-    assert "what was to go into a round" in caplog.text
+    assert "ZeroDivisionError" in caplog.text
 
 
 async def test_a_partition_that_cannot_give_its_part_stops_and_who_waits_is_told(serve, monkeypatch):
@@ -251,9 +251,10 @@ async def test_a_partition_that_cannot_give_its_version_stops_and_the_others_are
     assert "ZeroDivisionError" in broken.failure
 
 
-async def test_what_decides_how_transactions_end_goes_first(serve):
+async def test_leading_partition_is_written_first(serve):
     served = serve(FlushMode.NONE)
     partitions = [served.make(name) for name in ("orders", TRANSACTION_STATE, CONSUMER_OFFSETS)]
+    partitions[1].is_leading = True
     for partition in partitions:
         served.append(partition, batch_of(b"a"))
     await served.committer.flush()
@@ -436,7 +437,7 @@ async def test_without_syncs_a_round_is_over_in_the_same_turn(serve, flush_mode)
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
 async def test_a_publication_the_disk_refuses_is_tried_again_and_holds_nobody_up(serve, flush_mode, monkeypatch):
-    monkeypatch.setattr("exactlog.storage.group_commit.committer.REFUSED_RETRY_DELAY_MS", 0)
+    monkeypatch.setattr("exactlog.storage.group_commit.publisher.RETRY_DELAY_MS", 0)
     served = serve(flush_mode)
     orders = served.make()
     engine_commit = served.disk.engine.commit
@@ -610,8 +611,8 @@ async def test_an_outcome_for_a_loop_that_is_gone_is_dropped():
     write = partition.take_write(now_ms=0)
     loop.close()
     ended = Future()
-    committer._thread.submit(lambda: ended.set_result(None))
-    committer._run([write], pytest.fail)
+    committer._writer._thread.submit(lambda: ended.set_result(None))
+    committer._writer.submit([write], pytest.fail)
     committer.stop()
 
     assert ended.done()
@@ -669,7 +670,7 @@ async def test_a_partition_whose_version_the_disk_refuses_is_told_of_until_it_ha
     await until(lambda: all(ask.told is not None for ask in asks))
 
     assert await served.committer.published() == [partition]
-    served.committer._try_again(partition)
+    served.committer._publisher._retry(partition)
 
     assert await served.committer.published() == []
     assert (partition.table.next_offset, other.table.next_offset) == (1, 1)
@@ -681,7 +682,7 @@ async def test_work_between_rounds_returns_behind_the_end_of_the_round_before_it
     served.engine.is_gated = True
     ask = served.append(partition, batch_of(b"a"))
     await served.engine.begun()
-    submit = served.committer._thread.submit
+    submit = served.committer._writer._thread.submit
 
     def let_the_thread_overtake_the_loop(work):
         monkeypatch.undo()
@@ -691,7 +692,7 @@ async def test_work_between_rounds_returns_behind_the_end_of_the_round_before_it
         served.engine.let_end()
         assert is_done.wait(PATIENCE_S)
 
-    monkeypatch.setattr(served.committer._thread, "submit", let_the_thread_overtake_the_loop)
+    monkeypatch.setattr(served.committer._writer._thread, "submit", let_the_thread_overtake_the_loop)
     await served.committer.between_rounds(lambda: None)
 
     assert ask.told is ErrorCode.NONE

@@ -90,6 +90,7 @@ def test_a_round_that_waits_for_a_publication_is_refused_where_that_stops_one_of
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         rounds = SteppedCommitter(disk)
         orders, state = disk.make(), disk.make(TopicPartition(TRANSACTION_STATE, 0))
+        state.is_leading = state.is_always_tied = True  # As its coordinator would set them.
         for partition in (orders, state):
             produce(disk, rounds, partition, 0)
         replace_file(disk.filesystem, f"{state.directory}/{commit_name(1)}", b"of a stranger")

@@ -5,6 +5,7 @@ import errno
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit, encode_commit
@@ -261,7 +262,7 @@ def test_of_a_round_that_is_refused_half_way_the_first_groups_are_committed():
             disk.append_on_terms(partition, batch_of(b"a conflict, which closes the version"), expected_version=99)
         ((_, write),) = round_ = disk.take_round()
         assert len(write.groups) >= 3
-        disk.engine.commit([type(write)(write.name, write.directory, write.groups[:1], write.size_bytes, durable=True)])
+        disk.engine.commit([replace(write, groups=write.groups[:1])])
 
         disk.complete_round(round_, [StorageRefused("the disk is full", 1)])
 

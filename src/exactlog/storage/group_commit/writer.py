@@ -1,0 +1,104 @@
+"""Passes writes to the durability engine for the commit scheduler, the publisher and the interval syncer."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import TypeVar
+
+from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, SyncFailed, WriteOutcome
+from exactlog.storage.group_commit.io_thread import RoundThread
+from exactlog.storage.group_commit.metrics import RoundMetrics
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+class RoundWriter:
+    """Calls the engine, either on the I/O thread or directly, and stops everything when a sync fails.
+
+    Work on the I/O thread runs in submission order, and its results reach the event loop in the same order.
+    """
+
+    def __init__(
+        self,
+        engine: DurabilityEngine,
+        *,
+        loop: asyncio.AbstractEventLoop,
+        metrics: RoundMetrics,
+        on_sync_failed: Callable[[str], None],
+    ) -> None:
+        self._engine = engine
+        self._loop = loop
+        self._metrics = metrics
+        self._on_sync_failed = on_sync_failed
+        self._thread = RoundThread()
+        self.is_stopped = False
+        """Once set, no write starts and no outcome is applied. It is never cleared.
+
+        After a failed sync the kernel may have dropped the dirty pages. A later sync would then succeed, and a later
+        round would be acknowledged on top of data that is not on disk.
+        """
+
+    def write(self, writes: Sequence[PartitionWrite]) -> Sequence[WriteOutcome]:
+        """Call the engine on the current thread and return one outcome for each write."""
+        try:
+            return self._engine.commit(writes)
+        except Exception as error:  # A bug in the engine leaves the disk in an unknown state, like a failed sync.
+            _logger.exception("the durability engine raised an unexpected error")
+            return [SyncFailed(f"the durability engine raised an unexpected error: {error!r}")] * len(writes)
+
+    def submit(self, writes: Sequence[PartitionWrite], on_done: Callable[[Sequence[WriteOutcome]], None]) -> None:
+        """Call the engine on the I/O thread, then call `on_done` with the outcomes on the event loop."""
+
+        def work() -> None:
+            outcomes = self.write(writes)
+            try:
+                self._loop.call_soon_threadsafe(on_done, outcomes)
+            except RuntimeError:  # The broker was killed and its loop is closed, so no caller is left.
+                return
+
+        self._thread.submit(work)
+
+    def accept(self, outcomes: Sequence[WriteOutcome]) -> bool:
+        """Return whether the outcomes may be applied. If one of them is a failed sync, stop and report it."""
+        if self.is_stopped:
+            return False
+        for outcome in outcomes:
+            if isinstance(outcome, SyncFailed):
+                self.is_stopped = True
+                self._on_sync_failed(outcome.reason)
+                return False
+        self._metrics.observe_syncs(self._engine.take_sync_seconds())
+        return True
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run a function on the I/O thread, and return its result or raise its exception."""
+        done: Future[T] = Future()
+
+        def run_and_report() -> None:
+            try:
+                done.set_result(work())
+            except BaseException as error:  # noqa: BLE001  the awaiting caller receives it
+                done.set_exception(error)
+
+        # Wrap the future before submitting. A future that is already done would resume the caller before the loop has
+        # applied the outcome of the preceding round.
+        result = asyncio.wrap_future(done, loop=self._loop)
+        self._thread.submit(run_and_report)
+        return await result
+
+    def stop(self) -> None:
+        """Wait for the submitted work to finish, and discard its outcomes."""
+        self.is_stopped = True
+        self._thread.stop()
+
+
+def fail_partition(partition: PartitionLog, step: str, error: Exception) -> None:
+    """Take one partition offline after it raised an unexpected error. The other partitions continue."""
+    _logger.error("%s: unexpected error while %s", partition.topic_partition, step, exc_info=error)
+    partition.fail(
+        f"{partition.topic_partition} is offline after an internal error while {step}: {error!r}. Restart the broker."
+    )
