@@ -25,7 +25,7 @@ from exactlog.core.journal.keys import JournalKey, SeqRange  # noqa: E402
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload  # noqa: E402
 from exactlog.core.journal.rows import DeleteRows, PutHead  # noqa: E402
 from exactlog.core.model.ids import TopicPartition  # noqa: E402
-from exactlog.journal.stores.cassandra_location import CassandraPlace  # noqa: E402
+from exactlog.journal.stores.cassandra_location import CassandraLocation  # noqa: E402
 from exactlog.journal.stores.cassandra_schema import OURS, TRACKS, AddColumn, CassandraSchema  # noqa: E402
 from exactlog.journal.stores.cassandra_session import CassandraSession, DriverException  # noqa: E402
 from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: E402
@@ -57,11 +57,11 @@ pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("cassa
 
 topics = (f"crashes-{number}" for number in itertools.count(1))
 keyspaces = (f"journal_{number}" for number in itertools.count(1))
-NOBODY = CassandraPlace(contact_points=(("127.0.0.1", 1),), keyspace="journal")
+NOBODY = CassandraLocation(contact_points=(("127.0.0.1", 1),), keyspace="journal")
 
 
 def place_of(cassandra, keyspace=None, **options):
-    return CassandraPlace(
+    return CassandraLocation(
         contact_points=(("127.0.0.1", cassandra.port),), keyspace=keyspace or next(keyspaces), **options
     )
 

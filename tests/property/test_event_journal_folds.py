@@ -9,7 +9,7 @@ from exactlog.core.journal.action_fold import apply_actions
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.head_summary import add_action, empty_summary, join, settle, summarize
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.purge_cuts import cut_at_purges
 from exactlog.core.journal.state import JournalState
 from tests.support.event_journals import (
@@ -49,7 +49,7 @@ def cut(draw, history):
 
 def apply_to(store, records, *, segment_size=3, optimize=True, steps_max=None):
     """What a replicator does with one poll; it may die after so many steps."""
-    terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=segment_size)
+    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=segment_size)
     groups = [records] if optimize else [[record] for record in records]
     for group in groups:
         plan = plan_batches(store.head, optimize_actions(group), terms)
@@ -202,14 +202,14 @@ def test_a_replicator_that_dies_anywhere_leaves_nothing_wrong_behind(data):
         poll = [record for record in history if record.offset > pointer][: data.draw(st.integers(1, 6))]
         steps_max = data.draw(st.one_of(st.none(), st.integers(0, 6)))
         optimize = data.draw(st.booleans())
-        for stretch in cut_at_purges(poll):
-            pointer = stretch[0].offset - 1
-            if not apply_to(store, stretch, optimize=optimize, steps_max=steps_max):
+        for offsets in cut_at_purges(poll):
+            pointer = offsets[0].offset - 1
+            if not apply_to(store, offsets, optimize=optimize, steps_max=steps_max):
                 break
         else:
             pointer = poll[-1].offset if poll else pointer
-    for stretch in cut_at_purges(record for record in history if record.offset > pointer):
-        apply_to(store, stretch)
+    for offsets in cut_at_purges(record for record in history if record.offset > pointer):
+        apply_to(store, offsets)
 
     assert_is(store, naive(history))
     assert len(store.rows) == len(store.visible()), "a row is left that no reader sees"
@@ -223,7 +223,7 @@ def test_what_was_applied_once_is_applied_no_second_time(history):
     if head is None:  # only the pointer tells: what comes again is cut as above
         history = cut_at_purges(history)[-1] if cut_at_purges(history) else ()
 
-    plan = plan_batches(head, optimize_actions(history), Terms(topic_partition=TOPIC_PARTITION, now_ms=2))
+    plan = plan_batches(head, optimize_actions(history), PlanContext(topic_partition=TOPIC_PARTITION, now_ms=2))
     store.do_all(plan)
 
     assert plan.steps == () or head is None

@@ -10,23 +10,23 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from exactlog.core.journal.action_fold import apply_actions
+from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, append_outcome
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.expectation import ANY, NO_STREAM, Expectation
 from exactlog.core.journal.head_summary import settle, summarize
-from exactlog.core.journal.judgement import Appended, NotAsExpected, judge_append
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqRange
 from exactlog.core.journal.partition_cache import Ahead, Found, PartitionCache
 from exactlog.core.journal.purge_cuts import cut_at_purges
 from exactlog.core.journal.read_plan import (
     LogReader,
+    OffsetRange,
     ReadPath,
-    Stretch,
-    held_offset,
-    needed_stretch,
     plan_read,
+    stored_offset,
+    unreplicated_range,
 )
 from tests.support.event_journals import (
     TOPIC_PARTITION,
@@ -69,11 +69,11 @@ class Replicator:
             pass
 
     def _work(self, poll):
-        for stretch in cut_at_purges(poll):
-            self.pointer = stretch[0].offset - 1
+        for offsets in cut_at_purges(poll):
+            self.pointer = offsets[0].offset - 1
             for key in KEYS:
-                of_key = [record for record in stretch if record.key == key]
-                terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
+                of_key = [record for record in offsets if record.key == key]
+                terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
                 for step in plan_batches(self.stores[key].head, optimize_actions(of_key), terms).steps:
                     self.stores[key].do(step)
                     yield
@@ -109,7 +109,7 @@ class EventJournalReads(RuleBasedStateMachine):
 
         before, _ = self.write(record)
 
-        assert judge_append(record, before) == Appended(first + count - 1, 0, record.offset)
+        assert append_outcome(record, before) == Appended(first + count - 1, 0, record.offset)
 
     @rule(key=keys, behind=st.integers(1, 3))
     def a_writer_that_is_behind_loses(self, key, behind):
@@ -119,7 +119,7 @@ class EventJournalReads(RuleBasedStateMachine):
         before, was_as_expected = self.write(record)
 
         assert not was_as_expected
-        assert judge_append(record, before) == NotAsExpected(seq(last + behind), last or None)
+        assert append_outcome(record, before) == ExpectationFailed(seq(last + behind), last or None)
 
     @rule(key=keys, data=st.data())
     def anybody_writes_anything(self, key, data):
@@ -209,14 +209,14 @@ class EventJournalReads(RuleBasedStateMachine):
         self.replicator.go_on(pauses[0])
         head = self.replicator.stores[key].head
         self.replicator.go_on(pauses[1])
-        held = held_offset(TOPIC_PARTITION, pointer=pointer, head=head)
-        needed = needed_stretch(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0)
+        held = stored_offset(TOPIC_PARTITION, pointer=pointer, head=head)
+        needed = unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0)
         before = None if head is None else head.state
         summary = self.ask_cache(key, end, held) if uses_cache else None
         if summary is None:
-            stretch = needed or Stretch(held + 1, held + 1)
+            offsets = needed or OffsetRange(held + 1, held + 1)
             records = (record for record in self.of_key(key) if record.offset < end)
-            summary = summarize(TOPIC_PARTITION, records, start=stretch.start, end=stretch.end).since(held)
+            summary = summarize(TOPIC_PARTITION, records, start=offsets.start, end=offsets.end).since(held)
         if summary is None:  # the stretch was drawn together across the head row's offset: read on from there
             summary = summarize(TOPIC_PARTITION, self.of_key(key), start=held + 1, end=end)
         if gives_back and summary.doubt_at(before) is None:
@@ -271,7 +271,7 @@ class EventJournalReads(RuleBasedStateMachine):
         reader = LogReader(plan, part, next_seq_nr=seen[-1].seq_nr + 1 if seen else 1)
         found = []
         for record in self.of_key(key):
-            if record.offset >= part.stretch.start:
+            if record.offset >= part.offsets.start:
                 found += [row for _ in range(2) for row in reader.take(record)]  # each is delivered twice
         return found
 

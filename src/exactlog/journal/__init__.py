@@ -12,6 +12,7 @@ Names are imported when they are first asked for.
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from exactlog.core.journal.append_outcome import Appended
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
         Fenced,
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
         Retriable,
     )
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
-    from exactlog.core.journal.judgement import Appended
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
@@ -78,7 +78,7 @@ _HOMES = {
         "Retriable",
     ),
     "exactlog.core.journal.expectation": ("ANY", "EXISTS", "NO_STREAM", "Expectation"),
-    "exactlog.core.journal.judgement": ("Appended",),
+    "exactlog.core.journal.append_outcome": ("Appended",),
     "exactlog.journal.event_record": ("Envelope", "EventRecord", "Snapshot"),
     "exactlog.journal.journal": ("Journal",),
     "exactlog.journal.journals": ("Journals",),

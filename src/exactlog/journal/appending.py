@@ -19,12 +19,12 @@ from msgspec import Struct
 
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
+from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError, Retriable
 from exactlog.core.journal.events import EventRow, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.judgement import Appended, NotAsExpected, Overtaken, first_answer, judge_append
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
@@ -34,7 +34,7 @@ from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.closing import closing
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import Known, Looker, is_near
+from exactlog.journal.read.view import StateAtOffset, ViewLoader, is_near
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.typed_events import EventCodec
 
@@ -69,35 +69,39 @@ class Draft(Struct, frozen=True, kw_only=True):
         return self.events[0].seq_nr is not None
 
 
-class _Remembered(Struct, frozen=True):
-    known: Known
+class _CacheEntry(Struct, frozen=True):
+    known: StateAtOffset
     seen_at: float
 
 
-class Memory:
+class StateCache:
     """Where journals stand, so far as this program knows: those that were written to last."""
 
     def __init__(self, journals_max: int) -> None:
         self._journals_max = journals_max
-        self._known: OrderedDict[JournalKey, _Remembered] = OrderedDict()
-        self._turns: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # of who has one, or waits
+        self._known: OrderedDict[JournalKey, _CacheEntry] = OrderedDict()
+        self._locks: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # of who has one, or waits
 
-    def turn(self, key: JournalKey) -> asyncio.Lock:
+    def lock(self, key: JournalKey) -> asyncio.Lock:
         """Appends of one program to one journal go one after the other: they would only get in each other's way."""
-        return self._turns.setdefault(key, asyncio.Lock())
+        return self._locks.setdefault(key, asyncio.Lock())
 
-    def get(self, key: JournalKey, *, seen_within_s: float) -> Known | None:
+    def get(self, key: JournalKey, *, seen_within_s: float) -> StateAtOffset | None:
         """What is known, and was not long ago."""
-        remembered = self._known.get(key)
-        if remembered is None or time.monotonic() - remembered.seen_at > seen_within_s:
+        entry = self._known.get(key)
+        if entry is None or time.monotonic() - entry.seen_at > seen_within_s:
             return None
-        return remembered.known
+        return entry.known
 
-    def put(self, key: JournalKey, known: Known) -> None:
+    def put(self, key: JournalKey, known: StateAtOffset) -> None:
         """Remember it, if it is newer than what was."""
         before = self._known.get(key)
-        if before is None or before.known.place != known.place or before.known.offset <= known.offset:
-            self._known[key] = _Remembered(known, time.monotonic())
+        if (
+            before is None
+            or before.known.topic_partition != known.topic_partition
+            or before.known.offset <= known.offset
+        ):
+            self._known[key] = _CacheEntry(known, time.monotonic())
         self._known.move_to_end(key)
         while len(self._known) > self._journals_max:
             self._known.popitem(last=False)
@@ -109,7 +113,7 @@ class Appender:
     def __init__(
         self,
         log: ActionLog,
-        looker: Looker,
+        views: ViewLoader,
         reader: EventReader,
         settings: JournalSettings,
         metrics: JournalMetrics,
@@ -118,13 +122,13 @@ class Appender:
         codec: EventCodec,
     ) -> None:
         self._log = log
-        self._looker = looker
+        self._views = views
         self._reader = reader
         self._settings = settings
         self._metrics = metrics
         self._writer = writer
         self._codec = codec
-        self.memory = Memory(settings.journals_remembered_max)
+        self.states = StateCache(settings.journals_remembered_max)
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
         """Append events, all or none of them.
@@ -137,19 +141,19 @@ class Appender:
             UnavailableError: whether it counts is not known.
             ExactlogError: the log refuses it.
         """
-        async with self.memory.turn(key):
+        async with self.states.lock(key):
             known = await self._known_before(key, draft)
             for _ in range(self._settings.append_attempts_max):
-                append, known = await self._numbered_behind(key, draft, known)
-                record = await self._log.write(key, known.place, append)
+                append, known = await self._number_after(key, draft, known)
+                record = await self._log.write(key, known.topic_partition, append)
                 self._metrics.appends.inc()
                 try:
                     before, known = await self._read_through(key, known, record)
                 except ExactlogError as error:
                     raise outcome_unknown(record, error) from error
-                answer = await self._answer(key, draft, record, before)
-                if answer is not None:
-                    return answer
+                result = await self._result(key, draft, record, before)
+                if result is not None:
+                    return result
                 self._metrics.renumbered.inc()
         raise Retriable(
             f"journal {key}: {self._settings.append_attempts_max} times others appended first",
@@ -158,33 +162,33 @@ class Appender:
 
     # --- before -------------------------------------------------------------------------------------------------------
 
-    async def _known_before(self, key: JournalKey, draft: Draft) -> Known:
+    async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
         """A state from which the append can be judged; one of now, where the numbers depend on it.
 
         A store that has no head row may have one again before the append is in the log: only a whole look tells.
         """
-        known = self.memory.get(key, seen_within_s=self._settings.remembered_ms / 1000)
+        known = self.states.get(key, seen_within_s=self._settings.remembered_ms / 1000)
         if known is not None and (known.state is not None or not draft.expect.exists):
             return known
-        if not self._looker.has_cache and (draft.is_numbered or draft.expect.seq_nr is not None):
-            held = await self._looker.held(key)
-            if held.head is not None:
-                return Known(held.place, held.offset, held.head.state)
-        return await self.look(key)
+        if not self._views.has_cache and (draft.is_numbered or draft.expect.seq_nr is not None):
+            stored = await self._views.stored(key)
+            if stored.head is not None:
+                return StateAtOffset(stored.topic_partition, stored.offset, stored.head.state)
+        return await self.load(key)
 
-    async def _numbered_behind(self, key: JournalKey, draft: Draft, known: Known) -> tuple[Append, Known]:
+    async def _number_after(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> tuple[Append, StateAtOffset]:
         """The action, and what it was numbered by. What is remembered may be of a journal that somebody has purged."""
         try:
             return self.numbered(key, draft, known.state), known
         except JournalInputError:
-            known = await self.look(key)
+            known = await self.load(key)
             return self.numbered(key, draft, known.state), known
 
-    async def look(self, key: JournalKey) -> Known:
-        """Where a journal stands now; remembered. Raises as `Looker.look`."""
-        sight = await self._looker.look(key)
-        known = Known(sight.place, max(sight.summary.end - 1, sight.held.offset), sight.state)
-        self.memory.put(key, known)
+    async def load(self, key: JournalKey) -> StateAtOffset:
+        """Where a journal stands now; remembered. Raises as `ViewLoader.load`."""
+        view = await self._views.load(key)
+        known = StateAtOffset(view.topic_partition, max(view.summary.end - 1, view.stored.offset), view.state)
+        self.states.put(key, known)
         return known
 
     def numbered(self, key: JournalKey, draft: Draft, state: JournalState | None) -> Append:
@@ -197,7 +201,7 @@ class Appender:
         if draft.expect.exists and state is None:
             self._metrics.conflicts.inc()
             raise Conflict(key, expected=draft.expect, actual=None)
-        last_seq_nr, expect = _place_for(draft, state)
+        last_seq_nr, expect = _numbering(draft, state)
         return new_append(
             draft.events,
             last_seq_nr=last_seq_nr,
@@ -210,39 +214,39 @@ class Appender:
     # --- afterwards ---------------------------------------------------------------------------------------------------
 
     async def _read_through(
-        self, key: JournalKey, known: Known, record: ActionRecord
-    ) -> tuple[JournalState | None, Known]:
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> tuple[JournalState | None, StateAtOffset]:
         """The state before the append, and what is known behind it."""
         append, end, after = record.action, record.offset, None
         assert isinstance(append, Append)
-        if await self._looker.is_untouched(key, known, end=end):
+        if await self._views.is_untouched(key, known, end=end):
             before = known.state
         else:
             if not is_near(known.offset, end) and _is_exact(append.expect):
-                after = await self._looker.applied(key, record)
+                after = await self._views.applied(key, record)
             if after is not None:  # replicated already, so that it was as expected
                 before = _expected(append.expect)
             else:
-                before = await self._looker.read_on(key, known, end=end)
+                before = await self._views.scan_to(key, known, end=end)
         if after is None:
             after = apply_action(before, record)
-        known = Known(known.place, record.offset, after)
-        self.memory.put(key, known)
+        known = StateAtOffset(known.topic_partition, record.offset, after)
+        self.states.put(key, known)
         return before, known
 
-    async def _answer(
+    async def _result(
         self, key: JournalKey, draft: Draft, record: ActionRecord, before: JournalState | None
     ) -> Appended | None:
         """What to tell the caller; None: the append was numbered in vain, and is to be written anew."""
         append = record.action
         assert isinstance(append, Append)
-        judgement = judge_append(record, before)
-        match judgement:
+        outcome = append_outcome(record, before)
+        match outcome:
             case Appended():
-                return judgement
+                return outcome
             case Overtaken(actual=actual, taken=taken):
                 self._metrics.forks.inc()
-                first = await self._first_answer(key, append, append.range.first)
+                first = await self._original_result(key, append, append.range.first)
                 if first is not None:
                     return first
                 lost = f"up to {min(actual, append.range.last)}" if taken else f"to {append.range.last}"
@@ -251,10 +255,10 @@ class Appender:
                     "count",
                     hint="leave the numbers out, or say what is expected of the journal",
                 )
-            case NotAsExpected():
+            case ExpectationFailed():
                 if draft.expect.holds(before) and append.expect != draft.expect:
                     return None
-                first = await self._first_answer(key, append, _behind(draft.expect))
+                first = await self._original_result(key, append, _first_after(draft.expect))
                 if first is not None:
                     return first
                 raise await self.conflict(key, draft, before)
@@ -263,13 +267,13 @@ class Appender:
         """What to tell a caller whose expectation failed: with the events that came instead."""
         self._metrics.conflicts.inc()
         actual = None if before is None else before.seq_nr
-        instead = [event_record_of(row, self._codec) for row in await self._rows(key, _behind(draft.expect))]
-        return Conflict(key, expected=draft.expect, actual=actual, events=instead)
+        newer_events = [event_record_of(row, self._codec) for row in await self._rows(key, _first_after(draft.expect))]
+        return Conflict(key, expected=draft.expect, actual=actual, events=newer_events)
 
-    async def _first_answer(self, key: JournalKey, append: Append, first_seq_nr: int) -> Appended | None:
+    async def _original_result(self, key: JournalKey, append: Append, first_seq_nr: int) -> Appended | None:
         if not append.event_ids:
             return None
-        return first_answer(append, await self._rows(key, first_seq_nr, count=len(append.event_ids)))
+        return original_result(append, await self._rows(key, first_seq_nr, count=len(append.event_ids)))
 
     async def _rows(self, key: JournalKey, first_seq_nr: int, *, count: int | None = None) -> Sequence[EventRow]:
         count = self._settings.conflict_events_max if count is None else count
@@ -293,7 +297,7 @@ def _expected(expect: Expectation) -> JournalState | None:
     return None if expect.seq_nr is None else JournalState(expect.seq_nr, record_id=expect.record_id)
 
 
-def _behind(expect: Expectation) -> int:
+def _first_after(expect: Expectation) -> int:
     """The first number that an append with this expectation can have."""
     return SEQ_NR_MIN if expect.seq_nr is None else expect.seq_nr + 1
 
@@ -309,7 +313,7 @@ def outcome_unknown(record: ActionRecord, error: ExactlogError) -> UnavailableEr
     return unknown
 
 
-def _place_for(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:
+def _numbering(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:
     """The number behind which the events go, and what the action expects: what the caller does, or just this place."""
     expect = draft.expect
     if expect.seq_nr is not None:

@@ -8,9 +8,9 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import TypeVar, Unpack
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, Twin, waited
+from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.judgement import Appended
 from exactlog.core.journal.keys import Place
 from exactlog.journal.appending import AppendOptions
 from exactlog.journal.entity import Entity
@@ -23,7 +23,7 @@ from exactlog.journal.transaction import PendingAppend
 State = TypeVar("State")
 
 
-class WaitingJournal(Twin[Journal]):
+class BlockingJournal(Twin[Journal]):
     """A `Journal` whose methods return when they are done."""
 
     append = waited(Journal.append)
@@ -54,7 +54,7 @@ class WaitingJournal(Twin[Journal]):
             yield entity
 
 
-class WaitingTransaction:
+class BlockingTransaction:
     """A `JournalTransaction` that takes journals that wait."""
 
     def __init__(self, transaction: JournalTransaction) -> None:
@@ -63,7 +63,7 @@ class WaitingTransaction:
 
     def append(
         self,
-        journal: WaitingJournal,
+        journal: BlockingJournal,
         events: Iterable[object],
         expect: Expectation | int = ANY,
         **options: Unpack[AppendOptions],
@@ -72,7 +72,7 @@ class WaitingTransaction:
         return self._transaction.append(journal.original, events, expect, **options)
 
 
-class WaitingJournals(Twin[OpenJournals]):
+class BlockingJournals(Twin[OpenJournals]):
     """A `Journals` whose methods return when they are done."""
 
     purge_expired = waited(OpenJournals.purge_expired)
@@ -81,15 +81,15 @@ class WaitingJournals(Twin[OpenJournals]):
         super().__init__(journals, loop)
         self.metrics = journals.metrics
 
-    def __getitem__(self, key: tuple[str, str]) -> WaitingJournal:
+    def __getitem__(self, key: tuple[str, str]) -> BlockingJournal:
         """The journal of a topic and an id."""
-        return WaitingJournal(self.original[key], self.loop)
+        return BlockingJournal(self.original[key], self.loop)
 
     @contextmanager
-    def transaction(self, transactional_id: str | None = None) -> Iterator[WaitingTransaction]:
+    def transaction(self, transactional_id: str | None = None) -> Iterator[BlockingTransaction]:
         """See `Journals.transaction`."""
         with self.loop.within(self.original.transaction(transactional_id)) as transaction:
-            yield WaitingTransaction(transaction)
+            yield BlockingTransaction(transaction)
 
     def subscribe(
         self,
@@ -105,13 +105,17 @@ class WaitingJournals(Twin[OpenJournals]):
         return self.loop.iterate(events, items_at_a_time=1 if follow else ITEMS_AT_A_TIME)
 
 
+# Former names, which applications may use in annotations.
+WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJournals, BlockingTransaction
+
+
 @contextmanager
-def open_waiting(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[WaitingJournals]:
+def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[BlockingJournals]:
     """Journals for code that waits, and the thread that does the work, for as long as the context lasts."""
     loop = BlockingLoop("exactlog-journals", closed=_closed)
     try:
         with loop.within(opening) as journals:
-            yield WaitingJournals(journals, loop)
+            yield BlockingJournals(journals, loop)
     finally:
         loop.close()
 

@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
+from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
-from exactlog.core.journal.judgement import Appended
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.journal.event_record import event_record_of
 from exactlog.journal.parts import Parts
@@ -46,8 +46,8 @@ async def load_entity(
     key: JournalKey, parts: Parts, initial: Callable[[], State], evolve: Callable[[State, object], State]
 ) -> AsyncIterator[tuple[Entity[State], Expectation]]:
     """An entity as it is now, and what has to be expected of its journal when something is appended to it."""
-    sight = await parts.looker.look(key)
-    state, found = initial(), sight.state
+    view = await parts.views.load(key)
+    state, found = initial(), view.state
     first: int = SEQ_NR_MIN
     if found is None:
         yield Entity(state, None), NO_STREAM
@@ -58,6 +58,6 @@ async def load_entity(
         if isinstance(snapshot, type(state)):
             state, first = snapshot, row.seq_nr + 1
     if first <= found.seq_nr:
-        async for event in parts.reader.read_sight(key, sight, SeqRange(SeqNr(first), SEQ_NR_MAX)):
+        async for event in parts.reader.read_view(key, view, SeqRange(SeqNr(first), SEQ_NR_MAX)):
             state = evolve(state, event_record_of(event, parts.codec).event)
     yield Entity(state, found.seq_nr), Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)

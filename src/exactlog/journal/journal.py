@@ -8,12 +8,12 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from exactlog.core.journal.actions import Purge
+from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import JournalInputError, NotYetReplicated
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.judgement import Appended
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, Place, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, new_delete
 from exactlog.core.journal.rows import SnapshotRow
@@ -30,7 +30,7 @@ from exactlog.journal.event_record import (
     json_text_of,
 )
 from exactlog.journal.parts import Parts
-from exactlog.journal.read.view import Known
+from exactlog.journal.read.view import StateAtOffset
 
 State = TypeVar("State")
 
@@ -174,21 +174,22 @@ class Journal:
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         parts = self._parts
-        held = await parts.looker.held(self.key)
-        if at_least is not None and held.offset < at_least.offset:
+        stored = await parts.views.stored(self.key)
+        if at_least is not None and stored.offset < at_least.offset:
             raise NotYetReplicated(
-                f"journal {self.key}: offset {at_least.offset} of {held.place} is not replicated yet, {held.offset} is",
+                f"journal {self.key}: offset {at_least.offset} of {stored.topic_partition} is not replicated yet, "
+                f"{stored.offset} is",
                 hint="read the journal, which asks the log too, or wait for the replicator",
             )
-        if held.head is None:
+        if stored.head is None:
             return
-        async for row in parts.store.rows(self.key, held.head, wanted):
-            if row.seq_nr <= held.head.seq_nr:
+        async for row in parts.store.rows(self.key, stored.head, wanted):
+            if row.seq_nr <= stored.head.seq_nr:
                 yield event_record_of(row, parts.codec)
 
     async def pointer(self) -> int | None:
         """The number of the last event, deleted or not; None: there is no journal."""
-        state = (await self._parts.looker.look(self.key)).state
+        state = (await self._parts.views.load(self.key)).state
         return None if state is None else state.seq_nr
 
     async def delete(self, to: int) -> Place | None:
@@ -197,12 +198,12 @@ class Journal:
         Later events stay, and numbers go on where they were.
         """
         parts = self._parts
-        sight = await parts.looker.look(self.key)
-        delete = new_delete(to, state=sight.state, writer=parts.writer)
-        if delete is None or sight.state is None:
+        view = await parts.views.load(self.key)
+        delete = new_delete(to, state=view.state, writer=parts.writer)
+        if delete is None or view.state is None:
             return None
-        expect = Expectation(exists=True, record_id=sight.state.record_id)  # not of a journal that begins meanwhile
-        record = await parts.log.write(self.key, sight.place, replace(delete, expect=expect))
+        expect = Expectation(exists=True, record_id=view.state.record_id)  # not of a journal that begins meanwhile
+        record = await parts.log.write(self.key, view.topic_partition, replace(delete, expect=expect))
         return record.place
 
     async def purge(self, *, expect: Expectation | int = ANY) -> Place:
@@ -213,16 +214,16 @@ class Journal:
         """
         parts = self._parts
         expected = expectation_of(expect)
-        async with parts.appender.memory.turn(self.key):
-            known = None if expected.is_any else await parts.appender.look(self.key)
-            place = await parts.log.place_of(self.key) if known is None else known.place
+        async with parts.appender.states.lock(self.key):
+            known = None if expected.is_any else await parts.appender.load(self.key)
+            place = await parts.log.partition_of(self.key) if known is None else known.topic_partition
             purge = Purge(origin=parts.writer.origin, version=parts.writer.version, expect=expected)
             record = await parts.log.write(self.key, place, purge)
             if known is None:
-                parts.appender.memory.put(self.key, Known(place, record.offset, None))
+                parts.appender.states.put(self.key, StateAtOffset(place, record.offset, None))
             else:
                 try:
-                    before = await parts.looker.state_at(self.key, known, end=record.offset)
+                    before = await parts.views.state_at(self.key, known, end=record.offset)
                 except ExactlogError as error:
                     raise outcome_unknown(record, error) from error
                 if not expected.holds(before):
@@ -231,8 +232,8 @@ class Journal:
 
     async def mark(self, mark_id: str) -> Place:
         """Write a mark, which changes nothing; whoever reads the topic knows the place again by its id."""
-        place = await self._parts.log.place_of(self.key)
-        return (await self._parts.looker.write_mark(self.key, place, mark_id)).place
+        place = await self._parts.log.partition_of(self.key)
+        return (await self._parts.views.write_mark(self.key, place, mark_id)).place
 
     async def snapshot(self, state: object, *, seq_nr: int | None = None, metadata: object = None) -> int:
         """Keep the state of the entity after one of its events; the answer is that event's number.
@@ -249,8 +250,8 @@ class Journal:
         """
         parts = self._parts
         payload = parts.codec.encode(state)
-        sight = await parts.looker.look(self.key)
-        found = sight.state
+        view = await parts.views.load(self.key)
+        found = view.state
         if found is None:
             raise JournalInputError(f"journal {self.key}: there is none to take a snapshot of")
         number = check_seq_nr(found.seq_nr if seq_nr is None else seq_nr)
@@ -259,7 +260,7 @@ class Journal:
         row = SnapshotRow(
             seq_nr=number,
             record_id=found.record_id,
-            place=_last_seen(sight.place.partition, sight.end),
+            place=_last_seen(view.topic_partition.partition, view.end),
             timestamp_ms=parts.clock.now_ms(),
             payload=payload,
             metadata=json_text_of(metadata),
@@ -275,7 +276,7 @@ class Journal:
             to_timestamp: taken at this time, in milliseconds since 1970, or before.
         """
         parts = self._parts
-        state = (await parts.looker.look(self.key)).state
+        state = (await parts.views.load(self.key)).state
         if state is None:
             return None
         to_seq_nr = state.seq_nr if to_seq is None else min(state.seq_nr, check_seq_nr(to_seq))

@@ -10,7 +10,7 @@ from exactlog.client.tasks import stop_task
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.model.clock import Clock
 from exactlog.journal.appending import Appender
-from exactlog.journal.blocking import WaitingJournals, open_waiting
+from exactlog.journal.blocking import BlockingJournals, open_blocking
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect, open_brokers
 from exactlog.journal.metrics import JournalMetrics
@@ -18,7 +18,7 @@ from exactlog.journal.open_journals import OpenJournals
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.head_cache import HeadCache
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import Looker
+from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
 from exactlog.journal.store_ports import JournalStore
@@ -78,16 +78,16 @@ class Journals(OpenJournals):
         ):
             waits_ms, written = settings.no_progress_ms, None if cache is None else cache.written
             actions = ActionLog(client, clock, no_progress_ms=waits_ms, metrics=metrics, written=written)
-            looker = Looker(actions, opened, settings, metrics, writer=writer, cache=cache)
-            reader = EventReader(looker, actions, opened, metrics)
+            views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache)
+            reader = EventReader(views, actions, opened, metrics)
             parts = Parts(
                 brokers=brokers,
                 client=client,
                 log=actions,
                 store=opened,
-                looker=looker,
+                views=views,
                 reader=reader,
-                appender=Appender(actions, looker, reader, settings, metrics, writer=writer, codec=codec),
+                appender=Appender(actions, views, reader, settings, metrics, writer=writer, codec=codec),
                 codec=codec,
                 clock=clock,
                 writer=writer,
@@ -107,7 +107,7 @@ class Journals(OpenJournals):
         writer: Writer = THIS_WRITER,
         clock: Clock | None = None,
         replicate: Collection[str] = (),
-    ) -> AbstractContextManager[WaitingJournals]:
+    ) -> AbstractContextManager[BlockingJournals]:
         """The twin for code that waits: `with Journals.open_sync(...) as journals`. Arguments are those of `open`."""
         opening = cls.open(
             log,
@@ -119,7 +119,7 @@ class Journals(OpenJournals):
             clock=clock,
             replicate=replicate,
         )
-        return open_waiting(opening)
+        return open_blocking(opening)
 
 
 @asynccontextmanager

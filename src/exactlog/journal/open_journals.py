@@ -47,7 +47,7 @@ class OpenJournals:
     def __init__(self, parts: Parts, metrics: JournalMetrics) -> None:
         self.metrics = metrics
         self.parts = parts
-        self._transactor = Transactor(parts.client, parts.looker, parts.appender, parts.clock, parts.settings)
+        self._transactor = Transactor(parts.client, parts.views, parts.appender, parts.clock, parts.settings)
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
         """The journal of a topic and an id."""
@@ -70,7 +70,7 @@ class OpenJournals:
         """
         transaction = JournalTransaction()
         yield transaction
-        await self._transactor.carry_out(transaction, transactional_id)
+        await self._transactor.execute(transaction, transactional_id)
 
     async def subscribe(
         self,

@@ -12,7 +12,7 @@ from exactlog.journal.event_record import Snapshot
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import Looker
+from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.typed_events import EventCodec
@@ -25,7 +25,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     client: Client
     log: ActionLog
     store: JournalStore
-    looker: Looker
+    views: ViewLoader
     reader: EventReader
     appender: Appender
     codec: EventCodec

@@ -31,8 +31,8 @@ async def purge_expired(parts: Parts, *, topics: Iterable[str] | None = None, to
     count = 0
     for topic in sorted(await parts.store.topics() if topics is None else topics):
         async for due in parts.store.due(topic, through=through):
-            place = await parts.log.place_of(due.key)
-            await parts.log.write(due.key, place, new_purge_of_due(due, writer=parts.writer))
+            topic_partition = await parts.log.partition_of(due.key)
+            await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer))
             _log.info("journal %s was due on %s: its purge is asked for", due.key, due.expire_on)
             count += 1
     return count

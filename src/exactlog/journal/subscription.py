@@ -10,7 +10,7 @@ from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.errors import HeadLost, JournalInputError
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
-from exactlog.core.journal.state import JournalState, taken_from
+from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.event_record import EventRecord, event_record_of
@@ -46,7 +46,7 @@ class Subscription:
     ) -> None:
         self._parts = parts
         self._topic = topic
-        self._place = TopicPartition(topic, 0)
+        self._topic_partition = TopicPartition(topic, 0)
         self._from_position = from_position
         self._types = tuple(types)
         self._tags = frozenset(tags)
@@ -80,13 +80,15 @@ class Subscription:
                 ) from error
 
     async def _records(self, client: Client, *, is_followed: bool) -> AsyncIterator[ActionRecord]:
-        ends = None if is_followed else {self._place: Offset(await self._parts.log.end(self._place))}
-        if ends is not None and ends[self._place] == _START:
+        ends = (
+            None if is_followed else {self._topic_partition: Offset(await self._parts.log.end(self._topic_partition))}
+        )
+        if ends is not None and ends[self._topic_partition] == _START:
             return
-        records = client.consume({self._place: _START}, ends=ends, isolation=IsolationLevel.READ_COMMITTED)
+        records = client.consume({self._topic_partition: _START}, ends=ends, isolation=IsolationLevel.READ_COMMITTED)
         async with closing(records):
             async for found in records:
-                action = decode_action(self._place, found.record)
+                action = decode_action(self._topic_partition, found.record)
                 if action is not None:
                     yield action
 
@@ -100,7 +102,7 @@ class Subscription:
         append = record.action
         if not isinstance(append, Append) or record.offset < self._from_position or not append.expect.holds(before):
             return []
-        first = taken_from(before)
+        first = next_free_seq_nr(before)
         return [
             SubscribedEvent(record.offset, record.key.id, event)
             for row in rows_of(record)

@@ -18,16 +18,16 @@ from msgspec import Struct
 from exactlog.client.ports import LATEST, Client, IsolationLevel
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import ActionRecord, Append
+from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
 from exactlog.core.journal.errors import Fenced, ForkedJournalError, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
-from exactlog.core.journal.judgement import Appended, NotAsExpected, Overtaken, judge_appends
 from exactlog.core.journal.keys import JournalKey, Place
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Appender, Draft
-from exactlog.journal.read.view import Known, Looker
+from exactlog.journal.read.view import StateAtOffset, ViewLoader
 from exactlog.journal.settings import JournalSettings
 
 _STABLE_PAUSE_S: Final = 0.005
@@ -58,25 +58,27 @@ class Transaction:
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Let a group of consumers have come so far, if the transaction is committed: the next offsets to read."""
-        self.offsets.setdefault(group, {}).update({place: Offset(offset) for place, offset in offsets.items()})
+        self.offsets.setdefault(group, {}).update(
+            {topic_partition: Offset(offset) for topic_partition, offset in offsets.items()}
+        )
 
 
 class _Numbered(Struct, frozen=True):
     """The appends to one journal, numbered behind what is known of it."""
 
     key: JournalKey
-    known: Known
+    known: StateAtOffset
     pending: tuple[PendingAppend, ...]
     appends: tuple[Append, ...]
 
 
-class _Judged(Struct, frozen=True):
+class _Validated(Struct, frozen=True):
     """The appends to one journal as they stand in the log, found good."""
 
     key: JournalKey
-    known: Known
+    known: StateAtOffset
     pending: tuple[PendingAppend, ...]
-    answers: tuple[Appended, ...]
+    results: tuple[Appended, ...]
 
 
 class _OvertakenError(Exception):
@@ -97,18 +99,18 @@ class Transactor:
     """Carries out transactions of one transactional id, one after the other."""
 
     def __init__(
-        self, client: Client, looker: Looker, appender: Appender, clock: Clock, settings: JournalSettings
+        self, client: Client, views: ViewLoader, appender: Appender, clock: Clock, settings: JournalSettings
     ) -> None:
         self._client = client
-        self._looker = looker
+        self._views = views
         self._appender = appender
         self._clock = clock
         self._settings = settings
         self._producers: dict[str, TransactionalProducer] = {}
-        self._turns: dict[str, asyncio.Lock] = {}
+        self._locks: dict[str, asyncio.Lock] = {}
         self._own_id = f"exactlog-journals-{uuid4()}"
 
-    async def carry_out(self, transaction: Transaction, transactional_id: str | None) -> None:
+    async def execute(self, transaction: Transaction, transactional_id: str | None) -> None:
         """Carry out all of it, or nothing.
 
         Raises:
@@ -121,10 +123,10 @@ class Transactor:
         if not transaction.appends and not transaction.offsets:
             return
         name = transactional_id or self._own_id
-        async with AsyncExitStack() as turns:
-            await turns.enter_async_context(self._turns.setdefault(name, asyncio.Lock()))
+        async with AsyncExitStack() as locks:
+            await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
             for key in sorted({pending.key for pending in transaction.appends}):
-                await turns.enter_async_context(self._appender.memory.turn(key))
+                await locks.enter_async_context(self._appender.states.lock(key))
             for attempt in range(self._settings.append_attempts_max):
                 try:
                     await self._attempt(transaction, name)
@@ -147,7 +149,7 @@ class Transactor:
         producer = await self._producer(name)
         await producer.begin()
         try:
-            judged = await self._write_and_judge(producer, numbered)
+            validated = await self._write_and_validate(producer, numbered)
             for group, offsets in transaction.offsets.items():
                 await producer.send_offsets(group, offsets)
         except _ConflictFoundError as found:
@@ -157,9 +159,9 @@ class Transactor:
             await self._end(name, is_committed=False)
             raise
         await self._end(name, is_committed=True)
-        for one in judged:
-            self._appender.memory.put(one.key, one.known)
-            for pending, appended in zip(one.pending, one.answers, strict=True):
+        for one in validated:
+            self._appender.states.put(one.key, one.known)
+            for pending, appended in zip(one.pending, one.results, strict=True):
                 pending.appended = appended
 
     async def _producer(self, name: str) -> TransactionalProducer:
@@ -188,7 +190,7 @@ class Transactor:
 
     async def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend]) -> _Numbered:
         """Behind a journal as it is now, one behind the other. Raises `Conflict` where one cannot be."""
-        known = await self._appender.look(key)
+        known = await self._appender.load(key)
         state, appends = known.state, []
         for one in pending:
             append = self._appender.numbered(key, one.draft, state)
@@ -197,55 +199,59 @@ class Transactor:
             state = JournalState(last)  # of a life that may begin with the one before: it has no id yet
         return _Numbered(key, known, tuple(pending), tuple(appends))
 
-    async def _write_and_judge(self, producer: TransactionalProducer, numbered: Sequence[_Numbered]) -> list[_Judged]:
+    async def _write_and_validate(
+        self, producer: TransactionalProducer, numbered: Sequence[_Numbered]
+    ) -> list[_Validated]:
         """One partition after the other, in the order that every transaction takes them in."""
-        judged: list[_Judged] = []
-        for place in sorted({one.known.place for one in numbered}):
-            here = [one for one in numbered if one.known.place == place]
+        validated: list[_Validated] = []
+        for topic_partition in sorted({one.known.topic_partition for one in numbered}):
+            in_partition = [one for one in numbered if one.known.topic_partition == topic_partition]
             now_ms = self._clock.now_ms()
-            actions = [(one.key, append) for one in here for append in one.appends]
+            actions = [(one.key, append) for one in in_partition for append in one.appends]
             records = [encode_action(key, append, timestamp_ms=now_ms) for key, append in actions]
-            produced = await producer.produce(place.topic, records, partition=place.partition)
+            produced = await producer.produce(topic_partition.topic, records, partition=topic_partition.partition)
             offsets = [one.offset for one in produced if one.offset is not None]
             first = offsets[0]
             if offsets != list(range(first, first + len(records))):
                 raise _OvertakenError  # others have written in between: who came first there cannot be told yet
-            await self._wait_until_stable(place, first)
-            for one in here:
+            await self._wait_until_stable(topic_partition, first)
+            for one in in_partition:
                 of_key, offsets = offsets[: len(one.appends)], offsets[len(one.appends) :]
-                judged.append(await self._judge(one, of_key, first=first, now_ms=now_ms))
-        return judged
+                validated.append(await self._validate(one, of_key, first=first, now_ms=now_ms))
+        return validated
 
-    async def _wait_until_stable(self, place: TopicPartition, offset: int) -> None:
+    async def _wait_until_stable(self, topic_partition: TopicPartition, offset: int) -> None:
         """Until every transaction that began before this offset has ended."""
-        give_up_at = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
+        deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
         while True:
-            listed = await self._client.list_offsets({place: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
-            if (listed[place].offset or 0) >= offset:
+            listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
+            if (listed[topic_partition].offset or 0) >= offset:
                 return
-            if asyncio.get_running_loop().time() > give_up_at:
+            if asyncio.get_running_loop().time() > deadline:
                 raise Retriable(
-                    f"{place}: a transaction of others has been open for {self._settings.no_progress_ms} ms",
+                    f"{topic_partition}: a transaction of others has been open for {self._settings.no_progress_ms} ms",
                     hint="`exactlog txn list` shows it; this one was aborted",
                 )
             await asyncio.sleep(_STABLE_PAUSE_S)
 
-    async def _judge(self, one: _Numbered, offsets: Sequence[Offset], *, first: int, now_ms: int) -> _Judged:
-        before = await self._looker.state_at(one.key, one.known, end=first)
-        place = one.known.place
+    async def _validate(self, one: _Numbered, offsets: Sequence[Offset], *, first: int, now_ms: int) -> _Validated:
+        before = await self._views.state_at(one.key, one.known, end=first)
+        topic_partition = one.known.topic_partition
         records = [
-            ActionRecord(one.key, Place(place.partition, offset), now_ms, append)
+            ActionRecord(one.key, Place(topic_partition.partition, offset), now_ms, append)
             for offset, append in zip(offsets, one.appends, strict=True)
         ]
-        answers, after = judge_appends(records, before)
+        results, after = append_outcomes(records, before)
         appended: list[Appended] = []
-        for pending, append, answer in zip(one.pending, one.appends, answers, strict=True):
-            match answer:
+        for pending, append, result in zip(one.pending, one.appends, results, strict=True):
+            match result:
                 case Appended():
-                    appended.append(answer)
-                case NotAsExpected() if append.expect != pending.draft.expect and pending.draft.expect.holds(before):
+                    appended.append(result)
+                case ExpectationFailed() if append.expect != pending.draft.expect and pending.draft.expect.holds(
+                    before
+                ):
                     raise _OvertakenError
-                case NotAsExpected():
+                case ExpectationFailed():
                     raise _ConflictFoundError(one.key, pending.draft, before)
                 case Overtaken(actual=actual):
                     raise ForkedJournalError(
@@ -253,7 +259,7 @@ class Transactor:
                         f"{append.range.first} on; nothing of the transaction counts",
                         hint="leave the numbers out, or say what is expected of the journal",
                     )
-        return _Judged(one.key, Known(place, offsets[-1], after), one.pending, tuple(appended))
+        return _Validated(one.key, StateAtOffset(topic_partition, offsets[-1], after), one.pending, tuple(appended))
 
 
 def _by_key(appends: Sequence[PendingAppend]) -> dict[JournalKey, list[PendingAppend]]:

@@ -89,20 +89,20 @@ def append(
 ) -> None:
     """Append the lines of standard input to a journal, each an event, all of them together."""
     expected = _expectation(expect)
-    said = None if metadata is None else _json(metadata.encode(), "--metadata")
+    parsed_metadata = None if metadata is None else _json(metadata.encode(), "--metadata")
 
     async def work(journals: Journals) -> Row:
         lines = [line async for chunk in read_line_chunks(sys.stdin.buffer) for line in chunk if line.strip()]
         events = [line.decode() if is_text else _json(line, "a line of the input") for line in lines]
-        told = await journals[topic, key_id].append(
+        appended = await journals[topic, key_id].append(
             [Envelope(event, frozenset(tags)) for event in events],
             expected,
             event_ids=event_ids,
-            metadata=said,
+            metadata=parsed_metadata,
             headers=dict(map(split_assignment, headers)),
             expire_after=expire_after,
         )
-        return {"seq_nr": told.seq_nr, "partition": told.partition, "offset": told.offset}
+        return {"seq_nr": appended.seq_nr, "partition": appended.partition, "offset": appended.offset}
 
     write_object(_run(settings, store, work), output=settings.output_of_list())
 
@@ -147,7 +147,7 @@ def delete(settings: Settings, /, *, topic: str, key_id: str, store: str, to: in
     """Delete the events of a journal up to a number."""
     _check_yes(yes=yes, what=f"the events of journal {topic}/{key_id} up to {to} are deleted")
     place = _run(settings, store, lambda journals: journals[topic, key_id].delete(to))
-    write_object(_place_row(place), output=settings.output_of_list())
+    write_object(_position_row(place), output=settings.output_of_list())
 
 
 @journal.command()
@@ -162,7 +162,7 @@ def purge(settings: Settings, /, *, topic: str, key_id: str, store: str, expect:
     _check_yes(yes=yes, what=f"all of journal {topic}/{key_id} is deleted")
     expected = _expectation(expect)
     place = _run(settings, store, lambda journals: journals[topic, key_id].purge(expect=expected))
-    write_object(_place_row(place), output=settings.output_of_list())
+    write_object(_position_row(place), output=settings.output_of_list())
 
 
 @journal.command()
@@ -304,20 +304,20 @@ def _shown(value: object) -> object:
     return encode_bytes(value) if isinstance(value, bytes) else value
 
 
-def _place_row(place: Place | None) -> Row:
+def _position_row(place: Place | None) -> Row:
     if place is None:
         return {"partition": None, "offset": None}
     return {"partition": place.partition, "offset": place.offset}
 
 
 def _lag_row(place: TopicPartition, pointer_offset: int | None, end: int) -> Row:
-    behind = end - 1 - (-1 if pointer_offset is None else pointer_offset)
+    lag_records = end - 1 - (-1 if pointer_offset is None else pointer_offset)
     return {
         "topic": place.topic,
         "partition": place.partition,
         "pointer": pointer_offset,
         "end": end,
-        "lag": max(0, behind),
+        "lag": max(0, lag_records),
     }
 
 

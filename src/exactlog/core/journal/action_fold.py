@@ -18,9 +18,11 @@ def apply_action(state: JournalState | None, record: ActionRecord) -> JournalSta
         case Append(expect=expect) | Delete(expect=expect) | Purge(expect=expect) if not expect.holds(state):
             return state
         case Append(range=numbers):
-            return states.append(state, first=numbers.first, last=numbers.last, record_id=life_begun_by(record))
+            return states.append(
+                state, first=numbers.first, last=numbers.last, record_id=incarnation_started_by(record)
+            )
         case Delete(to=to):
-            return states.delete(state, to=to, record_id=life_begun_by(record))
+            return states.delete(state, to=to, record_id=incarnation_started_by(record))
         case Purge():
             return None
 
@@ -32,6 +34,6 @@ def apply_actions(state: JournalState | None, records: Iterable[ActionRecord]) -
     return state
 
 
-def life_begun_by(record: ActionRecord) -> UUID:
+def incarnation_started_by(record: ActionRecord) -> UUID:
     """The id of the life of a journal that this action begins, if it does."""
     return record_id_of(TopicPartition(record.key.topic, record.place.partition), record.offset)

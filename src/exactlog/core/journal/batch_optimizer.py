@@ -27,7 +27,7 @@ class _Change(NamedTuple):
     action: Append | Delete | Purge
 
     @property
-    def is_free(self) -> bool:
+    def is_unconditional(self) -> bool:
         return self.action.expect.is_any
 
 
@@ -44,7 +44,7 @@ class _LaterDelete:
 def optimize_actions(records: Iterable[ActionRecord]) -> tuple[Batch, ...]:
     """The batches of these actions of one journal, which come in the order of the log."""
     changes = [_Change(record, record.action) for record in records if not isinstance(record.action, Mark)]
-    purges = [at for at, change in enumerate(changes) if isinstance(change.action, Purge) and change.is_free]
+    purges = [at for at, change in enumerate(changes) if isinstance(change.action, Purge) and change.is_unconditional]
     batches: list[Batch] = []
     if purges:
         before, changes = changes[: purges[-1] + 1], changes[purges[-1] + 1 :]
@@ -52,13 +52,13 @@ def optimize_actions(records: Iterable[ActionRecord]) -> tuple[Batch, ...]:
             (change.action.range.last for change in before if isinstance(change.action, Append)), default=0
         )
         batches.append(PurgeBatch(offset=before[-1].record.offset, dropped_to=dropped_to))
-    for is_free, section in groupby(changes, lambda change: change.is_free):
+    for is_unconditional, section in groupby(changes, lambda change: change.is_unconditional):
         section_changes = list(section)
-        batches.extend(_drawn_together(section_changes) if is_free else map(_alone, section_changes))
+        batches.extend(_merged(section_changes) if is_unconditional else map(_single, section_changes))
     return tuple(batches)
 
 
-def _alone(change: _Change) -> Batch:
+def _single(change: _Change) -> Batch:
     record, action = change
     match action:
         case Append():
@@ -69,26 +69,26 @@ def _alone(change: _Change) -> Batch:
             return PurgeBatch(offset=record.offset, expect=action.expect)
 
 
-def _drawn_together(section: Sequence[_Change]) -> Iterator[Batch]:
+def _merged(section: Sequence[_Change]) -> Iterator[Batch]:
     """The batches of appends and deletes that expect nothing. The first one remembers where the section begins."""
     first_offset = section[0].record.offset
     first_seq_nr = next((change.action.range.first for change in section if isinstance(change.action, Append)), 0)
-    for is_append, changes in groupby(_still_seen(section), lambda change: isinstance(change.action, Append)):
+    for is_append, changes in groupby(_effective(section), lambda change: isinstance(change.action, Append)):
         if is_append:
             yield _appends(list(changes), first_offset=first_offset, first_seq_nr=first_seq_nr)
         else:
             yield _deletes(list(changes), first_offset=first_offset)
 
 
-def _still_seen(section: Sequence[_Change]) -> list[_Change]:
+def _effective(section: Sequence[_Change]) -> list[_Change]:
     """What shows in the end; found from the newest to the oldest."""
-    seen: list[_Change] = []
+    effective: list[_Change] = []
     deletes: list[_LaterDelete] = []  # each reaches further than those behind it
     for change in reversed(section):
         if isinstance(change.action, Append):
             last = change.action.range.last
-            taken = next((delete for delete in deletes if delete.to >= last), None)
-            if taken is not None and taken.appended_to >= last:
+            covering = next((delete for delete in deletes if delete.to >= last), None)
+            if covering is not None and covering.appended_to >= last:
                 continue
             for delete in deletes:
                 delete.appended_to = max(delete.appended_to, last)
@@ -97,9 +97,9 @@ def _still_seen(section: Sequence[_Change]) -> list[_Change]:
             if deletes and deletes[-1].to >= to:
                 continue
             deletes.append(_LaterDelete(to))
-        seen.append(change)
-    seen.reverse()
-    return seen
+        effective.append(change)
+    effective.reverse()
+    return effective
 
 
 def _appends(changes: Sequence[_Change], *, first_offset: int, first_seq_nr: int) -> AppendBatch:

@@ -22,9 +22,9 @@ def payload_of(record: ActionRecord) -> AppendPayload:
         payload = decode_payload(append.payload_type, append.payload)
         _check(append, payload)
     except DecodeError as error:
-        place = f"{record.key.topic}-{record.place.partition} offset {record.offset}"
+        location = f"{record.key.topic}-{record.place.partition} offset {record.offset}"
         raise DecodeError(
-            f"{place}, journal {record.key.id}: {error}",
+            f"{location}, journal {record.key.id}: {error}",
             hint="the record is not as a journal writes it; whoever replicates the topic can be told to skip it",
         ) from None
     return payload
@@ -39,7 +39,7 @@ def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple
     append = record.action
     assert isinstance(append, Append)
     payload = payload or payload_of(record)
-    of_append = EventRow(
+    template = EventRow(
         event=payload.events[0],
         timestamp_ms=record.timestamp_ms,
         place=record.place,
@@ -50,7 +50,7 @@ def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple
     )
     event_ids = append.event_ids or (None,) * len(payload.events)
     return tuple(
-        replace(of_append, event=event, event_id=event_id)
+        replace(template, event=event, event_id=event_id)
         for event, event_id in zip(payload.events, event_ids, strict=True)
     )
 

@@ -125,7 +125,7 @@ class KnownState(Struct, frozen=True):
     changed_at: int
     purged_at: int | None = None
     begins_at: int | None = None
-    life_at: int | None = None
+    incarnation_at: int | None = None
     is_from_nothing: bool = False
     doubt_at: int | None = None
 
@@ -177,9 +177,9 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
         A life that began before the stretch has the id that its head row says: other programs draw it at random.
         """
         if self.known is None:
-            return _follow(before, self.steps, self.topic_partition).state
-        state, life_at = self.known.state, self.known.life_at
-        if state is not None and before is not None and life_at is not None and life_at < self.start:
+            return _fold(before, self.steps, self.topic_partition).state
+        state, incarnation_at = self.known.state, self.known.incarnation_at
+        if state is not None and before is not None and incarnation_at is not None and incarnation_at < self.start:
             return replace(state, record_id=before.record_id)
         return state
 
@@ -192,7 +192,7 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
         """
         if self.known is not None:
             return self.known.doubt_at
-        return None if before is not None else _follow(None, self.steps, self.topic_partition).doubt_at
+        return None if before is not None else _fold(None, self.steps, self.topic_partition).doubt_at
 
     def since(self, offset: int) -> "HeadSummary | None":
         """What is to be applied to a state that holds every action up to `offset`, and none behind it.
@@ -227,14 +227,14 @@ def settle(summary: HeadSummary, before: JournalState | None) -> HeadSummary:
     """
     if summary.known is not None:
         return summary
-    followed = _follow(before, summary.steps, summary.topic_partition)
+    folded = _fold(before, summary.steps, summary.topic_partition)
     known = KnownState(
-        followed.state,
+        folded.state,
         changed_at=summary.start - 1 if summary.last_offset is None else summary.last_offset,
         begins_at=summary.begins_at,
-        life_at=followed.life_at,
+        incarnation_at=folded.incarnation_at,
         is_from_nothing=before is None,
-        doubt_at=followed.doubt_at if before is None else None,
+        doubt_at=folded.doubt_at if before is None else None,
     )
     return replace(summary, steps=(), known=known)
 
@@ -250,9 +250,9 @@ def join(earlier: HeadSummary, later: HeadSummary) -> HeadSummary:
     if earlier.end != later.start:
         return _containing(earlier, later)
     if later.known is not None:
-        return replace(later, start=earlier.start, known=_told_later(earlier, later, later.known))
+        return replace(later, start=earlier.start, known=_combine_known(earlier, later, later.known))
     if earlier.known is not None:
-        return replace(earlier, end=later.end, known=_go_on(earlier.known, later))
+        return replace(earlier, end=later.end, known=_advance(earlier.known, later))
     return replace(earlier, end=later.end, steps=_concatenated(earlier.steps, later.steps))
 
 
@@ -261,8 +261,8 @@ def _containing(one: HeadSummary, other: HeadSummary) -> HeadSummary:
     for outer, inner in ((one, other), (other, one)):
         if outer.start <= inner.start and inner.end <= outer.end:
             return outer
-    stretches = f"{one.start} to {one.end} and {other.start} to {other.end}"
-    raise InvariantError(f"{one.topic_partition}: the stretches {stretches} do not follow each other")
+    ranges = f"{one.start} to {one.end} and {other.start} to {other.end}"
+    raise InvariantError(f"{one.topic_partition}: the stretches {ranges} do not follow each other")
 
 
 def add_action(summary: HeadSummary, record: ActionRecord) -> HeadSummary:
@@ -272,8 +272,8 @@ def add_action(summary: HeadSummary, record: ActionRecord) -> HeadSummary:
     """
     if record.offset < summary.end:
         return summary
-    stretch = HeadSummary(topic_partition=summary.topic_partition, start=summary.end, end=record.offset + 1)
-    return join(summary, _with_action(stretch, record))
+    span = HeadSummary(topic_partition=summary.topic_partition, start=summary.end, end=record.offset + 1)
+    return join(summary, _with_action(span, record))
 
 
 def summarize(topic_partition: TopicPartition, records: Iterable[ActionRecord], *, start: int, end: int) -> HeadSummary:
@@ -285,17 +285,17 @@ def summarize(topic_partition: TopicPartition, records: Iterable[ActionRecord], 
     return replace(summary, end=max(summary.end, end))
 
 
-def _with_action(stretch: HeadSummary, record: ActionRecord) -> HeadSummary:
+def _with_action(span: HeadSummary, record: ActionRecord) -> HeadSummary:
     """The stretch, with the action that it ends with."""
     offset, action = record.offset, record.action
     if isinstance(action, Mark):
-        return stretch
+        return span
     run = _run_of(action, offset)
     if not action.expect.is_any:
-        return replace(stretch, steps=(Conditional(offset, action.expect, run),))
+        return replace(span, steps=(Conditional(offset, action.expect, run),))
     if run is None:
-        return replace(stretch, known=KnownState(None, changed_at=offset, purged_at=offset))
-    return replace(stretch, steps=(run,))
+        return replace(span, known=KnownState(None, changed_at=offset, purged_at=offset))
+    return replace(span, steps=(run,))
 
 
 def _run_of(action: Append | Delete | Purge, offset: int) -> Run | None:
@@ -314,7 +314,7 @@ def _run_of(action: Append | Delete | Purge, offset: int) -> Run | None:
             return None
 
 
-def _told_later(earlier: HeadSummary, later: HeadSummary, known: KnownState) -> KnownState:
+def _combine_known(earlier: HeadSummary, later: HeadSummary, known: KnownState) -> KnownState:
     """What is known of the later stretch holds at the end of both; unless it begins with a purge, both have actions."""
     if known.purged_at is not None:
         return known
@@ -327,31 +327,31 @@ def _told_later(earlier: HeadSummary, later: HeadSummary, known: KnownState) -> 
     )
 
 
-def _go_on(known: KnownState, later: HeadSummary) -> KnownState:
+def _advance(known: KnownState, later: HeadSummary) -> KnownState:
     if not later.steps:
         return known
-    followed = _follow(known.state, later.steps, later.topic_partition)
+    folded = _fold(known.state, later.steps, later.topic_partition)
     return replace(
         known,
-        state=followed.state,
+        state=folded.state,
         changed_at=later.steps[-1].last_offset,
         begins_at=later.steps[0].first_offset if known.begins_at is None else known.begins_at,
-        life_at=known.life_at if followed.life_at is None else followed.life_at,
-        doubt_at=followed.doubt_at if known.is_from_nothing and known.doubt_at is None else known.doubt_at,
+        incarnation_at=known.incarnation_at if folded.incarnation_at is None else folded.incarnation_at,
+        doubt_at=folded.doubt_at if known.is_from_nothing and known.doubt_at is None else known.doubt_at,
     )
 
 
-class _Followed(NamedTuple):
+class _Folded(NamedTuple):
     """Where steps lead; the offset at which a life began on the way, and that of a doubtful purge."""
 
     state: JournalState | None
-    life_at: int | None = None
+    incarnation_at: int | None = None
     doubt_at: int | None = None
 
 
-def _follow(before: JournalState | None, steps: Iterable[SummaryStep], topic_partition: TopicPartition) -> _Followed:
+def _fold(before: JournalState | None, steps: Iterable[SummaryStep], topic_partition: TopicPartition) -> _Folded:
     """One step after the other. Doubtful is a purge of a life other than the one found."""
-    state, life_at, doubt_at = before, None, None
+    state, incarnation_at, doubt_at = before, None, None
     for step in steps:
         if doubt_at is None and state is not None and isinstance(step, Conditional) and step.run is None:
             is_of_another = step.expect.record_id not in {None, state.record_id}
@@ -359,8 +359,8 @@ def _follow(before: JournalState | None, steps: Iterable[SummaryStep], topic_par
         was_none = state is None
         state = step.apply(state, topic_partition)
         if was_none and state is not None:
-            life_at = step.first_offset
-    return _Followed(state, life_at, doubt_at)
+            incarnation_at = step.first_offset
+    return _Folded(state, incarnation_at, doubt_at)
 
 
 def _concatenated(earlier: Sequence[SummaryStep], later: Sequence[SummaryStep]) -> tuple[SummaryStep, ...]:

@@ -31,7 +31,7 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.journal.event_rows import payload_of, rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.expiry import Expiry, expiry_of
-from exactlog.core.journal.key_plan import Fork, KeyPlan, Terms
+from exactlog.core.journal.key_plan import Fork, KeyPlan, PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MIN, Place, SeqNr, SeqRange, record_id_of
 from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, HeadRow, PutHead, Step, WriteRows
 from exactlog.core.model.ids import Offset
@@ -40,43 +40,43 @@ ROWS_PER_STEP_MAX: Final = 10_000
 """Of one `WriteRows`: a store has so many in hand at a time, however long a poll was."""
 
 
-def plan_batches(head: HeadRow | None, batches: Sequence[Batch], terms: Terms) -> KeyPlan:
+def plan_batches(head: HeadRow | None, batches: Sequence[Batch], context: PlanContext) -> KeyPlan:
     """What these batches of one journal, in the order of the log, make of its head row.
 
     Raises:
         DecodeError: an append that counts cannot be read, or is not what its header says; the place is named.
         Repartitioned: the head row is of another partition than the batches: offsets say nothing then.
     """
-    if head is not None and head.place.partition != terms.topic_partition.partition:
+    if head is not None and head.place.partition != context.topic_partition.partition:
         raise Repartitioned(
-            f"a journal that was in partition {head.place.partition} has actions in {terms.topic_partition}",
+            f"a journal that was in partition {head.place.partition} has actions in {context.topic_partition}",
             hint="the number of partitions was changed: copy the topic into one of the new number",
         )
-    draft = _Draft(head, terms)
+    builder = _PlanBuilder(head, context)
     for batch in batches:
-        draft.apply(batch)
-    return draft.plan()
+        builder.apply(batch)
+    return builder.plan()
 
 
-class _Draft:
+class _PlanBuilder:
     """A plan in the making: the head row as it would be, and the steps to there.
 
     Appends are gathered: rows of all that follow each other, then one head. `_head` is ahead of the steps meanwhile.
     """
 
-    def __init__(self, head: HeadRow | None, terms: Terms) -> None:
+    def __init__(self, head: HeadRow | None, context: PlanContext) -> None:
         self._head = head
-        self._terms = terms
+        self._context = context
         self._rows: list[EventRow] = []
         self._has_head_to_put = False
         self._steps: list[Step] = []
         self._forks: list[Fork] = []
-        self._refused: list[int] = []
+        self._rejected: list[int] = []
 
     def plan(self) -> KeyPlan:
-        self._put_what_was_gathered()
+        self._flush()
         return KeyPlan(
-            steps=tuple(self._steps), head=self._head, forks=tuple(self._forks), refused=tuple(self._refused)
+            steps=tuple(self._steps), head=self._head, forks=tuple(self._forks), refused=tuple(self._rejected)
         )
 
     def apply(self, batch: Batch) -> None:
@@ -85,7 +85,7 @@ class _Draft:
         if batch.offset <= applied_to and not is_repeated_purge:
             return
         if not batch.expect.holds(self._state):
-            self._refused.append(batch.offset)
+            self._rejected.append(batch.offset)
             return
         match batch:
             case AppendBatch():
@@ -106,13 +106,13 @@ class _Draft:
         assert isinstance(append, Append)
         state = self._state
         payload = payload_of(record)
-        taken_from = states.taken_from(state)
-        if append.range.first < taken_from:
-            self._forks.append(Fork(record.offset, append.range, taken_from - 1))
+        next_free_seq_nr = states.next_free_seq_nr(state)
+        if append.range.first < next_free_seq_nr:
+            self._forks.append(Fork(record.offset, append.range, next_free_seq_nr - 1))
         first = min(append.range.first, batch.first_seq_nr)  # what need not be written began the journal all the same
-        record_id = record_id_of(self._terms.topic_partition, batch.first_offset)
+        record_id = record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.append(state, first=first, last=append.range.last, record_id=record_id)
-        rows = (row for row in rows_of(record, payload) if row.seq_nr >= taken_from)
+        rows = (row for row in rows_of(record, payload) if row.seq_nr >= next_free_seq_nr)
         self._rows.extend(replace(row, record_id=after.record_id) for row in rows)
         expiry = expiry_of(payload.expire_after, timestamp_ms=record.timestamp_ms)
         self._move_head(after, record.offset, origin=append.origin, expiry=expiry)
@@ -120,16 +120,16 @@ class _Draft:
     def _delete(self, batch: DeleteBatch) -> None:
         """Rows first: a head that says more is deleted than is would never be set right."""
         state = self._state
-        record_id = record_id_of(self._terms.topic_partition, batch.first_offset)
+        record_id = record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.delete(state, to=batch.to, record_id=record_id)
-        self._put_what_was_gathered()
+        self._flush()
         if state is not None and not after.is_reset and after.delete_to > state.delete_to:
             self._drop_rows(state.delete_to + 1, after.delete_to)
         expiry = None if self._head is None else self._head.expiry
         self._move_head(after, batch.offset, origin=batch.origin, expiry=expiry)
 
     def _purge(self, batch: PurgeBatch) -> None:
-        self._put_what_was_gathered()
+        self._flush()
         rows_from, rows_to = int(SEQ_NR_MIN), batch.dropped_to
         if self._head is not None:
             rows_from, rows_to = self._head.state.delete_to + 1, max(self._head.rows_to, batch.dropped_to)
@@ -138,7 +138,7 @@ class _Draft:
         if rows_from <= rows_to:
             self._drop_rows(rows_from, rows_to)
         if self._head is not None or batch.dropped_to:
-            place = Place(self._terms.topic_partition.partition, Offset(batch.offset))
+            place = Place(self._context.topic_partition.partition, Offset(batch.offset))
             self._steps.append(DropSnapshots(place))
         if self._head is not None:
             self._steps.append(DropHead())
@@ -147,9 +147,9 @@ class _Draft:
     # --- the head, and what goes before it ----------------------------------------------------------------------------
 
     def _move_head(self, state: states.JournalState, offset: int, *, origin: str | None, expiry: Expiry | None) -> None:
-        head, now_ms = self._head, self._terms.now_ms
+        head, now_ms = self._head, self._context.now_ms
         self._head = HeadRow(
-            place=Place(self._terms.topic_partition.partition, Offset(offset)),
+            place=Place(self._context.topic_partition.partition, Offset(offset)),
             segment_size=self._segment_size,
             seq_nr=state.seq_nr,
             delete_to=state.delete_to or None,
@@ -162,7 +162,7 @@ class _Draft:
         )
         self._has_head_to_put = True
 
-    def _put_what_was_gathered(self) -> None:
+    def _flush(self) -> None:
         for start in range(0, len(self._rows), ROWS_PER_STEP_MAX):
             rows = tuple(self._rows[start : start + ROWS_PER_STEP_MAX])
             self._steps.append(WriteRows(rows, self._segment_size))
@@ -177,4 +177,4 @@ class _Draft:
 
     @property
     def _segment_size(self) -> int:
-        return self._terms.segment_size if self._head is None else self._head.segment_size
+        return self._context.segment_size if self._head is None else self._head.segment_size

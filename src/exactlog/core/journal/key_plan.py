@@ -7,7 +7,7 @@ from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT, HeadRow, Step
 from exactlog.core.model.ids import TopicPartition
 
 
-class Terms(Struct, frozen=True, kw_only=True):
+class PlanContext(Struct, frozen=True, kw_only=True):
     """Under which batches are applied.
 
     Attributes:
@@ -19,6 +19,10 @@ class Terms(Struct, frozen=True, kw_only=True):
     topic_partition: TopicPartition
     now_ms: int
     segment_size: int = SEGMENT_SIZE_DEFAULT
+
+
+Terms = PlanContext
+"""Former name, which third-party stores may import."""
 
 
 class Fork(Struct, frozen=True):

@@ -26,7 +26,7 @@ STEPS_MAX: Final = 10_000
 STEPS_PER_JOURNAL_MAX: Final = 256
 """Actions with expectations that wait for the state before them; each costs what it costs to copy the list."""
 _NONE: Final = -1
-DROPPED_SHARE: Final = 0.1
+EVICTED_FRACTION: Final = 0.1
 """Of the steps, when there are too many: dropping one at a time would be dropping all the time."""
 
 
@@ -80,7 +80,7 @@ class PartitionCache:
         *,
         start: int,
         steps_max: int = STEPS_MAX,
-        dropped_share: float = DROPPED_SHARE,
+        evicted_fraction: float = EVICTED_FRACTION,
     ) -> None:
         """An empty cache. `start` is the offset that will be read first: what is before it must be replicated."""
         self._topic_partition = topic_partition
@@ -89,7 +89,7 @@ class PartitionCache:
         self._pointer = start - 1
         self._known_from = start
         self._steps_max = steps_max
-        self._dropped_share = dropped_share
+        self._evicted_fraction = evicted_fraction
         self._steps = 0
         self._entries: dict[str, _Entry] = {}  # in the order of their last actions
         self._touched: dict[str, tuple[int, int]] = {}  # likewise: offsets of the last action, and of the one before
@@ -125,8 +125,8 @@ class PartitionCache:
         """A record of this journal that no action can be read from: until it is replicated the cache cannot tell."""
         if offset < self.end:
             return 0
-        self._take(key_id)
-        self._keep(key_id, self._marked("unreadable", offset))
+        self._remove_entry(key_id)
+        self._put_entry(key_id, self._marked("unreadable", offset))
         return self._move_end(offset + 1)
 
     def remove(self, pointer: int) -> int:
@@ -139,7 +139,7 @@ class PartitionCache:
             key_id, entry = next(iter(self._entries.items()))
             if entry.last_offset > pointer:
                 break
-            self._take(key_id)
+            self._remove_entry(key_id)
         return moved
 
     def get(self, key_id: str, *, end: int) -> CacheAnswer:
@@ -177,31 +177,31 @@ class PartitionCache:
 
     def _add(self, record: ActionRecord) -> None:
         key_id, offset = record.key.id, record.offset
-        entry = self._take(key_id)
+        entry = self._remove_entry(key_id)
         if entry is None:
             entry = _Entry(empty_summary(self._topic_partition, self.start, offset))
         if entry.reason is None:
             entry.summary = add_action(entry.summary, record)
             is_too_long = entry.summary.size > STEPS_PER_JOURNAL_MAX
-            self._keep(key_id, self._marked("undecided", offset) if is_too_long else entry)
+            self._put_entry(key_id, self._marked("undecided", offset) if is_too_long else entry)
         else:
-            self._keep(key_id, self._marked(entry.reason, offset))
+            self._put_entry(key_id, self._marked(entry.reason, offset))
 
     def _marked(self, reason: str, offset: int) -> _Entry:
         return _Entry(empty_summary(self._topic_partition, offset, offset + 1), reason)
 
-    def _take(self, key_id: str) -> _Entry | None:
+    def _remove_entry(self, key_id: str) -> _Entry | None:
         entry = self._entries.pop(key_id, None)
         self._steps -= 0 if entry is None else entry.size
         return entry
 
-    def _keep(self, key_id: str, entry: _Entry) -> None:
+    def _put_entry(self, key_id: str, entry: _Entry) -> None:
         """As the newest one."""
         self._touch(key_id, entry.last_offset)
         self._entries[key_id] = entry
         self._steps += entry.size
         if self._steps > self._steps_max:
-            self._drop_oldest()
+            self._evict_oldest()
 
     def _touch(self, key_id: str, offset: int) -> None:
         last, _ = self._touched.pop(key_id, (_NONE, _NONE))
@@ -210,11 +210,11 @@ class PartitionCache:
             last, _ = self._touched.pop(next(iter(self._touched)))
             self._touched_from = max(self._touched_from, last + 1)
 
-    def _drop_oldest(self) -> None:
-        steps_left = int(self._steps_max * (1 - self._dropped_share))
+    def _evict_oldest(self) -> None:
+        steps_left = int(self._steps_max * (1 - self._evicted_fraction))
         while self._steps > steps_left and len(self._entries) > 1:
             key_id = next(iter(self._entries))
-            dropped = self._take(key_id)
+            dropped = self._remove_entry(key_id)
             assert dropped is not None
             self._known_from = max(self._known_from, dropped.last_offset + 1)
 

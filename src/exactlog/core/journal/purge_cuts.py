@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from exactlog.core.journal.actions import ActionRecord, Mark, Purge
 
 
-def is_on_terms(record: ActionRecord) -> bool:
+def is_conditional_purge(record: ActionRecord) -> bool:
     """Whether an action is a purge with an expectation."""
     return isinstance(record.action, Purge) and not record.action.expect.is_any
 
@@ -24,14 +24,14 @@ def cut_at_purges(records: Iterable[ActionRecord]) -> tuple[tuple[ActionRecord, 
 
     In a stretch a purge with an expectation is the first action of its journal. Most polls are one stretch.
     """
-    stretches: list[list[ActionRecord]] = [[]]
+    groups: list[list[ActionRecord]] = [[]]
     changed: set[str] = set()
     for record in records:
         if isinstance(record.action, Mark):
             continue
-        if is_on_terms(record) and record.key.id in changed:
-            stretches.append([])
+        if is_conditional_purge(record) and record.key.id in changed:
+            groups.append([])
             changed.clear()
-        stretches[-1].append(record)
+        groups[-1].append(record)
         changed.add(record.key.id)
-    return tuple(tuple(stretch) for stretch in stretches if stretch)
+    return tuple(tuple(group) for group in groups if group)

@@ -2,9 +2,9 @@
 
 The order of questions, each answered by a function here:
 
-1. `needed_stretch`: after the mark of this read is in the log (or its end offset was asked for) and the store has told
+1. `unreplicated_range`: after the mark of this read is in the log and the store has told
    its pointer: which stretch of the log is not replicated? None: the store alone is enough.
-2. `held_offset`: after the store has given the head row: up to which offset does that row hold all actions?
+2. `stored_offset`: after the store has given the head row: up to which offset does that row hold all actions?
 3. `plan_read`: after the stretch has been summarized (by a cache, or by reading it once): which events come from the
    store, which from the log? There is no plan without a summary, so nothing is streamed before the deletes in the head
    are known.
@@ -45,17 +45,20 @@ class ReadPath(Enum):
     STORE_THEN_LOG = "store_then_log"
 
 
-class Stretch(Struct, frozen=True):
+class OffsetRange(Struct, frozen=True):
     """Offsets of a partition, `end` not included."""
 
     start: int
     end: int
 
 
+Stretch = OffsetRange
+
+
 class LogPart(Struct, frozen=True, kw_only=True):
     """Which stretch of the log to stream, and the state of the journal before it."""
 
-    stretch: Stretch
+    offsets: OffsetRange
     before: JournalState | None
 
 
@@ -97,7 +100,9 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
         return None if is_complete else self.log
 
 
-def needed_stretch(topic_partition: TopicPartition, *, pointer: int | None, end: int, log_start: int) -> Stretch | None:
+def unreplicated_range(
+    topic_partition: TopicPartition, *, pointer: int | None, end: int, log_start: int
+) -> OffsetRange | None:
     """The stretch of the log that a read needs; None: the store has everything before `end`.
 
     Args:
@@ -117,10 +122,10 @@ def needed_stretch(topic_partition: TopicPartition, *, pointer: int | None, end:
             f"{topic_partition}: offsets {start} to {log_start - 1} are neither replicated nor in the log any more",
             hint="look for their events in a copy; then move the pointer of the store to go on without them",
         )
-    return Stretch(start, end)
+    return OffsetRange(start, end)
 
 
-def held_offset(topic_partition: TopicPartition, *, pointer: int | None, head: HeadRow | None) -> int:
+def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head: HeadRow | None) -> int:
     """The offset up to which a head row holds every action of its journal, and behind which it holds none.
 
     The pointer was told before the head row was. A replicator may have gone on since, but writes the heads of a poll
@@ -147,7 +152,7 @@ def plan_read(key: JournalKey, wanted: SeqRange, *, head: HeadRow | None, summar
         key: the journal.
         wanted: the numbers that are asked for.
         head: its head row; None: there is none.
-        summary: of the stretch behind `held_offset`, up to the end of the read (`HeadSummary.since`).
+        summary: of the stretch behind `stored_offset`, up to the end of the read (`HeadSummary.since`).
 
     Raises:
         Retriable: the store is about to carry out a purge on terms; a moment later it can be told.
@@ -184,7 +189,7 @@ def _log_part(summary: HeadSummary, before: JournalState | None) -> LogPart:
     is_purged = known is not None and known.purged_at is not None and known.purged_at >= summary.start
     begins_at = summary.begins_at
     start = summary.start if begins_at is None else max(summary.start, begins_at)
-    return LogPart(stretch=Stretch(start, summary.end), before=None if is_purged else before)
+    return LogPart(offsets=OffsetRange(start, summary.end), before=None if is_purged else before)
 
 
 class LogReader:
@@ -197,17 +202,17 @@ class LogReader:
         """Reading `part` of a plan; numbers below `next_seq_nr` have been told."""
         assert plan.state is not None
         assert plan.wanted is not None
-        self._life = plan.state.record_id
+        self._incarnation = plan.state.record_id
         self._wanted = plan.wanted
-        self._stretch = part.stretch
+        self._offsets = part.offsets
         self._state = part.before
-        self._offset = part.stretch.start - 1
+        self._offset = part.offsets.start - 1
         self._next_seq_nr = max(next_seq_nr, plan.wanted.first)
 
     @property
     def is_done(self) -> bool:
         """Whether the last event that is wanted was told, or the stretch is over."""
-        return self._next_seq_nr > self._wanted.last or self._offset + 1 >= self._stretch.end
+        return self._next_seq_nr > self._wanted.last or self._offset + 1 >= self._offsets.end
 
     def take(self, record: ActionRecord) -> Iterator[EventRow]:
         """The events that an action adds, ascending.
@@ -215,7 +220,7 @@ class LogReader:
         Raises:
             DecodeError: the action adds some, and they cannot be read.
         """
-        if not self._offset < record.offset < self._stretch.end:
+        if not self._offset < record.offset < self._offsets.end:
             return
         self._offset = record.offset
         before = self._state
@@ -224,10 +229,10 @@ class LogReader:
         if not isinstance(append, Append) or self._state is before or self._state is None:
             return
         is_wanted = self._next_seq_nr <= append.range.last and append.range.first <= self._wanted.last
-        if self._state.record_id != self._life or not is_wanted:
+        if self._state.record_id != self._incarnation or not is_wanted:
             return
-        taken_from = max(states.taken_from(before), self._next_seq_nr)
+        next_free_seq_nr = max(states.next_free_seq_nr(before), self._next_seq_nr)
         for row in rows_of(record):
-            if taken_from <= row.seq_nr <= self._wanted.last:
+            if next_free_seq_nr <= row.seq_nr <= self._wanted.last:
                 self._next_seq_nr = row.seq_nr + 1
-                yield replace(row, record_id=self._life)
+                yield replace(row, record_id=self._incarnation)

@@ -55,6 +55,6 @@ def delete(state: JournalState | None, *, to: int, record_id: UUID) -> JournalSt
     return replace(state, delete_to=max(state.delete_to, min(to, state.seq_nr)))
 
 
-def taken_from(state: JournalState | None) -> int:
+def next_free_seq_nr(state: JournalState | None) -> int:
     """The lowest number that the next event may have."""
     return 1 if state is None or state.is_reset else state.seq_nr + 1

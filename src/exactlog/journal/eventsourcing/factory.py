@@ -10,7 +10,7 @@ from eventsourcing.persistence import (
 )
 from eventsourcing.utils import Environment, EnvType, resolve_topic, strtobool
 
-from exactlog.journal.eventsourcing.open_logs import LogShare, TopicUse
+from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.eventsourcing.recorded_topic import EVENTS, RecordedTopic
 from exactlog.journal.eventsourcing.recorders import (
@@ -57,7 +57,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
                 f"the environment does not say where the log is: set {keys}, to kafka://HOST:PORT for example"
             )
         self._url = url
-        self._share: LogShare | None = None
+        self._log_reference: LogReference | None = None
 
     def aggregate_recorder(self, purpose: str = EVENTS) -> AggregateRecorder:
         """A recorder of aggregates alone; "snapshots" are kept apart from "events"."""
@@ -87,25 +87,25 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
 
     def close(self) -> None:
         """Give back the log. Recorders that were made here cannot be used any more."""
-        if self._share is not None:
-            self._share.close()
-            self._share = None
+        if self._log_reference is not None:
+            self._log_reference.close()
+            self._log_reference = None
 
     def _recorded(self) -> RecordedTopic:
-        if self._share is None:
-            self._share = LogShare(self._url, self.env.get(self.EXACTLOG_STORE_URL, "memory:"))
+        if self._log_reference is None:
+            self._log_reference = LogReference(self._url, self.env.get(self.EXACTLOG_STORE_URL, "memory:"))
         topic = self.env.get(self.EXACTLOG_TOPIC) or self.env.name.lower() or _TOPIC_WITHOUT_NAME
         transactional_id = self.env.get(self.EXACTLOG_TRANSACTIONAL_ID) or None
         with persistence_errors():
-            is_alone = isinstance(log_place(self._url, what="the log of recorders"), InDirectory)
-        if transactional_id is None and is_alone:  # nobody else can have the directory
+            is_embedded = isinstance(log_place(self._url, what="the log of recorders"), InDirectory)
+        if transactional_id is None and is_embedded:  # nobody else can have the directory
             transactional_id = f"exactlog-recorders-{topic}"
         use = TopicUse(
             is_created=strtobool(self.env.get(self.CREATE_TABLE, "yes")),
             is_replicated=strtobool(self.env.get(self.EXACTLOG_REPLICATE, "yes")),
             transactional_id=transactional_id,
         )
-        return RecordedTopic(self._share, topic, use)
+        return RecordedTopic(self._log_reference, topic, use)
 
 
 def _checked(given: type[T], wanted: type[T]) -> type[T]:

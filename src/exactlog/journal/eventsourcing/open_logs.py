@@ -28,7 +28,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.journal.blocking import WaitingJournals
+from exactlog.journal.blocking import BlockingJournals
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import Connect
@@ -42,8 +42,8 @@ _log = logging.getLogger(__name__)
 # All of an application goes through one sequence: whoever comes second there tries again, however many there are.
 _SETTINGS: Final = JournalSettings(barrier=ReadBarrier.END_OFFSET, append_attempts_max=100)
 _THREAD_NAME: Final = "exactlog-recorders"
-_FOLLOW_AGAIN_S: Final = 0.2
-_GOODBYE_S: Final = 3.0
+_RETRY_PAUSE_S: Final = 0.2
+_STOP_TIMEOUT_S: Final = 3.0
 """For a replicator that leaves its group: where the brokers are gone it would try for the deadline of its client."""
 
 _KEPT_FOR_EVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
@@ -74,7 +74,7 @@ class OpenLog:
 
     def __init__(self, url: str, store_url: str, *, group_prefix: str) -> None:
         self._group_prefix = group_prefix
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._topics: dict[str, TopicUse] = {}
         self._background = _Background()
         self._loop = BlockingLoop(_THREAD_NAME, closed=closed_error)
@@ -85,13 +85,13 @@ class OpenLog:
             opening.callback(self._stop_background)
             self._closing = opening.pop_all()
         self._parts = journals.parts
-        self.journals = WaitingJournals(journals, self._loop)
+        self.journals = BlockingJournals(journals, self._loop)
 
     def use_topic(self, topic: str, use: TopicUse) -> None:
         """Make a topic ready, the first time that it is used so."""
-        with self._turn:
+        with self._lock:
             if self._topics.get(topic) != use:
-                self._loop.wait(self._make_ready(topic, use, self._topics.get(topic)))
+                self._loop.wait(self._prepare_topic(topic, use, self._topics.get(topic)))
                 self._topics[topic] = use
 
     def call_on_commits(self, topic: str, key_id: str, call: Callable[[], None]) -> Callable[[], None]:
@@ -117,7 +117,7 @@ class OpenLog:
     def _stop_background(self) -> None:
         self._loop.wait(self._background.stop_all())
 
-    async def _make_ready(self, topic: str, use: TopicUse, before: TopicUse | None) -> None:
+    async def _prepare_topic(self, topic: str, use: TopicUse, before: TopicUse | None) -> None:
         parts = self._parts
         if use.is_created:
             await _create(parts.client, topic)
@@ -146,7 +146,7 @@ class _Background:
         for task in tasks:
             task.cancel()
         if tasks:
-            await asyncio.wait(tasks, timeout=_GOODBYE_S)
+            await asyncio.wait(tasks, timeout=_STOP_TIMEOUT_S)
 
     async def stop_all(self) -> None:
         await self.stop(*self._tasks)
@@ -173,18 +173,18 @@ async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Call
         try:
             async with brokers() as client:  # of its own: it waits for records all the time
                 count = await client.partition_count(topic)
-                place = TopicPartition(topic, partition_of_key(key_id.encode(), partition_count=count))
-                listed = await client.list_offsets({place: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
-                start = listed[place].offset
+                topic_partition = TopicPartition(topic, partition_of_key(key_id.encode(), partition_count=count))
+                listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
+                start = listed[topic_partition].offset
                 assert start is not None, "a partition has an end"
                 call()
-                records = client.consume({place: start}, isolation=IsolationLevel.READ_COMMITTED)
+                records = client.consume({topic_partition: start}, isolation=IsolationLevel.READ_COMMITTED)
                 async with closing(records):
                     async for _ in records:
                         call()
         except ExactlogError as error:
             _log.warning("topic %s: it is followed anew: %s", topic, error)
-        await asyncio.sleep(_FOLLOW_AGAIN_S)
+        await asyncio.sleep(_RETRY_PAUSE_S)
 
 
 # --- sharing ----------------------------------------------------------------------------------------------------------
@@ -196,33 +196,33 @@ class _Shared:
     def __init__(self, url: str, store_url: str) -> None:
         self._url = url
         self._store_url = store_url
-        self._turn = threading.Lock()  # whoever opens a directory again waits until it is closed
+        self._lock = threading.Lock()  # whoever opens a directory again waits until it is closed
         self._log: OpenLog | None = None
-        self._shares = 0
+        self._references = 0
 
-    def take(self) -> OpenLog:
-        with self._turn:
+    def acquire(self) -> OpenLog:
+        with self._lock:
             if self._log is None:
                 self._log = OpenLog(self._url, self._store_url, group_prefix=_group_prefix(self._store_url))
                 _open_logs.add(self)
-            self._shares += 1
+            self._references += 1
             return self._log
 
-    def give_back(self, log: OpenLog) -> None:
-        with self._turn:
+    def release(self, log: OpenLog) -> None:
+        with self._lock:
             if log is not self._log:  # it was closed before
                 return
-            self._shares -= 1
-            if self._shares == 0:
+            self._references -= 1
+            if self._references == 0:
                 self._close()
 
     def close(self) -> None:
         """Close it, whoever has a share."""
-        with self._turn:
+        with self._lock:
             self._close()
 
     def _close(self) -> None:
-        log, self._log, self._shares = self._log, None, 0
+        log, self._log, self._references = self._log, None, 0
         try:
             if log is not None:
                 log.close()
@@ -230,12 +230,12 @@ class _Shared:
             _open_logs.discard(self)  # whoever closes all waits until this is done
 
 
-_turn = threading.Lock()
+_lock = threading.Lock()
 _shared: dict[tuple[str, str], _Shared] = {}
 _open_logs: set[_Shared] = set()
 
 
-class LogShare:
+class LogReference:
     """The share that a factory and its recorders have in an open log: it stays open as long as this is not closed.
 
     Raises:
@@ -246,33 +246,33 @@ class LogShare:
 
     def __init__(self, url: str, store_url: str) -> None:
         with persistence_errors():
-            place = log_place(url, what="the log of recorders")
-            if isinstance(place, InMemory):
+            location = log_place(url, what="the log of recorders")
+            if isinstance(location, InMemory):
                 shared = _Shared(url, store_url)
             else:
-                named = str(Path(place.directory).resolve()) if isinstance(place, InDirectory) else url
-                with _turn:
+                named = str(Path(location.directory).resolve()) if isinstance(location, InDirectory) else url
+                with _lock:
                     shared = _shared.setdefault((named, store_url), _Shared(url, store_url))
-            self._log = shared.take()
+            self._log = shared.acquire()
         self._shared = shared
-        self._forgotten = weakref.finalize(self, _give_back_aside, shared, self._log)
-        self._forgotten.atexit = False
+        self._finalizer = weakref.finalize(self, _release_in_thread, shared, self._log)
+        self._finalizer.atexit = False
 
     @property
     def log(self) -> OpenLog:
         """The log. Raises `InterfaceError` when the share was given back."""
-        if not self._forgotten.alive:
+        if not self._finalizer.alive:
             raise closed_error()
         return self._log
 
     def close(self) -> None:
         """Give the share back. The last one closes the log."""
-        if self._forgotten.detach() is None:
+        if self._finalizer.detach() is None:
             return
         if threading.current_thread().name == _THREAD_NAME:  # an application that is forgotten closes itself anywhere
-            _give_back_aside(self._shared, self._log)
+            _release_in_thread(self._shared, self._log)
         else:
-            self._shared.give_back(self._log)
+            self._shared.release(self._log)
 
 
 def closed_error() -> InterfaceError:
@@ -291,9 +291,9 @@ def close_open_logs() -> None:
 getattr(threading, "_register_atexit", atexit.register)(close_open_logs)
 
 
-def _give_back_aside(shared: _Shared, log: OpenLog) -> None:
+def _release_in_thread(shared: _Shared, log: OpenLog) -> None:
     """Nobody knows in which thread a thing is forgotten: it may be the one that would have to do the closing."""
-    threading.Thread(target=shared.give_back, args=(log,), name="exactlog-recorders-close", daemon=True).start()
+    threading.Thread(target=shared.release, args=(log,), name="exactlog-recorders-close", daemon=True).start()
 
 
 def _group_prefix(store_url: str) -> str:

@@ -33,18 +33,18 @@ def persistence_errors() -> Iterator[None]:
     except (Conflict, ForkedJournalError) as error:
         raise IntegrityError(str(error)) from error
     except JournalInputError as error:
-        raise DataError(_told(error)) from error
+        raise DataError(_message(error)) from error
     except DirectoryLockedError as error:
-        raise InterfaceError(_told(error)) from error
+        raise InterfaceError(_message(error)) from error
     except (UnavailableError, TransactionFailedError, Fenced) as error:
-        raise OperationalError(_told(error)) from error
+        raise OperationalError(_message(error)) from error
     except KafkaError as error:
         if error.error_code in TOO_LARGE:
-            raise DataError(f"an event is too large for its topic: {_told(error)}") from error
-        raise (OperationalError if error.retryable else DatabaseError)(_told(error)) from error
+            raise DataError(f"an event is too large for its topic: {_message(error)}") from error
+        raise (OperationalError if error.retryable else DatabaseError)(_message(error)) from error
     except ExactlogError as error:
-        raise (OperationalError if error.retryable else DatabaseError)(_told(error)) from error
+        raise (OperationalError if error.retryable else DatabaseError)(_message(error)) from error
 
 
-def _told(error: ExactlogError) -> str:
+def _message(error: ExactlogError) -> str:
     return f"{error} ({error.hint})" if error.hint else str(error)

@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
 from typing import Final
 
-from exactlog.journal.blocking import WaitingJournal, WaitingTransaction
+from exactlog.journal.blocking import BlockingJournal, BlockingTransaction
 from exactlog.journal.event_record import EventRecord
-from exactlog.journal.eventsourcing.open_logs import LogShare, TopicUse
+from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 
 EVENTS: Final = "events"
@@ -34,27 +34,27 @@ class RecordedTopic:
         use: how it is used.
     """
 
-    def __init__(self, share: LogShare, name: str, use: TopicUse) -> None:
+    def __init__(self, share: LogReference, name: str, use: TopicUse) -> None:
         self.name = name
-        self._share = share
+        self._log_reference = share
         self._use = use
         with persistence_errors():
             share.log.use_topic(name, use)
 
-    def journal(self, key_id: str) -> WaitingJournal:
+    def journal(self, key_id: str) -> BlockingJournal:
         """A journal of the topic. What it raises are errors of `exactlog.journal`.
 
         Raises:
             InterfaceError: the log was closed.
         """
-        return self._share.log.journals[self.name, key_id]
+        return self._log_reference.log.journals[self.name, key_id]
 
     @contextmanager
-    def transaction(self) -> Iterator[WaitingTransaction]:
+    def transaction(self) -> Iterator[BlockingTransaction]:
         """A transaction, written when the block ends; all of it counts, or nothing. Raises as `persistence_errors`."""
         with (
             persistence_errors(),
-            self._share.log.journals.transaction(self._use.transactional_id) as transaction,
+            self._log_reference.log.journals.transaction(self._use.transactional_id) as transaction,
         ):
             yield transaction
 
@@ -82,4 +82,4 @@ class RecordedTopic:
     def call_on_commits(self, key_id: str, call: Callable[[], None]) -> Callable[[], None]:
         """See `OpenLog.call_on_commits`."""
         with persistence_errors():
-            return self._share.log.call_on_commits(self.name, key_id, call)
+            return self._log_reference.log.call_on_commits(self.name, key_id, call)

@@ -27,7 +27,7 @@ from eventsourcing.persistence import (
 )
 
 from exactlog.core.model.errors import DecodeError, ExactlogError
-from exactlog.journal.blocking import WaitingTransaction
+from exactlog.journal.blocking import BlockingTransaction
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.eventsourcing.notification_format import decode_notification, encode_notification
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
@@ -67,7 +67,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
     def __init__(self, recorded: RecordedTopic, *, purpose: str = EVENTS) -> None:
         super().__init__(recorded)
         self._prefix = "" if purpose == EVENTS else f"{RESERVED}{purpose}/"
-        self._turn = Lock()
+        self._lock = Lock()
         self._last_numbers: OrderedDict[str, int] = OrderedDict()
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
@@ -104,7 +104,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             return [_stored_event(originator_id, record) for record in records]
 
     @contextmanager
-    def _recording(self, stored_events: Sequence[StoredEvent]) -> Iterator[WaitingTransaction]:
+    def _recording(self, stored_events: Sequence[StoredEvent]) -> Iterator[BlockingTransaction]:
         """The transaction of an insert.
 
         A program's transactions come one after the other. So who waits here can be told, when its turn has come, that
@@ -116,10 +116,10 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             key_id, number = self._key_id(event.originator_id), event.originator_version + 1
             firsts[key_id] = min(number, firsts.get(key_id, number))
             lasts[key_id] = max(number, lasts.get(key_id, number))
-        with self._turn:
+        with self._lock:
             for key_id, first in firsts.items():
                 if self._last_numbers.get(key_id, 0) >= first:
-                    self._refuse_late(key_id, first)
+                    self._reject_stale_version(key_id, first)
             with self.recorded.transaction() as transaction:
                 yield transaction
             for key_id, last in lasts.items():
@@ -128,12 +128,12 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             while len(self._last_numbers) > _AGGREGATES_REMEMBERED_MAX:
                 self._last_numbers.popitem(last=False)
 
-    def _refuse_late(self, key_id: str, first: int) -> None:
+    def _reject_stale_version(self, key_id: str, first: int) -> None:
         last = self.recorded.last_number(key_id)
         if last is not None and last >= first:
             raise IntegrityError(f"{key_id} has come to version {last - 1}: {first - 1} cannot be recorded any more")
 
-    def _record(self, transaction: WaitingTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
+    def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
         """What happens in the transaction of an insert."""
         by_id: defaultdict[str, list[StoredEvent]] = defaultdict(list)
         for event in stored_events:
@@ -144,9 +144,9 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             if len(set(versions)) < len(versions):
                 raise IntegrityError(f"two of the events to be recorded have one version, of {key_id}: {versions}")
             journal = self.recorded.journal(key_id)
-            for part in _parts(events):
+            for chunk in _chunks(events):
                 envelopes = [
-                    Envelope(event.state, frozenset({event.topic}), event.originator_version + 1) for event in part
+                    Envelope(event.state, frozenset({event.topic}), event.originator_version + 1) for event in chunk
                 ]
                 transaction.append(journal, envelopes)
 
@@ -188,9 +188,9 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
             self._record(transaction, stored_events, **kwargs)
             pending = self._notify(transaction, stored_events)
         ids: list[int] = []
-        for part, append in pending:
+        for chunk, append in pending:
             assert append.appended is not None, "the transaction was committed"
-            ids.extend(range(append.appended.seq_nr - len(part) + 1, append.appended.seq_nr + 1))
+            ids.extend(range(append.appended.seq_nr - len(chunk) + 1, append.appended.seq_nr + 1))
         return ids
 
     def select_notifications(
@@ -222,12 +222,12 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
         return JournalSubscription(self, self.recorded, gt=gt, topics=topics)
 
     def _notify(
-        self, transaction: WaitingTransaction, stored_events: Sequence[StoredEvent]
+        self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent]
     ) -> list[tuple[Sequence[StoredEvent], PendingAppend]]:
         journal = self.recorded.journal(NOTIFICATIONS)
         return [
             (
-                part,
+                chunk,
                 transaction.append(
                     journal,
                     [
@@ -235,11 +235,11 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
                             encode_notification(event.originator_id, event.originator_version, event.state),
                             frozenset({event.topic}),
                         )
-                        for event in part
+                        for event in chunk
                     ],
                 ),
             )
-            for part in _parts(stored_events)
+            for chunk in _chunks(stored_events)
         ]
 
 
@@ -251,7 +251,7 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
 
     def __init__(self, recorded: RecordedTopic) -> None:
         super().__init__(recorded)
-        self._kept: defaultdict[str, int] = defaultdict(int)
+        self._tracked_since_prune: defaultdict[str, int] = defaultdict(int)
 
     def insert_tracking(self, tracking: Tracking) -> None:
         """Record a position. Raises `IntegrityError` where it is not behind the last one of that application."""
@@ -259,7 +259,7 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
             pass
 
     @contextmanager
-    def tracked(self, tracking: Tracking) -> Iterator[WaitingTransaction]:
+    def tracked(self, tracking: Tracking) -> Iterator[BlockingTransaction]:
         """A transaction in which a position is recorded, and whatever else is to count with it.
 
             with self.tracked(tracking) as transaction:
@@ -272,24 +272,24 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
         with self.recorded.transaction() as transaction:
             self._track(transaction, tracking)
             yield transaction
-        self._forget_before(tracking)
+        self._prune_tracking(tracking)
 
     def max_tracking_id(self, application_name: str) -> int | None:
         """The last position of an application; None: there is none."""
         number = self.recorded.last_number(_tracking_id(application_name))
         return None if number is None else number - 1
 
-    def _track(self, transaction: WaitingTransaction, tracking: Tracking) -> None:
+    def _track(self, transaction: BlockingTransaction, tracking: Tracking) -> None:
         journal = self.recorded.journal(_tracking_id(tracking.application_name))
         transaction.append(journal, [Envelope(None, seq_nr=tracking.notification_id + 1)])
 
-    def _forget_before(self, tracking: Tracking) -> None:
+    def _prune_tracking(self, tracking: Tracking) -> None:
         """Delete what is of no use any more, now and then. The position stands without it."""
         name = tracking.application_name
-        self._kept[name] += 1
-        if self._kept[name] < _TRACKINGS_KEPT_MAX:
+        self._tracked_since_prune[name] += 1
+        if self._tracked_since_prune[name] < _TRACKINGS_KEPT_MAX:
             return
-        self._kept[name] = 0
+        self._tracked_since_prune[name] = 0
         try:
             self.recorded.journal(_tracking_id(name)).delete(max(1, tracking.notification_id))
         except ExactlogError as error:  # the tracking itself is committed
@@ -304,28 +304,28 @@ class JournalProcessRecorder(JournalTrackingRecorder, JournalApplicationRecorder
         ids = super().insert_events(stored_events, **kwargs)
         tracking: Tracking | None = kwargs.get("tracking")
         if tracking is not None:
-            self._forget_before(tracking)
+            self._prune_tracking(tracking)
         return ids
 
-    def _record(self, transaction: WaitingTransaction, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:  # noqa: ANN401
+    def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:  # noqa: ANN401
         super()._record(transaction, stored_events, **kwargs)
         tracking: Tracking | None = kwargs.get("tracking")
         if tracking is not None:
             self._track(transaction, tracking)
 
 
-def _parts(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:
+def _chunks(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:
     """The events, cut where a record of the log would become too large."""
-    parts: list[list[StoredEvent]] = []
-    part_bytes = 0
+    chunks: list[list[StoredEvent]] = []
+    chunk_bytes = 0
     for event in events:
         event_bytes = len(event.state)
-        if not parts or part_bytes + event_bytes > _APPEND_BYTES_MAX:
-            parts.append([])
-            part_bytes = 0
-        parts[-1].append(event)
-        part_bytes += event_bytes
-    return parts
+        if not chunks or chunk_bytes + event_bytes > _APPEND_BYTES_MAX:
+            chunks.append([])
+            chunk_bytes = 0
+        chunks[-1].append(event)
+        chunk_bytes += event_bytes
+    return chunks
 
 
 def _stored_event(originator_id: UUID | str, record: EventRecord) -> StoredEvent:

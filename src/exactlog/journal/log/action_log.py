@@ -12,7 +12,7 @@ from exactlog.core.journal.actions import Action, ActionRecord
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, Place
-from exactlog.core.journal.read_plan import Stretch
+from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -60,7 +60,7 @@ class ActionLog:
         self._written = written
         self._looking: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def place_of(self, key: JournalKey) -> TopicPartition:
+    async def partition_of(self, key: JournalKey) -> TopicPartition:
         """The partition of a journal, as every client of Kafka chooses it.
 
         Raises:
@@ -77,11 +77,13 @@ class ActionLog:
             raise _grown(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 
-    def partitions_beside(self, topic: str) -> int:
+    place_of = partition_of
+
+    def other_partition_count(self, topic: str) -> int:
         """How many other partitions a topic has that was asked for before."""
         return self._partition_counts[topic] - 1
 
-    async def write(self, key: JournalKey, place: TopicPartition, action: Action) -> ActionRecord:
+    async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action and say where it stands.
 
         Raises:
@@ -90,26 +92,28 @@ class ActionLog:
         """
         now_ms = self._clock.now_ms()
         record = encode_action(key, action, timestamp_ms=now_ms)
-        (produced,) = await self._client.produce(key.topic, [record], partition=place.partition)
+        (produced,) = await self._client.produce(key.topic, [record], partition=topic_partition.partition)
         if produced.offset is None:
             raise UnavailableError(
-                f"{place}: the broker has forgotten where a record that came twice lies",
+                f"{topic_partition}: the broker has forgotten where a record that came twice lies",
                 hint="read the journal to see whether the action counts",
             )
-        written = ActionRecord(key, Place(place.partition, produced.offset), now_ms, action)
+        written = ActionRecord(key, Place(topic_partition.partition, produced.offset), now_ms, action)
         if self._written is not None:
-            self._written(place, written)
+            self._written(topic_partition, written)
         return written
 
-    async def end(self, place: TopicPartition) -> int:
+    async def end(self, topic_partition: TopicPartition) -> int:
         """The offset behind the last record, of open transactions too."""
-        return int((await self._client.list_offsets({place: LATEST}))[place].offset or 0)
+        return int((await self._client.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0)
 
-    async def start(self, place: TopicPartition) -> int:
+    async def start(self, topic_partition: TopicPartition) -> int:
         """The first offset that is left."""
-        return int((await self._client.list_offsets({place: EARLIEST}))[place].offset or 0)
+        return int((await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset or 0)
 
-    async def actions(self, place: TopicPartition, stretch: Stretch, key_id: str) -> AsyncIterator[ActionRecord]:
+    async def actions(
+        self, topic_partition: TopicPartition, offsets: OffsetRange, key_id: str
+    ) -> AsyncIterator[ActionRecord]:
         """The actions of one journal in a stretch that is there, or will be at once.
 
         Raises:
@@ -118,26 +122,28 @@ class ActionLog:
             Retriable: nothing came for too long, as when a transaction stays open.
         """
         key = key_id.encode()
-        self._metrics.spared[Spared.PARTITIONS].inc(self.partitions_beside(place.topic))
+        self._metrics.spared[Spared.PARTITIONS].inc(self.other_partition_count(topic_partition.topic))
         passed_over, decoded = self._metrics.spared[Spared.DECODING], self._metrics.decoded
-        async with closing(self.records(place, stretch)) as records:
+        async with closing(self.records(topic_partition, offsets)) as records:
             async for record in records:
                 if record.key != key:
                     passed_over.value += 1
                     continue
                 decoded.value += 1
-                action = decode_action(place, record)
+                action = decode_action(topic_partition, record)
                 if action is not None:
                     yield action
 
-    async def records(self, place: TopicPartition, stretch: Stretch) -> AsyncIterator[Record]:
+    async def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
         """The committed records of a stretch that is there, or will be at once. Raises `HeadLost`, `Retriable`."""
-        if stretch.start >= stretch.end:
+        if offsets.start >= offsets.end:
             return
         found = self._client.consume(
-            {place: Offset(stretch.start)}, ends={place: Offset(stretch.end)}, isolation=IsolationLevel.READ_COMMITTED
+            {topic_partition: Offset(offsets.start)},
+            ends={topic_partition: Offset(offsets.end)},
+            isolation=IsolationLevel.READ_COMMITTED,
         )
-        async with closing(self._watched(place, stretch, found)) as watched:
+        async with closing(self._watched(topic_partition, offsets, found)) as watched:
             async for one in watched:
                 yield one.record
 
@@ -163,19 +169,19 @@ class ActionLog:
                 break
         self._partition_counts[topic] = partition_count
 
-    async def _first_keys(self, place: TopicPartition) -> set[bytes]:
+    async def _first_keys(self, topic_partition: TopicPartition) -> set[bytes]:
         """Those of the first actions of a partition."""
-        listed = await self._client.list_offsets({place: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
-        start, end = await self.start(place), int(listed[place].offset or 0)
+        listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
+        start, end = await self.start(topic_partition), int(listed[topic_partition].offset or 0)
         keys: set[bytes] = set()
         with suppress(HeadLost):  # they went just now
-            async for record in self.records(place, Stretch(start, min(end, start + _RECORDS_LOOKED_AT))):
+            async for record in self.records(topic_partition, OffsetRange(start, min(end, start + _RECORDS_LOOKED_AT))):
                 if record.key is not None and any(name == ACTION_HEADER for name, _ in record.headers):
                     keys.add(record.key)
         return keys
 
     async def _watched(
-        self, place: TopicPartition, stretch: Stretch, records: AsyncIterator[ConsumedRecord]
+        self, topic_partition: TopicPartition, offsets: OffsetRange, records: AsyncIterator[ConsumedRecord]
     ) -> AsyncIterator[ConsumedRecord]:
         """The records, as long as they keep coming."""
         watchdog = Watchdog(self._no_progress_ms)
@@ -189,19 +195,20 @@ class ActionLog:
                     return
                 except TimeoutError:
                     raise Retriable(
-                        f"{place}: nothing came for {self._no_progress_ms} ms of offsets {stretch.start} to "
-                        f"{stretch.end - 1}",
+                        f"{topic_partition}: nothing came for {self._no_progress_ms} ms of offsets {offsets.start} to "
+                        f"{offsets.end - 1}",
                         hint="an open transaction holds readers back (`exactlog txn list`), or the broker is busy",
                     ) from None
                 except OffsetOutOfRangeError as error:
                     raise HeadLost(
-                        f"{place}: offsets {stretch.start} to {error.oldest - 1} are neither replicated nor in the log "
+                        f"{topic_partition}: offsets {offsets.start} to {error.oldest - 1} "
+                        "are neither replicated nor in the log "
                         "any more",
                         hint="look for their events in a copy; then move the pointer of the store to go on without "
                         "them",
                     ) from error
                 except UnavailableError as error:
-                    raise Retriable(f"{place}: the log cannot be read: {error}", hint=error.hint) from error
+                    raise Retriable(f"{topic_partition}: the log cannot be read: {error}", hint=error.hint) from error
                 yield found
 
 

@@ -24,11 +24,11 @@ async def open_brokers(url: str, settings: ClientSettings | None = None) -> Asyn
         ClientUrlError: the URL is malformed.
         DirectoryLockedError: another process has the directory open.
     """
-    place = log_place(url, what="the log of journals")
-    if isinstance(place, AtBrokers):
-        yield partial(connect, place.url, settings)
+    location = log_place(url, what="the log of journals")
+    if isinstance(location, AtBrokers):
+        yield partial(connect, location.url, settings)
         return
-    node = await start_own_broker(place, said_by="the URL of the log")
+    node = await start_own_broker(location, said_by="the URL of the log")
     try:
         yield partial(connect, f"kafka://{node.bootstrap_servers}", settings)
     finally:

@@ -26,7 +26,7 @@ class Watchdog:
         self._has_expired = False
         self._due_at = self._loop.time() + self._limit_s
         if self._timer is None:
-            self._timer = self._loop.call_at(self._due_at, self._look)
+            self._timer = self._loop.call_at(self._due_at, self._check)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
         task, self._task = self._task, None
@@ -41,12 +41,12 @@ class Watchdog:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         if self._task is None:
             return
         if self._loop.time() < self._due_at:  # it was set for an earlier block
-            self._timer = self._loop.call_at(self._due_at, self._look)
+            self._timer = self._loop.call_at(self._due_at, self._check)
         else:
             self._has_expired = True
             self._task.cancel()

@@ -17,7 +17,7 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
-from exactlog.core.journal.read_plan import Stretch, held_offset, needed_stretch
+from exactlog.core.journal.read_plan import OffsetRange, stored_offset, unreplicated_range
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
@@ -31,16 +31,16 @@ _SHORT_SCAN_RECORDS: Final = 16
 """So few records of others are read as soon as the cache is asked."""
 
 
-class Held(Struct, frozen=True):
+class StoredState(Struct, frozen=True):
     """What a store holds of a journal: every action up to `offset`, and none behind it."""
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     offset: int
     head: HeadRow | None
     pointer: int | None
 
 
-class Sight(Struct, frozen=True):
+class JournalView(Struct, frozen=True):
     """A journal at one moment.
 
     Attributes:
@@ -50,15 +50,15 @@ class Sight(Struct, frozen=True):
         kept: the actions that were found there; None: they were too many, or the summary came from elsewhere.
     """
 
-    held: Held
+    stored: StoredState
     end: int
     summary: HeadSummary
     kept: Sequence[ActionRecord] | None
 
     @property
-    def place(self) -> TopicPartition:
+    def topic_partition(self) -> TopicPartition:
         """The partition."""
-        return self.held.place
+        return self.stored.topic_partition
 
     @property
     def state(self) -> JournalState | None:
@@ -68,13 +68,13 @@ class Sight(Struct, frozen=True):
     @property
     def before(self) -> JournalState | None:
         """Where it stands in the store."""
-        return _state(self.held.head)
+        return _state(self.stored.head)
 
 
-class Known(Struct, frozen=True):
+class StateAtOffset(Struct, frozen=True):
     """A journal as it was once: every action up to `offset` is in the state, none behind it."""
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     offset: int
     state: JournalState | None
 
@@ -82,17 +82,19 @@ class Known(Struct, frozen=True):
 class HeadSummaries(Protocol):
     """Who may know what the head of a partition makes of a journal, without a look at the log."""
 
-    async def summary(self, place: TopicPartition, key_id: str, *, offset: int, end: int) -> HeadSummary | None:
+    async def summary(
+        self, topic_partition: TopicPartition, key_id: str, *, offset: int, end: int
+    ) -> HeadSummary | None:
         """What stands behind an offset, up to `end` or further; None: it cannot tell."""
 
-    async def is_untouched(self, place: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
+    async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
         """Whether they know that no action of a journal lies behind one offset and before another one."""
 
-    def settled(self, place: TopicPartition, key_id: str, summary: HeadSummary) -> None:
+    def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """A summary that came from here, decided since by who knew the state before it."""
 
 
-class Looker:
+class ViewLoader:
     """Looks at journals."""
 
     def __init__(
@@ -117,16 +119,16 @@ class Looker:
         """Whether a look is likely not to read the log."""
         return self._cache is not None
 
-    async def held(self, key: JournalKey) -> Held:
+    async def stored(self, key: JournalKey) -> StoredState:
         """What the store holds of a journal.
 
         Raises:
             Repartitioned: it holds it in another partition.
             Retriable: the store cannot be asked.
         """
-        return await self._held(key, await self._log.place_of(key))
+        return await self._stored(key, await self._log.partition_of(key))
 
-    async def look(self, key: JournalKey) -> Sight:
+    async def load(self, key: JournalKey) -> JournalView:
         """The journal as it is now.
 
         Raises:
@@ -135,28 +137,29 @@ class Looker:
             DecodeError: an action of the journal cannot be read.
             Retriable: the log or the store cannot be asked, or what they say cannot be told apart yet.
         """
-        give_up_at = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
+        deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
         while True:
-            sight = await self._look_once(key)
-            doubt_at = sight.summary.doubt_at(sight.before)
+            view = await self._load_once(key)
+            doubt_at = view.summary.doubt_at(view.before)
             if doubt_at is None:
-                return sight
-            if asyncio.get_running_loop().time() > give_up_at:
+                return view
+            if asyncio.get_running_loop().time() > deadline:
                 raise Retriable(
-                    f"journal {key}: whether the purge at offset {doubt_at} of {sight.place} was carried out cannot "
+                    f"journal {key}: whether the purge at offset {doubt_at} of {view.topic_partition} "
+                    "was carried out cannot "
                     "be told before it is replicated",
                     hint="see that the replicator of the topic runs, and read again",
                 )
             await asyncio.sleep(_DOUBT_PAUSE_S)
 
-    async def state_at(self, key: JournalKey, known: Known, *, end: int) -> JournalState | None:
+    async def state_at(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
         """The state of a journal behind every action before `end`, from one that is known of an earlier offset.
 
-        Raises as `look`.
+        Raises as `load`.
         """
-        return known.state if await self.is_untouched(key, known, end=end) else await self.read_on(key, known, end=end)
+        return known.state if await self.is_untouched(key, known, end=end) else await self.scan_to(key, known, end=end)
 
-    async def is_untouched(self, key: JournalKey, known: Known, *, end: int) -> bool:
+    async def is_untouched(self, key: JournalKey, known: StateAtOffset, *, end: int) -> bool:
         """Whether there is no action of a journal behind what is known and before `end`, so far as the cache knows.
 
         Where many journals are appended to at once, each would else read what all others have written meanwhile.
@@ -165,107 +168,113 @@ class Looker:
             return True
         if self._cache is None:
             return False
-        is_untouched = await self._cache.is_untouched(known.place, key.id, after=known.offset, before=end)
+        is_untouched = await self._cache.is_untouched(known.topic_partition, key.id, after=known.offset, before=end)
         self._metrics.spared[Spared.SCAN].inc(is_untouched)
         return is_untouched
 
-    async def read_on(self, key: JournalKey, known: Known, *, end: int) -> JournalState | None:
-        """As `state_at`, where the log has to be read. Raises as `look`."""
-        nearer = known if is_near(known.offset, end) else await self._nearer(key, known, end=end)
-        if nearer is not known and await self.is_untouched(key, nearer, end=end):
-            return nearer.state
-        summary, _ = await self._scan(nearer, key, end=end)
-        if nearer is not known and summary.doubt_at(nearer.state) is not None:
+    async def scan_to(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
+        """As `state_at`, where the log has to be read. Raises as `load`."""
+        newer = known if is_near(known.offset, end) else await self._newer_state(key, known, end=end)
+        if newer is not known and await self.is_untouched(key, newer, end=end):
+            return newer.state
+        summary, _ = await self._scan(newer, key, end=end)
+        if newer is not known and summary.doubt_at(newer.state) is not None:
             summary, _ = await self._scan(known, key, end=end)
         return summary.state_after(known.state)  # it is settled: what was before is in it
 
     async def applied(self, key: JournalKey, record: ActionRecord) -> JournalState | None:
         """The state behind an action, where that is the last one that the store has carried out; None: it is not."""
-        head = (await self.held(key)).head
+        head = (await self.stored(key)).head
         return head.state if head is not None and head.offset == record.offset else None
 
-    async def _nearer(self, key: JournalKey, known: Known, *, end: int) -> Known:
+    async def _newer_state(self, key: JournalKey, known: StateAtOffset, *, end: int) -> StateAtOffset:
         """What the store holds, where that is more than what is known, and not too much."""
-        held = await self._held(key, known.place)
-        is_between = known.offset < held.offset < end
-        return Known(known.place, held.offset, _state(held.head)) if is_between else known
+        stored = await self._stored(key, known.topic_partition)
+        is_between = known.offset < stored.offset < end
+        return StateAtOffset(known.topic_partition, stored.offset, _state(stored.head)) if is_between else known
 
-    async def barrier(self, key: JournalKey, place: TopicPartition) -> int:
+    async def barrier(self, key: JournalKey, topic_partition: TopicPartition) -> int:
         """The offset before which a read that begins now is to see everything."""
         if self._settings.barrier is ReadBarrier.END_OFFSET:
-            return await self._log.end(place)
-        return (await self.write_mark(key, place, str(uuid4()))).offset
+            return await self._log.end(topic_partition)
+        return (await self.write_mark(key, topic_partition, str(uuid4()))).offset
 
-    async def write_mark(self, key: JournalKey, place: TopicPartition, mark_id: str) -> ActionRecord:
+    async def write_mark(self, key: JournalKey, topic_partition: TopicPartition, mark_id: str) -> ActionRecord:
         """Write a mark."""
         mark = Mark(id=mark_id, origin=self._writer.origin, version=self._writer.version)
-        return await self._log.write(key, place, mark)
+        return await self._log.write(key, topic_partition, mark)
 
     # --- one look -----------------------------------------------------------------------------------------------------
 
-    async def _look_once(self, key: JournalKey) -> Sight:
-        place = await self._log.place_of(key)
+    async def _load_once(self, key: JournalKey) -> JournalView:
+        topic_partition = await self._log.partition_of(key)
         is_marked = asyncio.Event()
 
         async def mark() -> int:
-            end = await self.barrier(key, place)
+            end = await self.barrier(key, topic_partition)
             is_marked.set()
             return end
 
-        async def ask() -> Held:
-            held = await self._held(key, place)
+        async def read_store() -> StoredState:
+            stored = await self._stored(key, topic_partition)
             self._metrics.spared[Spared.WAIT_FOR_MARK].inc(not is_marked.is_set())
-            return held
+            return stored
 
-        marking, asking = asyncio.create_task(mark()), asyncio.create_task(ask())
-        await all_of((marking, asking))
-        end, held = marking.result(), asking.result()
-        sight = await self._without_scan(held, key, end=end)
-        if sight is None and self._cache is not None and not is_near(held.offset, end):
-            held = await self._held(key, place)  # the store may have gone on, and the cache forgotten what it has
-            sight = await self._without_scan(held, key, end=end)
-        if sight is None:
-            summary, kept = await self._scan(Known(place, held.offset, _state(held.head)), key, end=end)
-            sight = Sight(held, end, summary, kept)
-        return sight
+        marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
+        await all_of((marking, reading_store))
+        end, stored = marking.result(), reading_store.result()
+        view = await self._without_scan(stored, key, end=end)
+        if view is None and self._cache is not None and not is_near(stored.offset, end):
+            stored = await self._stored(
+                key, topic_partition
+            )  # the store may have gone on, and the cache forgotten what it has
+            view = await self._without_scan(stored, key, end=end)
+        if view is None:
+            summary, kept = await self._scan(
+                StateAtOffset(topic_partition, stored.offset, _state(stored.head)), key, end=end
+            )
+            view = JournalView(stored, end, summary, kept)
+        return view
 
-    async def _without_scan(self, held: Held, key: JournalKey, *, end: int) -> Sight | None:
+    async def _without_scan(self, stored: StoredState, key: JournalKey, *, end: int) -> JournalView | None:
         """The sight, where the log need not be read for it."""
-        if needed_stretch(held.place, pointer=held.pointer, end=end, log_start=0) is None:
+        if unreplicated_range(stored.topic_partition, pointer=stored.pointer, end=end, log_start=0) is None:
             self._metrics.spared[Spared.LOG].inc()
-            return Sight(held, end, empty_summary(held.place, held.offset + 1), ())
-        summary = await self._cached(held, key, _state(held.head), end=end)
-        return None if summary is None else Sight(held, end, summary, None)
+            return JournalView(stored, end, empty_summary(stored.topic_partition, stored.offset + 1), ())
+        summary = await self._cached(stored, key, _state(stored.head), end=end)
+        return None if summary is None else JournalView(stored, end, summary, None)
 
-    async def _held(self, key: JournalKey, place: TopicPartition) -> Held:
+    async def _stored(self, key: JournalKey, topic_partition: TopicPartition) -> StoredState:
         """The pointer first: the head row is at least as new then."""
-        pointer_row = await self._store.pointer(place)
+        pointer_row = await self._store.pointer(topic_partition)
         head = await self._store.head(key)
         pointer = None if pointer_row is None else pointer_row.offset
-        return Held(place, held_offset(place, pointer=pointer, head=head), head, pointer)
+        return StoredState(topic_partition, stored_offset(topic_partition, pointer=pointer, head=head), head, pointer)
 
     async def _cached(
-        self, held: Held, key: JournalKey, before: JournalState | None, *, end: int
+        self, stored: StoredState, key: JournalKey, before: JournalState | None, *, end: int
     ) -> HeadSummary | None:
         if self._cache is None:
             return None
-        summary = await self._cache.summary(held.place, key.id, offset=held.offset, end=end)
+        summary = await self._cache.summary(stored.topic_partition, key.id, offset=stored.offset, end=end)
         if summary is None:
             return None
         self._metrics.spared[Spared.SCAN].inc()
         settled = settle(summary, before)
         if settled.doubt_at(before) is None:
-            self._cache.settled(held.place, key.id, settled)
+            self._cache.settled(stored.topic_partition, key.id, settled)
         return settled
 
-    async def _scan(self, known: Known, key: JournalKey, *, end: int) -> tuple[HeadSummary, list[ActionRecord] | None]:
+    async def _scan(
+        self, known: StateAtOffset, key: JournalKey, *, end: int
+    ) -> tuple[HeadSummary, list[ActionRecord] | None]:
         """Read the log once, and keep what was found, if it is not too much. The summary is small in any case."""
         self._metrics.scans.inc()
-        stretch = Stretch(known.offset + 1, end)
-        summary = settle(empty_summary(known.place, stretch.start), known.state)
+        offsets = OffsetRange(known.offset + 1, end)
+        summary = settle(empty_summary(known.topic_partition, offsets.start), known.state)
         kept: list[ActionRecord] | None = []
         kept_bytes = 0
-        async for record in self._log.actions(known.place, stretch, key.id):
+        async for record in self._log.actions(known.topic_partition, offsets, key.id):
             summary = add_action(summary, record)
             if kept is None or isinstance(record.action, Mark):
                 continue

@@ -15,19 +15,19 @@ from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
-from exactlog.core.journal.purge_cuts import cut_at_purges, is_on_terms
-from exactlog.core.journal.read_plan import Stretch
+from exactlog.core.journal.purge_cuts import cut_at_purges, is_conditional_purge
+from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
-from exactlog.journal.replication.quarantine import ParkedRecord, ParkingLot
+from exactlog.journal.replication.quarantine import Quarantine, QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import PartitionJournal
 
 _log = logging.getLogger(__name__)
 
-KEYS_AT_A_TIME: Final = 64
+CONCURRENT_KEYS_MAX: Final = 64
 """Journals that are written beside each other: enough to hide a store's latency, and no flood."""
 GAP_RECORDS_MAX: Final = 5_000
 """Records of a gap that are applied together."""
@@ -35,14 +35,17 @@ GAP_BYTES_MAX: Final = 16 * 1024 * 1024
 """Likewise, of their values."""
 
 
-class PartitionLog(Protocol):
+class PartitionReader(Protocol):
     """The log of a partition, for whoever was not given all of it."""
 
-    async def start(self, place: TopicPartition) -> int:
+    async def start(self, topic_partition: TopicPartition) -> int:
         """The first offset that is left."""
 
-    def records(self, place: TopicPartition, stretch: Stretch) -> AsyncIterator[Record]:
+    def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
         """The committed records of a stretch that is there. Raises `HeadLost`, `Retriable`."""
+
+
+PartitionLog = PartitionReader
 
 
 class ActionApplier:
@@ -59,10 +62,10 @@ class ActionApplier:
     """
 
     def __init__(
-        self, place: TopicPartition, journal: PartitionJournal, clock: Clock, metrics: ReplicationMetrics
+        self, topic_partition: TopicPartition, journal: PartitionJournal, clock: Clock, metrics: ReplicationMetrics
     ) -> None:
-        self.place = place
-        self.parking = ParkingLot(place)
+        self.topic_partition = topic_partition
+        self.quarantine = self.parking = Quarantine(topic_partition)
         self._journal = journal
         self._clock = clock
         self._metrics = metrics
@@ -85,16 +88,18 @@ class ActionApplier:
         self._pointer = None if pointer is None else pointer.offset
         return self._pointer
 
-    def stand_at(self, position: int, parked: Iterable[ParkedRecord] = ()) -> None:
+    def seek(self, position: int, quarantined: Iterable[QuarantinedRecord] = ()) -> None:
         """All before this offset has been seen to; of that, these records are parked."""
         self._position = position
-        self.parking.restore(parked)
+        self.quarantine.restore(quarantined)
+
+    stand_at = seek
 
     async def move_to(self, position: int) -> None:
         """All before this offset is done: the pointer goes there, or to before the first record that is parked."""
         self._position = max(self._position, position)
-        first_parked = self.parking.first_offset
-        target = self._position - 1 if first_parked is None else min(self._position, first_parked) - 1
+        first_quarantined = self.quarantine.first_offset
+        target = self._position - 1 if first_quarantined is None else min(self._position, first_quarantined) - 1
         if target < 0 or (self._pointer is not None and target <= self._pointer):
             return
         now_ms = self._clock.now_ms()
@@ -115,82 +120,84 @@ class ActionApplier:
             Retriable: the store cannot be written to; the same records may be given again.
         """
         records = [record for record in records if record.offset >= self._position]
-        for stretch in cut_at_purges(self._decoded(records)):
-            if any(map(is_on_terms, stretch)):
-                await self.move_to(stretch[0].offset)  # what is before it never comes again
-            await self._apply_stretch(stretch)
+        for group in cut_at_purges(self._decoded(records)):
+            if any(map(is_conditional_purge, group)):
+                await self.move_to(group[0].offset)  # what is before it never comes again
+            await self._apply_group(group)
         self._metrics.records.inc(len(records))
 
     def _decoded(self, records: Sequence[Record]) -> list[ActionRecord]:
         """Their actions, in order; a record that cannot be read is parked."""
         decoded = []
         for record in records:
-            if self.parking.is_skipped(record.offset):
+            if self.quarantine.is_skipped(record.offset):
                 continue
             try:
-                action = decode_action(self.place, record)
+                action = decode_action(self.topic_partition, record)
             except DecodeError as error:
-                self._park(_key_id(record), record.offset, str(error))
+                self._quarantine_record(_key_id(record), record.offset, str(error))
                 continue
             if action is not None:
                 decoded.append(action)
         return decoded
 
-    async def _apply_stretch(self, stretch: Sequence[ActionRecord]) -> None:
-        at_a_time = asyncio.Semaphore(KEYS_AT_A_TIME)
-        by_key = self._by_key(stretch)
-        await all_of(self._apply_key(key_id, actions, at_a_time) for key_id, actions in by_key.items())
+    async def _apply_group(self, group: Sequence[ActionRecord]) -> None:
+        slots = asyncio.Semaphore(CONCURRENT_KEYS_MAX)
+        by_key = self._by_key(group)
+        await all_of(self._apply_key(key_id, actions, slots) for key_id, actions in by_key.items())
 
-    def _by_key(self, stretch: Sequence[ActionRecord]) -> dict[str, list[ActionRecord]]:
+    def _by_key(self, group: Sequence[ActionRecord]) -> dict[str, list[ActionRecord]]:
         """The actions of each journal, without those that wait.
 
         A purge on terms waits as well where a record before it is parked: the pointer cannot pass what came before it.
         """
-        first_parked = self.parking.first_offset
+        first_quarantined = self.quarantine.first_offset
         by_key: defaultdict[str, list[ActionRecord]] = defaultdict(list)
-        for action in stretch:
+        for action in group:
             key_id = action.key.id
-            if self.parking.is_waiting(key_id, action.offset):
+            if self.quarantine.is_blocked(key_id, action.offset):
                 continue
-            if first_parked is not None and first_parked < action.offset and is_on_terms(action):
-                self._park(key_id, action.offset, f"a purge on terms waits for offset {first_parked}, which is parked")
+            if first_quarantined is not None and first_quarantined < action.offset and is_conditional_purge(action):
+                self._quarantine_record(
+                    key_id, action.offset, f"a purge on terms waits for offset {first_quarantined}, which is parked"
+                )
                 continue
             by_key[key_id].append(action)
         return by_key
 
-    async def _apply_key(self, key_id: str, actions: list[ActionRecord], at_a_time: asyncio.Semaphore) -> None:
+    async def _apply_key(self, key_id: str, actions: list[ActionRecord], slots: asyncio.Semaphore) -> None:
         """One journal; what is wrong with it is its own affair."""
-        async with at_a_time:
-            for stretch in (actions, *([action] for action in actions)):
+        async with slots:
+            for group in (actions, *([action] for action in actions)):
                 try:
-                    plan = await self._journal.key(key_id).apply(optimize_actions(stretch), now_ms=self._clock.now_ms())
+                    plan = await self._journal.key(key_id).apply(optimize_actions(group), now_ms=self._clock.now_ms())
                 except ExactlogError as error:
                     if error.retryable:
                         raise
-                    if len(stretch) > 1:
+                    if len(group) > 1:
                         continue  # one after the other then: those before the bad one count
-                    self._park(key_id, stretch[0].offset, str(error))
+                    self._quarantine_record(key_id, group[0].offset, str(error))
                     return
-                self._metrics.actions.inc(len(stretch))
+                self._metrics.actions.inc(len(group))
                 self._metrics.refused.inc(len(plan.refused))
                 for fork in plan.forks:
                     self._metrics.forks.inc()
                     _log.warning(
                         "%s offset %d, journal %s: events %d to %d were appended when it had come to %d already",
-                        self.place,
+                        self.topic_partition,
                         fork.offset,
                         key_id,
                         fork.range.first,
                         fork.range.last,
                         fork.last_seq_nr,
                     )
-                if stretch is actions:
+                if group is actions:
                     return
 
-    def _park(self, key_id: str | None, offset: int, reason: str) -> None:
-        parked = self.parking.park(key_id, offset, reason)
-        if parked.offset == offset:
-            _log.error("%s offset %d, journal %s: parked: %s", self.place, offset, key_id, reason)
+    def _quarantine_record(self, key_id: str | None, offset: int, reason: str) -> None:
+        quarantined = self.quarantine.add(key_id, offset, reason)
+        if quarantined.offset == offset:
+            _log.error("%s offset %d, journal %s: parked: %s", self.topic_partition, offset, key_id, reason)
 
 
 class PartitionReplicator:
@@ -198,21 +205,23 @@ class PartitionReplicator:
 
     def __init__(
         self,
-        place: TopicPartition,
+        topic_partition: TopicPartition,
         journal: PartitionJournal,
-        log: PartitionLog,
+        log: PartitionReader,
         clock: Clock,
         metrics: ReplicationMetrics,
     ) -> None:
-        self.place = place
-        self._applier = ActionApplier(place, journal, clock, metrics)
+        self.topic_partition = topic_partition
+        self._applier = ActionApplier(topic_partition, journal, clock, metrics)
         self._log = log
         self._is_open = False
 
     @property
-    def parking(self) -> ParkingLot:
+    def quarantine(self) -> Quarantine:
         """What is parked, and what may be passed over."""
-        return self._applier.parking
+        return self._applier.quarantine
+
+    parking = quarantine
 
     @property
     def pointer(self) -> int | None:
@@ -239,7 +248,7 @@ class PartitionReplicator:
 
     async def skip(self, offset: int) -> None:
         """Pass over a record that is parked, and replicate what waited behind it."""
-        self.parking.skip(offset)
+        self.quarantine.skip(offset)
         if self._is_open:
             await self.catch_up(self._applier.position)
 
@@ -250,16 +259,16 @@ class PartitionReplicator:
             Retriable, HeadLost: as `apply`.
         """
         pointer = await self._applier.read_pointer()
-        position = await self._log.start(self.place) if pointer is None else pointer + 1
+        position = await self._log.start(self.topic_partition) if pointer is None else pointer + 1
         if pointer is None and position > 0:
-            _log.warning("%s: the first %d offsets are gone, and were never replicated", self.place, position)
-        self._applier.stand_at(position)
+            _log.warning("%s: the first %d offsets are gone, and were never replicated", self.topic_partition, position)
+        self._applier.seek(position)
         self._is_open = True
         if position >= before:
             return
         gap: list[Record] = []
         gap_bytes = 0
-        async for record in self._log.records(self.place, Stretch(position, before)):
+        async for record in self._log.records(self.topic_partition, OffsetRange(position, before)):
             gap.append(record)
             gap_bytes += len(record.value or b"")
             if len(gap) == GAP_RECORDS_MAX or gap_bytes >= GAP_BYTES_MAX:

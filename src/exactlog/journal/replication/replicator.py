@@ -26,13 +26,13 @@ from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
-from exactlog.journal.replication.quarantine import ParkedRecord, SkippedRecord
+from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import ReplicatedJournal
 
 _log = logging.getLogger(__name__)
 
-_INTERVAL_COMMIT_SHARE: Final = 0.9
+_PERIODIC_COMMIT_FRACTION: Final = 0.9
 
 
 class ReplicatorSettings(Struct, frozen=True, kw_only=True):
@@ -92,7 +92,7 @@ class Replicator:
         skipped: Collection[SkippedRecord] = (),
         settings: ReplicatorSettings | None = None,
     ) -> None:
-        self.metrics = ReplicationMetrics(count_parked=lambda: len(self.parked))
+        self.metrics = ReplicationMetrics(count_quarantined=lambda: len(self.quarantined))
         self._topic_prefixes = tuple(topic_prefixes)
         self._skipped = tuple(skipped)
         settings = settings or ReplicatorSettings()
@@ -106,9 +106,11 @@ class Replicator:
         self._topics: dict[str, _TopicReplicator] = {}
 
     @property
-    def parked(self) -> tuple[ParkedRecord, ...]:
+    def quarantined(self) -> tuple[QuarantinedRecord, ...]:
         """What cannot be replicated, of the partitions that this replicator has or had."""
-        return tuple(parked for topic in self._topics.values() for parked in topic.parked)
+        return tuple(quarantined for topic in self._topics.values() for quarantined in topic.quarantined)
+
+    parked = quarantined  # former name
 
     async def skip(self, place: TopicPartition, offset: int) -> None:
         """Pass over a record from now on, and replicate what waits behind it.
@@ -124,14 +126,14 @@ class Replicator:
         """Replicate until cancelled: what was begun is finished or will be done again by the next one."""
         async with self._shared.brokers() as client, asyncio.TaskGroup() as topics:
             while True:
-                for name in await self._found(client):
+                for name in await self._new_topics(client):
                     topic = _TopicReplicator(name, self._shared)
                     topic.skip_from_the_start(self._skipped)
                     self._topics[name] = topic
                     topics.create_task(topic.run())
                 await asyncio.sleep(self._shared.settings.discovery_ms / 1000)
 
-    async def _found(self, client: Client) -> list[str]:
+    async def _new_topics(self, client: Client) -> list[str]:
         """New topics; for now none, where the brokers cannot be asked."""
         try:
             listed = await client.list_topics()
@@ -161,14 +163,14 @@ class _TopicReplicator:
         self._group = shared.settings.group_prefix + topic
         self._partitions: dict[TopicPartition, PartitionReplicator] = {}
         self._skipped: dict[TopicPartition, list[int]] = {}
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._unapplied: list[ConsumedRecord] = []
         self._committed_at = 0.0
         self._log: ActionLog | None = None
 
     @property
-    def parked(self) -> tuple[ParkedRecord, ...]:
-        return tuple(record for partition in self._partitions.values() for record in partition.parking.parked)
+    def quarantined(self) -> tuple[QuarantinedRecord, ...]:
+        return tuple(record for partition in self._partitions.values() for record in partition.quarantine.records)
 
     def skip_from_the_start(self, skipped: Collection[SkippedRecord]) -> None:
         for record in skipped:
@@ -176,7 +178,7 @@ class _TopicReplicator:
                 self._skipped.setdefault(record.place, []).append(record.offset)
 
     async def skip(self, place: TopicPartition, offset: int) -> bool:
-        async with self._turn:
+        async with self._lock:
             partition = self._partitions.get(place)
             if partition is None:
                 return False
@@ -240,17 +242,17 @@ class _TopicReplicator:
         records = consumer.records()
         value_bytes = 0
         while True:
-            asked = asyncio.ensure_future(_next(records))
+            next_record = asyncio.ensure_future(_next(records))
             try:
                 await asyncio.sleep(0)  # what was fetched before is there after this
-                if self._unapplied and not asked.done():
+                if self._unapplied and not next_record.done():
                     await self._apply()
                     value_bytes = 0
-                found = await asked
+                found = await next_record
             finally:
-                if not asked.done():
-                    asked.cancel()
-                    await asyncio.wait([asked])
+                if not next_record.done():
+                    next_record.cancel()
+                    await asyncio.wait([next_record])
             self._unapplied.append(found)
             value_bytes += len(found.record.value or b"")
             is_full = len(self._unapplied) >= self._settings.poll_records_max
@@ -265,7 +267,7 @@ class _TopicReplicator:
         """
         now = asyncio.get_running_loop().time()
         interval_s = self._settings.member.commit_interval_ms / 1000
-        if self._unapplied and now - self._committed_at < interval_s * _INTERVAL_COMMIT_SHARE:
+        if self._unapplied and now - self._committed_at < interval_s * _PERIODIC_COMMIT_FRACTION:
             raise _RevokedError(f"topic {self._topic}: partitions go to another replicator")
         self._committed_at = now
 
@@ -274,13 +276,13 @@ class _TopicReplicator:
     async def _apply(self) -> None:
         if not self._unapplied:
             return
-        by_place: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
+        by_partition: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
         for found in self._unapplied:
-            by_place[found.place].append(found.record)
-        async with self._turn:
-            await all_of(self._partition(place).apply(records) for place, records in by_place.items())
+            by_partition[found.place].append(found.record)
+        async with self._lock:
+            await all_of(self._partition(place).apply(records) for place, records in by_partition.items())
         now_ms = self._shared.clock.now_ms()
-        for records in by_place.values():
+        for records in by_partition.values():
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)
         self._shared.metrics.polls.inc()
         self._unapplied = []
@@ -292,7 +294,7 @@ class _TopicReplicator:
             journal = self._shared.store.topic(place.topic).partition(place.partition)
             partition = PartitionReplicator(place, journal, self._log, self._shared.clock, self._shared.metrics)
             for offset in self._skipped.get(place, ()):
-                partition.parking.skip(offset)
+                partition.quarantine.skip(offset)
             self._partitions[place] = partition
         return partition
 

@@ -12,7 +12,7 @@ _KEYSPACE: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_]{0,47}")
 _DATACENTER: Final = re.compile(r"[\w.-]{1,100}")
 
 
-class CassandraPlace(Struct, frozen=True, kw_only=True):
+class CassandraLocation(Struct, frozen=True, kw_only=True):
     """A keyspace of an Apache Cassandra.
 
     Attributes:
@@ -46,3 +46,6 @@ class CassandraPlace(Struct, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         return str(self)  # no password in logs
+
+
+CassandraPlace = CassandraLocation

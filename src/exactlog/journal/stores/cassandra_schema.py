@@ -71,7 +71,7 @@ TABLES: Final[Mapping[str, str]] = {
         PRIMARY KEY ((id, topic), record_id, seq_nr)""",
 }
 _AFTER_COLUMNS: Final = {"snapshot": "WITH CLUSTERING ORDER BY (record_id ASC, seq_nr DESC)"}
-_KAFKA_JOURNALS: Final = ("metajournal", "journal", "pointer2", "setting")
+_KAFKA_JOURNAL_TABLES: Final = ("metajournal", "journal", "pointer2", "setting")
 _INDEXES: Final = ("created_date", "expire_on")
 """Of `metajournal`: kafka-journal asks by them."""
 
@@ -131,19 +131,19 @@ class CassandraSchema:
         owner = str(uuid4())
         await self._lock(owner)
         try:
-            await self._bring_up_to_date()
+            await self._migrate()
         finally:
             await self._session.execute_once(
                 f"DELETE FROM {self._keyspace}.locks WHERE id = %s IF metadata = %s",  # noqa: S608  checked name
                 (LOCK, owner),
             )
 
-    async def _bring_up_to_date(self) -> None:
+    async def _migrate(self) -> None:
         tables = await self._tables() or {}
         if await self._is_up_to_date(tables):
             return  # another program was here while we waited
-        is_fresh = not any(name in tables for name in _KAFKA_JOURNALS)
-        for name in _KAFKA_JOURNALS:
+        is_fresh = not any(name in tables for name in _KAFKA_JOURNAL_TABLES)
+        for name in _KAFKA_JOURNAL_TABLES:
             if name not in tables:
                 await self._create(name)
         for track in self._tracks:
@@ -151,10 +151,10 @@ class CassandraSchema:
                 await self._save(track, track.newest)
                 continue
             for number in range(await self._version(track) + 1, len(track.steps)):
-                await self._carry_out(track.steps[number])
+                await self._run_step(track.steps[number])
                 await self._save(track, number)
 
-    async def _carry_out(self, step: Step) -> None:
+    async def _run_step(self, step: Step) -> None:
         tables = await self._tables() or {}
         match step:
             case CreateTable(table=table):
@@ -194,7 +194,7 @@ class CassandraSchema:
             if version > track.newest:
                 place = f"{self._session.place} ({track.key})"
                 raise NewerSchemaError(place, version=version, known=track.newest)
-        has_all = all(name in tables for name in _KAFKA_JOURNALS)
+        has_all = all(name in tables for name in _KAFKA_JOURNAL_TABLES)
         return has_all and versions == [track.newest for track in self._tracks]
 
     async def _version(self, track: Track) -> int:

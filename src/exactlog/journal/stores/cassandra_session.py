@@ -12,7 +12,7 @@ from typing import Any, Final
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
-from exactlog.journal.stores.cassandra_location import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import DriverMissingError
 
 try:
@@ -52,10 +52,10 @@ DDL_SECONDS_MAX: Final = 30
 TRIES_MAX: Final = 4
 BACKOFF_SECONDS: Final = 0.05
 """Before the second try; twice as long before each further one, and up to half as long again by chance."""
-AT_ONCE_MAX: Final = 64
+IN_FLIGHT_MAX: Final = 64
 """Requests of one store that are on their way: a long poll does not flood the nodes."""
 
-_FOR_NOW: Final = (
+_TRANSIENT: Final = (
     ConnectionException,
     CoordinationFailure,
     NoHostAvailable,
@@ -69,15 +69,15 @@ _FOR_NOW: Final = (
 class CassandraSession:
     """A session with the nodes of one place."""
 
-    def __init__(self, place: CassandraPlace, cluster: Cluster, session: Session) -> None:
+    def __init__(self, place: CassandraLocation, cluster: Cluster, session: Session) -> None:
         self.place = place
         self._cluster = cluster
         self._session = session
-        self._room: asyncio.Semaphore | None = None
-        self._room_loop: asyncio.AbstractEventLoop | None = None
+        self._slots: asyncio.Semaphore | None = None
+        self._slots_loop: asyncio.AbstractEventLoop | None = None
 
     @classmethod
-    async def connect(cls, place: CassandraPlace) -> "CassandraSession":
+    async def connect(cls, place: CassandraLocation) -> "CassandraSession":
         """Connect to the nodes.
 
         Raises:
@@ -99,7 +99,7 @@ class CassandraSession:
         )
         try:
             session = await asyncio.to_thread(cluster.connect)
-        except (*_FOR_NOW, OSError) as error:
+        except (*_TRANSIENT, OSError) as error:
             await asyncio.to_thread(cluster.shutdown)
             raise Retriable(f"{place}: {error}", hint="see that a node runs there, and lets you in") from error
         return cls(place, cluster, session)
@@ -114,7 +114,7 @@ class CassandraSession:
         Raises:
             Retriable: no node answers.
         """
-        prepared = await self._tried(lambda: asyncio.to_thread(self._session.prepare, cql))
+        prepared = await self._with_retries(lambda: asyncio.to_thread(self._session.prepare, cql))
         prepared.consistency_level = ConsistencyLevel.LOCAL_QUORUM
         prepared.fetch_size = PAGE_ROWS
         prepared.is_idempotent = True  # the driver may ask another node, too
@@ -158,66 +158,66 @@ class CassandraSession:
         """
         try:
             future = self._session.execute_async(cql, tuple(parameters) or None, timeout=DDL_SECONDS_MAX)
-            answer = await _answer_of(future)
-        except _FOR_NOW as error:
-            raise self._not_now(error) from error
+            result = await _result_of(future)
+        except _TRANSIENT as error:
+            raise self._translate(error) from error
         if not future.is_schema_agreed:
             raise Retriable(f"{self.place}: its nodes do not agree on the schema yet", hint="see that all are up")
-        return list(answer.current_rows)
+        return list(result.current_rows)
 
     # --- trying -------------------------------------------------------------------------------------------------------
 
     async def _page(self, statement: Statement, paging_state: bytes | None) -> ResultSet:
-        async def asked() -> ResultSet:
-            async with self._some_room():
-                return await _answer_of(self._session.execute_async(statement, paging_state=paging_state))
+        async def request() -> ResultSet:
+            async with self._request_slots():
+                return await _result_of(self._session.execute_async(statement, paging_state=paging_state))
 
-        return await self._tried(asked)
+        return await self._with_retries(request)
 
-    async def _tried(self, ask: Callable[[], Any]) -> Any:  # noqa: ANN401  what the driver gives has no types
+    async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  what the driver gives has no types
         tries_left = TRIES_MAX
         seconds = BACKOFF_SECONDS
         while True:
             tries_left -= 1
             try:
-                return await ask()
-            except _FOR_NOW as error:
+                return await request()
+            except _TRANSIENT as error:
                 if tries_left == 0:
-                    raise self._not_now(error) from error
+                    raise self._translate(error) from error
             await asyncio.sleep(seconds * random.uniform(1, 1.5))  # noqa: S311  no secret
             seconds *= 2
 
-    def _not_now(self, error: Exception) -> ExactlogError:
+    def _translate(self, error: Exception) -> ExactlogError:
         kind = type(error).__name__
         return Retriable(f"{self.place}: {kind}: {error}", hint="see that enough of its nodes are up, and not too busy")
 
-    def _some_room(self) -> asyncio.Semaphore:
+    def _request_slots(self) -> asyncio.Semaphore:
         """Of the loop that runs: a session may outlive one."""
         loop = asyncio.get_running_loop()
-        if self._room is None or self._room_loop is not loop:
-            self._room, self._room_loop = asyncio.Semaphore(AT_ONCE_MAX), loop
-        return self._room
+        if self._slots is None or self._slots_loop is not loop:
+            self._slots, self._slots_loop = asyncio.Semaphore(IN_FLIGHT_MAX), loop
+        return self._slots
 
 
-async def _answer_of(future: ResponseFuture) -> ResultSet:
+async def _result_of(future: ResponseFuture) -> ResultSet:
     """Wait for the driver's answer, which comes in a thread of its own."""
     loop = asyncio.get_running_loop()
-    answer: asyncio.Future[ResultSet] = loop.create_future()
+    result: asyncio.Future[ResultSet] = loop.create_future()
 
-    def tell(rows: object, error: BaseException | None) -> None:
-        if answer.done():  # who asked was cancelled
+    def complete(rows: object, error: BaseException | None) -> None:
+        if result.done():  # who asked was cancelled
             return
         if error is None:
-            answer.set_result(ResultSet(future, rows))
+            result.set_result(ResultSet(future, rows))
         else:
-            answer.set_exception(error)
+            result.set_exception(error)
 
-    def told(rows: object = None, error: BaseException | None = None) -> None:
+    def on_done(rows: object = None, error: BaseException | None = None) -> None:
         if not loop.is_closed():
-            loop.call_soon_threadsafe(tell, rows, error)
+            loop.call_soon_threadsafe(complete, rows, error)
 
-    future.add_callbacks(told, lambda error: told(error=error))
-    return await answer
+    future.add_callbacks(on_done, lambda error: on_done(error=error))
+    return await result
 
 
 __all__ = ["CassandraSession", "DriverException", "PreparedStatement", "Row", "Statement"]

@@ -21,7 +21,7 @@ from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import KeyPlan, Terms
+from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.rows import (
     SEGMENT_SIZE_DEFAULT,
@@ -39,7 +39,7 @@ from exactlog.core.journal.rows import (
 )
 from exactlog.core.journal.segments import event_segments, head_segments
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.stores.cassandra_location import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_schema import CassandraSchema
 from exactlog.journal.stores.cassandra_session import CassandraSession
 from exactlog.journal.stores.cassandra_tables import (
@@ -54,10 +54,10 @@ from exactlog.journal.stores.cassandra_tables import (
     snapshot_of,
 )
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
-from exactlog.journal.stores.event_journal_store_format import life_in_key
+from exactlog.journal.stores.event_journal_store_format import incarnation_key
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
-SEGMENTS_AT_ONCE_MAX: Final = 32
+CONCURRENT_SEGMENTS_MAX: Final = 32
 """Segments without rows that are looked into together; those of a journal without gaps one by one."""
 SEGMENTS_WALKED_MAX: Final = 100_000
 """Of a journal with a gap of so many segments those with rows are looked up: slow, but no walk for ever."""
@@ -74,10 +74,10 @@ class CassandraJournalStore:
 
     def __init__(
         self,
-        place: CassandraPlace,
+        place: CassandraLocation,
         *,
         segment_size: int = SEGMENT_SIZE_DEFAULT,
-        connect: Callable[[CassandraPlace], Awaitable[CassandraSession]] = CassandraSession.connect,
+        connect: Callable[[CassandraLocation], Awaitable[CassandraSession]] = CassandraSession.connect,
     ) -> None:
         self._place = place
         self._segment_size = check_segment_size(segment_size)
@@ -160,10 +160,10 @@ class CassandraJournalStore:
             return
         counted = CountedRows(key, head)
         segments = await self._segments(key, within, head.segment_size)
-        at, together = 0, 1
+        at, concurrency = 0, 1
         while at < len(segments):
-            ahead = [self._pages(key, segment, within) for segment in segments[at : at + together]]
-            at += together
+            ahead = [self._pages(key, segment, within) for segment in segments[at : at + concurrency]]
+            at += concurrency
             is_empty = True
             for first_page, pages in zip(await all_of(map(anext, ahead)), ahead, strict=True):
                 is_empty = is_empty and not first_page
@@ -172,22 +172,24 @@ class CassandraJournalStore:
                 async for page in pages:
                     for row in counted.of(page):
                         yield row
-            together = min(together * 2, SEGMENTS_AT_ONCE_MAX) if is_empty else 1
+            concurrency = min(concurrency * 2, CONCURRENT_SEGMENTS_MAX) if is_empty else 1
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
         """The ids of all journals of a topic that have a head row."""
-        for segments in _together(await self._head_segments_of(topic)):
-            asked = (self._session.execute(self._tables.bound("ids", topic, segment)) for segment in segments)
-            for segment, rows in zip(segments, await all_of(asked), strict=True):
+        for segments in _chunks(await self._head_segments_of(topic)):
+            queries = (self._session.execute(self._tables.bound("ids", topic, segment)) for segment in segments)
+            for segment, rows in zip(segments, await all_of(queries), strict=True):
                 for (key_id,) in rows:
                     if await self._is_first(JournalKey(topic, key_id), segment):
                         yield key_id
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
         """The journals of a topic whose last day is this one or was before."""
-        for segments in _together(await self._head_segments_of(topic)):
-            asked = (self._session.execute(self._tables.bound("due", topic, segment, through)) for segment in segments)
-            for segment, rows in zip(segments, await all_of(asked), strict=True):
+        for segments in _chunks(await self._head_segments_of(topic)):
+            queries = (
+                self._session.execute(self._tables.bound("due", topic, segment, through)) for segment in segments
+            )
+            for segment, rows in zip(segments, await all_of(queries), strict=True):
                 for row in rows:
                     found = due_of(topic, row)
                     if await self._is_first(found.key, segment):
@@ -205,7 +207,7 @@ class CassandraJournalStore:
         to = SEQ_NR_MAX if to_seq_nr is None else to_seq_nr
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         rows = await self._session.execute(
-            self._tables.bound("latest_snapshot", key.id, key.topic, life_in_key(record_id), to, until_ms)
+            self._tables.bound("latest_snapshot", key.id, key.topic, incarnation_key(record_id), to, until_ms)
         )
         return snapshot_of(rows[0]) if rows else None
 
@@ -236,9 +238,9 @@ class CassandraJournalStore:
             return
         await session.execute(tables.bound("move_pointer", offset, now_ms, *topic_partition, offset))
 
-    def key_journal(self, key: JournalKey, terms_at: Callable[[int], Terms]) -> "_CassandraKeyJournal":
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_CassandraKeyJournal":
         """One journal."""
-        return _CassandraKeyJournal(self, key, terms_at)
+        return _CassandraKeyJournal(self, key, context_at)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
         """Carry out steps of a plan, or of a test, each whole before the next."""
@@ -255,9 +257,9 @@ class CassandraJournalStore:
                 await session.execute_all(list(tables.put_rows(key, step, at_us=at_us)))
             case DeleteRows(range=deleted, segment_size=size):
                 segments = await self._segments(key, deleted, size)
-                for some in _together(segments):
+                for chunk in _chunks(segments):
                     await session.execute_all(
-                        [tables.drop_segment(key, number, size, deleted, at_us=at_us) for number in some]
+                        [tables.drop_segment(key, number, size, deleted, at_us=at_us) for number in chunk]
                     )
             case PutHead(head=head):
                 await session.execute(tables.put_head(key, segment, head, at_us=at_us))
@@ -333,9 +335,9 @@ class CassandraJournalStore:
         )
 
 
-def _together(segments: Sequence[int]) -> Iterator[Sequence[int]]:
-    for start in range(0, len(segments), SEGMENTS_AT_ONCE_MAX):
-        yield segments[start : start + SEGMENTS_AT_ONCE_MAX]
+def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
+    for start in range(0, len(segments), CONCURRENT_SEGMENTS_MAX):
+        yield segments[start : start + CONCURRENT_SEGMENTS_MAX]
 
 
 class _CassandraKeyJournal:
@@ -345,10 +347,10 @@ class _CassandraKeyJournal:
     before. So everything is written as of the time when that was read: whoever has read it since has the last word.
     """
 
-    def __init__(self, store: CassandraJournalStore, key: JournalKey, terms_at: Callable[[int], Terms]) -> None:
+    def __init__(self, store: CassandraJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
         self._store = store
         self._key = key
-        self._terms_at = terms_at
+        self._context_at = context_at
         self._located: tuple[int, HeadRow | None] | None = None
         self._at_us = 0
 
@@ -357,7 +359,7 @@ class _CassandraKeyJournal:
             self._at_us = self._store.now_us()
         segment, head = self._located or await self._store.located_head(self._key)
         self._located = None  # until this has gone well
-        plan = plan_batches(head, batches, self._terms_at(now_ms))
+        plan = plan_batches(head, batches, self._context_at(now_ms))
         for step in plan.steps:
             self._at_us += 1
             await self._store.carry_out_step(self._key, segment, self._at_us, step)

@@ -22,9 +22,9 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.stores.cassandra_session import CassandraSession, PreparedStatement, Row, Statement
 from exactlog.journal.stores.event_journal_store_format import (
     PayloadColumns,
+    incarnation_key,
+    incarnation_of_key,
     is_reset_by,
-    life_in_key,
-    life_of_key,
     payload_columns,
     payload_of,
     properties_column,
@@ -160,16 +160,16 @@ class CassandraTables:
             row.seq_nr,
             row.timestamp_ms,
             *row.place,
-            _written(row.origin),
-            _written(row.version),
+            _or_unset(row.origin),
+            _or_unset(row.version),
             row.record_id,
-            _written(row.event_id),
-            _written(set(row.event.tags) or None),
+            _or_unset(row.event_id),
+            _or_unset(set(row.event.tags) or None),
             encode_row_metadata(row.metadata),
             payload.kind,
-            _written(payload.text),
-            _written(payload.content),
-            _written(dict(row.headers) or None),
+            _or_unset(payload.text),
+            _or_unset(payload.content),
+            _or_unset(dict(row.headers) or None),
             at_us,
         )
 
@@ -188,7 +188,7 @@ class CassandraTables:
             "put_snapshot",
             key.id,
             key.topic,
-            life_in_key(snapshot.record_id),
+            incarnation_key(snapshot.record_id),
             snapshot.seq_nr,
             *snapshot.place,
             snapshot.timestamp_ms,
@@ -278,7 +278,7 @@ def snapshot_of(columns: Row) -> SnapshotRow:
     record_id, seq_nr, partition, offset, timestamp, *payload, metadata = columns
     return SnapshotRow(
         seq_nr=seq_nr,
-        record_id=life_of_key(UUID(int=record_id.int)),
+        record_id=incarnation_of_key(UUID(int=record_id.int)),
         place=Place(partition, Offset(offset)),
         timestamp_ms=_ms_of(timestamp),
         payload=payload_of(PayloadColumns(*payload)),
@@ -286,7 +286,7 @@ def snapshot_of(columns: Row) -> SnapshotRow:
     )
 
 
-def _written(value: object) -> object:
+def _or_unset(value: object) -> object:
     return UNSET_VALUE if value is None else value
 
 

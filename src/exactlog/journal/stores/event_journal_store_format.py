@@ -81,12 +81,12 @@ def is_reset_by(properties: Mapping[str, str] | None) -> bool:
     return properties is not None and properties.get(_RESET) == _TRUE
 
 
-def life_in_key(record_id: UUID | None) -> UUID:
+def incarnation_key(record_id: UUID | None) -> UUID:
     """The id of a life where it is part of a key, which has no null."""
     return record_id or ZERO_UUID
 
 
-def life_of_key(record_id: UUID) -> UUID | None:
+def incarnation_of_key(record_id: UUID) -> UUID | None:
     """The life that a part of a key names."""
     return None if record_id == ZERO_UUID else record_id
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import KeyPlan, Terms
+from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.rows import (
     SEGMENT_SIZE_DEFAULT,
@@ -120,14 +120,14 @@ class MemoryJournalStore:
         elif pointer.offset < offset:
             self._pointers[topic_partition] = replace(pointer, offset=offset, updated_ms=now_ms)
 
-    def key_journal(self, key: JournalKey, terms_at: Callable[[int], Terms]) -> "_MemoryKeyJournal":
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_MemoryKeyJournal":
         """One journal."""
-        return _MemoryKeyJournal(self, key, terms_at)
+        return _MemoryKeyJournal(self, key, context_at)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
         """Carry out steps of a plan, or of a test."""
         for step in steps:
-            self._carry_out(key, step)
+            self._execute(key, step)
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
         """Keep a snapshot; one of the same life and number is replaced."""
@@ -154,7 +154,7 @@ class MemoryJournalStore:
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
-    def _carry_out(self, key: JournalKey, step: Step) -> None:
+    def _execute(self, key: JournalKey, step: Step) -> None:
         match step:
             case WriteRows(rows=rows, segment_size=segment_size):
                 segments = self._rows.setdefault(key, {})
@@ -196,12 +196,12 @@ class MemoryJournalStore:
 
 
 class _MemoryKeyJournal:
-    def __init__(self, store: MemoryJournalStore, key: JournalKey, terms_at: Callable[[int], Terms]) -> None:
+    def __init__(self, store: MemoryJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
         self._store = store
         self._key = key
-        self._terms_at = terms_at
+        self._context_at = context_at
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        plan = plan_batches(await self._store.head(self._key), batches, self._terms_at(now_ms))
+        plan = plan_batches(await self._store.head(self._key), batches, self._context_at(now_ms))
         await self._store.carry_out(self._key, plan.steps)
         return plan

@@ -16,7 +16,7 @@ from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import KeyPlan, Terms
+from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.rows import (
     SEGMENT_SIZE_DEFAULT,
@@ -94,7 +94,7 @@ class SqliteJournalStore:
     def _open_for_writing(self) -> sqlite3.Connection:
         place = str(self._path)
         if self._path.exists():
-            self._look_before_it_is_touched(place)
+            self._check_schema_version(place)
         connection = sqlite3.connect(self._path, isolation_level=None, timeout=self._busy_ms_max / 1_000)
         try:
             (mode,) = connection.execute("PRAGMA journal_mode = WAL").fetchone()
@@ -110,7 +110,7 @@ class SqliteJournalStore:
             raise
         return connection
 
-    def _look_before_it_is_touched(self, place: str) -> None:
+    def _check_schema_version(self, place: str) -> None:
         """WAL mode is written into a file: not into one that is newer than we are."""
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, timeout=self._busy_ms_max / 1_000)
         try:
@@ -143,15 +143,15 @@ class SqliteJournalStore:
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """How far a partition is replicated."""
-        return await self._reader.ask(lambda connection: tables.select_pointer(connection, topic_partition))
+        return await self._reader.run(lambda connection: tables.select_pointer(connection, topic_partition))
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
         """How far each partition of a topic is replicated."""
-        return await self._reader.ask(lambda connection: tables.select_pointers(connection, topic))
+        return await self._reader.run(lambda connection: tables.select_pointers(connection, topic))
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """Where a journal stands."""
-        return await self._reader.ask(lambda connection: tables.select_head(connection, key))
+        return await self._reader.run(lambda connection: tables.select_head(connection, key))
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
         """The events of a journal within these numbers, ascending, a page at a time."""
@@ -161,7 +161,7 @@ class SqliteJournalStore:
         counted = CountedRows(key, head)
         after, has_more = (within.first, _TIMESTAMP_MIN), True
         while has_more:
-            page, has_more = await self._reader.ask(_page(key, within, after))
+            page, has_more = await self._reader.run(_page(key, within, after))
             for row in counted.of(page):
                 yield row
             if page:
@@ -170,7 +170,7 @@ class SqliteJournalStore:
     async def ids(self, topic: str) -> AsyncIterator[str]:
         """The ids of all journals of a topic that have a head row."""
         after: str | None = None
-        while page := await self._reader.ask(_page_of_ids(topic, after)):
+        while page := await self._reader.run(_page_of_ids(topic, after)):
             for key_id in page:
                 yield key_id
             after = page[-1]
@@ -178,7 +178,7 @@ class SqliteJournalStore:
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
         """The journals of a topic whose last day is this one or was before, by day."""
         after = ("", "")
-        while page := await self._reader.ask(_page_of_due(topic, through, after)):
+        while page := await self._reader.run(_page_of_due(topic, through, after)):
             for found in page:
                 yield found
             after = page[-1].expire_on.isoformat(), page[-1].key.id
@@ -194,7 +194,7 @@ class SqliteJournalStore:
         """The snapshot of this life with the greatest number."""
         to = SEQ_NR_MAX if to_seq_nr is None else to_seq_nr
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
-        return await self._reader.ask(
+        return await self._reader.run(
             lambda connection: tables.select_snapshot(
                 connection, key, record_id=record_id, to_seq_nr=to, to_timestamp_ms=until_ms
             )
@@ -204,7 +204,7 @@ class SqliteJournalStore:
 
     async def topics(self) -> frozenset[str]:
         """The topics that have a pointer."""
-        return await self._reader.ask(tables.select_topics)
+        return await self._reader.run(tables.select_topics)
 
     def topic(self, topic: str) -> TopicTier:
         """The journals of one topic."""
@@ -212,44 +212,44 @@ class SqliteJournalStore:
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """Create the pointer, or move it."""
-        await self._writer.ask(
+        await self._writer.run(
             lambda connection: tables.raise_pointer(connection, topic_partition, offset, now_ms=now_ms)
         )
 
-    def key_journal(self, key: JournalKey, terms_at: Callable[[int], Terms]) -> "_SqliteKeyJournal":
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_SqliteKeyJournal":
         """One journal."""
-        return _SqliteKeyJournal(self, key, terms_at)
+        return _SqliteKeyJournal(self, key, context_at)
 
-    async def apply_batches(self, key: JournalKey, batches: Sequence[Batch], terms: Terms) -> KeyPlan:
+    async def apply_batches(self, key: JournalKey, batches: Sequence[Batch], context: PlanContext) -> KeyPlan:
         """Head row and all steps in one transaction."""
 
-        def planned_and_carried_out(connection: sqlite3.Connection) -> KeyPlan:
-            plan = plan_batches(tables.select_head(connection, key), batches, terms)
+        def plan_and_execute(connection: sqlite3.Connection) -> KeyPlan:
+            plan = plan_batches(tables.select_head(connection, key), batches, context)
             for step in plan.steps:
                 tables.carry_out_step(connection, key, step)
             return plan
 
-        return await self._writer.ask(planned_and_carried_out)
+        return await self._writer.run(plan_and_execute)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
         """Carry out steps of a plan, or of a test, in one transaction."""
 
-        def carried_out(connection: sqlite3.Connection) -> None:
+        def execute(connection: sqlite3.Connection) -> None:
             for step in steps:
                 tables.carry_out_step(connection, key, step)
 
-        await self._writer.ask(carried_out)
+        await self._writer.run(execute)
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
         """Keep a snapshot; one of the same life and number is replaced."""
-        await self._writer.ask(lambda connection: tables.put_snapshot(connection, key, snapshot))
+        await self._writer.run(lambda connection: tables.put_snapshot(connection, key, snapshot))
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
         """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
-        await self._writer.ask(
+        await self._writer.run(
             lambda connection: tables.drop_snapshots(
                 connection, key, from_seq_nr=from_seq_nr, to_seq_nr=to_seq_nr, to_timestamp_ms=until_ms
             )
@@ -257,13 +257,13 @@ class SqliteJournalStore:
 
 
 class _SqliteKeyJournal:
-    def __init__(self, store: SqliteJournalStore, key: JournalKey, terms_at: Callable[[int], Terms]) -> None:
+    def __init__(self, store: SqliteJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
         self._store = store
         self._key = key
-        self._terms_at = terms_at
+        self._context_at = context_at
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        return await self._store.apply_batches(self._key, batches, self._terms_at(now_ms))
+        return await self._store.apply_batches(self._key, batches, self._context_at(now_ms))
 
 
 def _page(

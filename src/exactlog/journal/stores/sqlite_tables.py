@@ -28,8 +28,8 @@ from exactlog.journal.stores.event_journal_store_format import (
     PayloadColumns,
     headers_of,
     headers_text,
-    life_in_key,
-    life_of_key,
+    incarnation_key,
+    incarnation_of_key,
     payload_columns,
     payload_of,
     tags_of,
@@ -54,14 +54,14 @@ _EVENT: Final = (
 _SNAPSHOT: Final = "record_id, seq_nr, partition, offset, timestamp, payload_type, payload_txt, payload_bin, metadata"
 
 
-def _inserted(table: str, key: str, columns: str) -> str:
+def _insert_statement(table: str, key: str, columns: str) -> str:
     names = f"{key}, {columns}"
     return f"INSERT OR REPLACE INTO {table} ({names}) VALUES ({', '.join('?' * len(names.split(',')))})"  # noqa: S608
 
 
-_PUT_HEAD: Final = _inserted("metajournal", "topic, id", _HEAD)
-_PUT_EVENT: Final = _inserted("journal", "topic, id, segment", _EVENT)
-_PUT_SNAPSHOT: Final = _inserted("snapshot", "topic, id", _SNAPSHOT)
+_PUT_HEAD: Final = _insert_statement("metajournal", "topic, id", _HEAD)
+_PUT_EVENT: Final = _insert_statement("journal", "topic, id, segment", _EVENT)
+_PUT_SNAPSHOT: Final = _insert_statement("snapshot", "topic, id", _SNAPSHOT)
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ def select_snapshot(
     found = connection.execute(
         f"SELECT {_SNAPSHOT} FROM snapshot WHERE topic = ? AND id = ? AND record_id = ? AND seq_nr <= ? "  # noqa: S608
         "AND timestamp <= ? ORDER BY seq_nr DESC LIMIT 1",
-        (*key, str(life_in_key(record_id)), to_seq_nr, to_timestamp_ms),
+        (*key, str(incarnation_key(record_id)), to_seq_nr, to_timestamp_ms),
     ).fetchone()
     return None if found is None else _snapshot_of(found)
 
@@ -195,8 +195,8 @@ def carry_out_step(connection: sqlite3.Connection, key: JournalKey, step: Step) 
 def put_snapshot(connection: sqlite3.Connection, key: JournalKey, snapshot: SnapshotRow) -> None:
     """Keep a snapshot, in place of one of its life and number."""
     payload = payload_columns(snapshot.payload)
-    life = str(life_in_key(snapshot.record_id))
-    columns = (life, snapshot.seq_nr, *snapshot.place, snapshot.timestamp_ms, *payload, snapshot.metadata)
+    incarnation = str(incarnation_key(snapshot.record_id))
+    columns = (incarnation, snapshot.seq_nr, *snapshot.place, snapshot.timestamp_ms, *payload, snapshot.metadata)
     connection.execute(_PUT_SNAPSHOT, (*key, *columns))
 
 
@@ -285,7 +285,7 @@ def _snapshot_of(columns: tuple[Any, ...]) -> SnapshotRow:
     record_id, seq_nr, partition, offset, timestamp, *payload, metadata = columns
     return SnapshotRow(
         seq_nr=seq_nr,
-        record_id=life_of_key(UUID(record_id)),
+        record_id=incarnation_of_key(UUID(record_id)),
         place=Place(partition, Offset(offset)),
         timestamp_ms=timestamp,
         payload=payload_of(PayloadColumns(*payload)),

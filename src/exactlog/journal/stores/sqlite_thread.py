@@ -13,22 +13,22 @@ from queue import SimpleQueue
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from exactlog.core.journal.errors import Retriable
-from exactlog.journal.stores.sqlite_errors import told
+from exactlog.journal.stores.sqlite_errors import translate_error
 
 _T = TypeVar("_T")
 
 WAITING_MAX: Final = 1_000
 """Coroutines that wait for one thread; more wait before its queue: its memory stays small."""
-WRITES_TOGETHER_MAX: Final = 256
+WRITES_PER_COMMIT_MAX: Final = 256
 """In one transaction: readers of the file's log see it by and by, and the first in it does not wait long."""
 
 
-class _Asked(NamedTuple, Generic[_T]):
+class _Job(NamedTuple, Generic[_T]):
     work: Callable[[sqlite3.Connection], _T]
-    answer: "Future[_T]"
+    future: "Future[_T]"
 
-    def refuse(self, error: BaseException) -> None:
-        self.answer.set_exception(error)
+    def fail(self, error: BaseException) -> None:
+        self.future.set_exception(error)
 
 
 class SqliteThread:
@@ -40,12 +40,12 @@ class SqliteThread:
         is_writer: whether what is asked is part of a transaction. A reader's each see one state of the file.
     """
 
-    def __init__(self, place: str, open_connection: Callable[[], sqlite3.Connection], *, is_writer: bool) -> None:
-        self._place = place
+    def __init__(self, path: str, open_connection: Callable[[], sqlite3.Connection], *, is_writer: bool) -> None:
+        self._path = path
         self._open_connection = open_connection
         self._is_writer = is_writer
-        self._queue: SimpleQueue[_Asked[Any] | None] = SimpleQueue()
-        self._room = asyncio.Semaphore(WAITING_MAX)
+        self._queue: SimpleQueue[_Job[Any] | None] = SimpleQueue()
+        self._slots = asyncio.Semaphore(WAITING_MAX)
         self._is_closed = False
         self._opened: Future[None] = Future()
         name = f"exactlog-journal-{'writer' if is_writer else 'reader'}"
@@ -67,19 +67,21 @@ class SqliteThread:
             await self.close()
             raise
 
-    async def ask(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+    async def run(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
         """What `work` gives, done in the thread. A coroutine that is cancelled meanwhile may have had it done.
 
         Raises:
             Retriable: it cannot be done for now; nothing of it is.
             DamageError: the file is broken.
         """
-        async with self._room:
+        async with self._slots:
             if self._is_closed:
-                raise Retriable(f"{self._place} is closed", hint="open the store again")
-            asked = _Asked(work, Future[_T]())
-            self._queue.put(asked)
-            return await asyncio.wrap_future(asked.answer)
+                raise Retriable(f"{self._path} is closed", hint="open the store again")
+            job = _Job(work, Future[_T]())
+            self._queue.put(job)
+            return await asyncio.wrap_future(job.future)
+
+    ask = run
 
     async def close(self) -> None:
         """Do what was asked before, then close the connection."""
@@ -94,50 +96,50 @@ class SqliteThread:
         try:
             connection = self._open_connection()
         except BaseException as error:  # noqa: BLE001  it goes to whoever opened the store
-            self._opened.set_exception(self._told(error))
+            self._opened.set_exception(self._translate(error))
             return
         self._opened.set_result(None)
         try:
             while (first := self._queue.get()) is not None:
-                together, is_over = self._with_those_that_wait(first)
-                self._do(connection, together)
-                if is_over:
+                jobs, is_closing = self._collect(first)
+                self._execute(connection, jobs)
+                if is_closing:
                     break
         finally:
             connection.close()
 
-    def _with_those_that_wait(self, first: _Asked[Any]) -> tuple[list[_Asked[Any]], bool]:
-        together = [first]
-        while self._is_writer and len(together) < WRITES_TOGETHER_MAX and not self._queue.empty():
-            asked = self._queue.get()
-            if asked is None:
-                return together, True
-            together.append(asked)
-        return together, False
+    def _collect(self, first: _Job[Any]) -> tuple[list[_Job[Any]], bool]:
+        jobs = [first]
+        while self._is_writer and len(jobs) < WRITES_PER_COMMIT_MAX and not self._queue.empty():
+            job = self._queue.get()
+            if job is None:
+                return jobs, True
+            jobs.append(job)
+        return jobs, False
 
-    def _do(self, connection: sqlite3.Connection, together: list[_Asked[Any]]) -> None:
-        wanted = [asked for asked in together if asked.answer.set_running_or_notify_cancel()]
+    def _execute(self, connection: sqlite3.Connection, jobs: list[_Job[Any]]) -> None:
+        active = [job for job in jobs if job.future.set_running_or_notify_cancel()]
         if not self._is_writer:
-            for asked in wanted:
-                outcome = self._outcome(connection, asked)
-                _answer(asked, outcome)
+            for job in active:
+                outcome = self._outcome(connection, job)
+                _complete(job, outcome)
             return
-        if not wanted:
+        if not active:
             return
         try:
-            outcomes = self._in_one_transaction(connection, wanted)
+            outcomes = self._in_one_transaction(connection, active)
         except BaseException as error:  # noqa: BLE001  it goes to all who asked
-            outcomes = [_Failed(self._told(error))] * len(wanted)
-        for asked, outcome in zip(wanted, outcomes, strict=True):
-            _answer(asked, outcome)
+            outcomes = [_Failed(self._translate(error))] * len(active)
+        for job, outcome in zip(active, outcomes, strict=True):
+            _complete(job, outcome)
 
-    def _in_one_transaction(self, connection: sqlite3.Connection, wanted: list[_Asked[Any]]) -> list[object]:
+    def _in_one_transaction(self, connection: sqlite3.Connection, active: list[_Job[Any]]) -> list[object]:
         connection.execute("BEGIN IMMEDIATE")
         try:
             outcomes = []
-            for asked in wanted:
+            for job in active:
                 connection.execute("SAVEPOINT asked")
-                outcome = self._outcome(connection, asked)
+                outcome = self._outcome(connection, job)
                 if isinstance(outcome, _Failed):
                     if not connection.in_transaction:  # a full disk, say: SQLite has given up all of it
                         raise outcome.error
@@ -151,28 +153,28 @@ class SqliteThread:
             raise
         return outcomes
 
-    def _outcome(self, connection: sqlite3.Connection, asked: _Asked[Any]) -> object:
+    def _outcome(self, connection: sqlite3.Connection, job: _Job[Any]) -> object:
         try:
-            return asked.work(connection)
+            return job.work(connection)
         except BaseException as error:  # noqa: BLE001  it goes to the one who asked
-            return _Failed(self._told(error))
+            return _Failed(self._translate(error))
 
-    def _told(self, error: BaseException) -> BaseException:
+    def _translate(self, error: BaseException) -> BaseException:
         if not isinstance(error, sqlite3.Error):
             return error
-        known = told(error, self._place)
-        if known is None:
+        translated = translate_error(error, self._path)
+        if translated is None:
             return error
-        known.__cause__ = error
-        return known
+        translated.__cause__ = error
+        return translated
 
 
 class _Failed(NamedTuple):
     error: BaseException
 
 
-def _answer(asked: _Asked[Any], outcome: object) -> None:
+def _complete(job: _Job[Any], outcome: object) -> None:
     if isinstance(outcome, _Failed):
-        asked.refuse(outcome.error)
+        job.fail(outcome.error)
     else:
-        asked.answer.set_result(cast("Any", outcome))
+        job.future.set_result(cast("Any", outcome))

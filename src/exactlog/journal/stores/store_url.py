@@ -6,7 +6,7 @@
     sqlite:////var/lib/journals.db               a file, from the root
     cassandra://host[:port][,host[:port]...]/keyspace[?option=value&...]
 
-Apache Cassandra's options are those of `CassandraPlace`: `local_dc`, `replication_factor`, `user`, `password`.
+Apache Cassandra's options are those of `CassandraLocation`: `local_dc`, `replication_factor`, `user`, `password`.
 """
 
 from typing import Final
@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, unquote
 
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.cassandra_location import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
@@ -53,7 +53,7 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
             raise StoreUrlError(f"{scheme + colon!r} is not the url of a store", hint=_HINT)
 
 
-def cassandra_place(url: str) -> CassandraPlace:
+def cassandra_place(url: str) -> CassandraLocation:
     """What a url says of an Apache Cassandra.
 
     Raises:
@@ -70,7 +70,7 @@ def cassandra_place(url: str) -> CassandraPlace:
         options = dict(parse_qsl(query, strict_parsing=True)) if query else {}
         if unknown := options.keys() - {"local_dc", "replication_factor", "user", "password"}:
             raise StoreUrlError(f"{shown!r}: no such option: {', '.join(sorted(unknown))}", hint=_HINT)
-        return CassandraPlace(
+        return CassandraLocation(
             contact_points=tuple(_contact_point(host) for host in hosts.split(",")),
             keyspace=unquote(keyspace),
             local_dc=options.get("local_dc"),

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from exactlog.core.journal.errors import JournalInputError
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import SEGMENT_SIZE_MIN, PointerRow
 from exactlog.core.model.ids import TopicPartition
@@ -23,8 +23,8 @@ class WrittenTables(Protocol):
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """Create the pointer, or move it; a lower offset than it has changes nothing."""
 
-    def key_journal(self, key: JournalKey, terms_at: Callable[[int], Terms]) -> KeyJournal:
-        """One journal. `terms_at` gives the terms of batches that are applied at a time, milliseconds since 1970."""
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> KeyJournal:
+        """One journal. `context_at` gives the terms of batches that are applied at a time, milliseconds since 1970."""
 
 
 class TopicTier:
@@ -65,10 +65,10 @@ class PartitionTier:
 
     def key(self, key_id: str) -> KeyJournal:
         """The journal of this id."""
-        return self._tables.key_journal(JournalKey(self._topic_partition.topic, key_id), self._terms_at)
+        return self._tables.key_journal(JournalKey(self._topic_partition.topic, key_id), self._context_at)
 
-    def _terms_at(self, now_ms: int) -> Terms:
-        return Terms(topic_partition=self._topic_partition, now_ms=now_ms, segment_size=self._segment_size)
+    def _context_at(self, now_ms: int) -> PlanContext:
+        return PlanContext(topic_partition=self._topic_partition, now_ms=now_ms, segment_size=self._segment_size)
 
 
 def check_segment_size(segment_size: int) -> int:

@@ -9,10 +9,10 @@ from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.head_summary import summarize
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, Place, SeqRange
 from exactlog.core.journal.partition_cache import Ahead, Found, PartitionCache
-from exactlog.core.journal.read_plan import LogReader, ReadPath, Stretch, needed_stretch, plan_read
+from exactlog.core.journal.read_plan import LogReader, OffsetRange, ReadPath, plan_read, unreplicated_range
 from exactlog.core.journal.segments import event_segment, head_segment, java_hash
 from tests.support.event_journals import (
     KEY,
@@ -33,7 +33,7 @@ def a_store(*records, segment_size=5):
     """A store after these actions, one poll each."""
     store = StepStore()
     for record in records:
-        terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=segment_size)
+        terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=segment_size)
         store.do_all(plan_batches(store.head, optimize_actions([record]), terms))
     return store
 
@@ -106,7 +106,9 @@ def test_delete_with_an_entry_updates_delete_to_and_deletes_the_events_up_to_it(
 
 
 def test_purge_without_an_entry_does_nothing():
-    assert not plan_batches(None, optimize_actions([purge(0)]), Terms(topic_partition=TOPIC_PARTITION, now_ms=7)).steps
+    assert not plan_batches(
+        None, optimize_actions([purge(0)]), PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)
+    ).steps
 
 
 def test_purge_with_an_entry_deletes_all_events_and_the_entry():
@@ -176,7 +178,7 @@ def test_numbers_may_be_skipped():
 
 def test_aggregates_may_have_different_segment_sizes_and_keep_theirs():
     first = a_store(append(0, 1), segment_size=2)
-    terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=8, segment_size=100)
+    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=8, segment_size=100)
     first.do_all(plan_batches(first.head, optimize_actions([append(1, 2, 3)]), terms))
 
     assert (head(first), rows(first)) == ((3, None, 2), [(1, 0), (2, 0), (3, 1)])
@@ -218,9 +220,9 @@ def test_data_is_not_streamed_before_it_is_sure_that_no_delete_is_in_the_head():
 
 
 def test_optimisation_1_a_mark_that_is_replicated_spares_the_log():
-    assert needed_stretch(TOPIC_PARTITION, pointer=9, end=9, log_start=0) is None
-    assert needed_stretch(TOPIC_PARTITION, pointer=8, end=9, log_start=0) is None
-    assert needed_stretch(TOPIC_PARTITION, pointer=7, end=9, log_start=0) == Stretch(8, 9)
+    assert unreplicated_range(TOPIC_PARTITION, pointer=9, end=9, log_start=0) is None
+    assert unreplicated_range(TOPIC_PARTITION, pointer=8, end=9, log_start=0) is None
+    assert unreplicated_range(TOPIC_PARTITION, pointer=7, end=9, log_start=0) == OffsetRange(8, 9)
 
 
 def test_optimisation_3_the_head_that_was_looked_through_for_deletes_need_not_be_read_twice():
@@ -261,7 +263,7 @@ def test_optimisation_7_unrelated_records_are_not_deserialised():
     assert summarize(TOPIC_PARTITION, [unreadable], start=0, end=1).state_after(None).seq_nr == 3
     assert (
         plan_batches(
-            None, optimize_actions([unreadable, purge(1)]), Terms(topic_partition=TOPIC_PARTITION, now_ms=7)
+            None, optimize_actions([unreadable, purge(1)]), PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)
         ).head
         is None
     )

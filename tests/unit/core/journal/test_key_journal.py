@@ -10,7 +10,7 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.journal.expectation import EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter, Expiry
 from exactlog.core.journal.key_journal import ROWS_PER_STEP_MAX, plan_batches
-from exactlog.core.journal.key_plan import Fork, Terms
+from exactlog.core.journal.key_plan import Fork, PlanContext
 from exactlog.core.journal.keys import Place, SeqRange
 from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, HeadRow, PutHead, WriteRows
 from exactlog.core.model.errors import DecodeError
@@ -25,7 +25,7 @@ HEAD = HeadRow(
 
 
 def plan(head, *records, now_ms=7, partition=0, segment_size=3):
-    terms = Terms(topic_partition=TopicPartition("orders", partition), now_ms=now_ms, segment_size=segment_size)
+    terms = PlanContext(topic_partition=TopicPartition("orders", partition), now_ms=now_ms, segment_size=segment_size)
     return plan_batches(head, optimize_actions(records), terms)
 
 
@@ -198,7 +198,9 @@ def test_the_next_append_begins_another_life():
 
 @pytest.mark.parametrize("again", [append(10, 6), append(9, 6), delete(10, 4), delete(3, 4), purge(9), mark(11)])
 def test_what_was_applied_changes_nothing(again):
-    assert plan(HEAD, again) == plan_batches(HEAD, (), Terms(topic_partition=TopicPartition("orders", 0), now_ms=7))
+    assert plan(HEAD, again) == plan_batches(
+        HEAD, (), PlanContext(topic_partition=TopicPartition("orders", 0), now_ms=7)
+    )
 
 
 def test_a_second_append_of_the_same_numbers_is_a_fork():

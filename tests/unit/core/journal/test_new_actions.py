@@ -6,19 +6,19 @@ import pytest
 
 from exactlog.core.journal.action_fold import apply_actions
 from exactlog.core.journal.actions import Delete, Purge
+from exactlog.core.journal.append_outcome import (
+    Appended,
+    ExpectationFailed,
+    Overtaken,
+    append_outcome,
+    append_outcomes,
+    original_result,
+)
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.event_rows import payload_of, rows_of
 from exactlog.core.journal.events import Event, RecordMetadata
 from exactlog.core.journal.expectation import ANY, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.judgement import (
-    Appended,
-    NotAsExpected,
-    Overtaken,
-    first_answer,
-    judge_append,
-    judge_appends,
-)
 from exactlog.core.journal.keys import SEQ_NR_MAX, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append, new_delete, new_purge_of_due
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload
@@ -109,31 +109,31 @@ def test_a_purge_of_what_is_due_gives_way_to_an_append_that_came_first():
 
 
 def test_an_append_that_is_as_expected_is_told_its_last_number_and_its_place():
-    assert judge_append(append(9, 6, 7, expect=seq(5)), JOURNAL) == Appended(7, 0, 9)
-    assert judge_append(append(9, 1, expect=NO_STREAM), None) == Appended(1, 0, 9)
+    assert append_outcome(append(9, 6, 7, expect=seq(5)), JOURNAL) == Appended(7, 0, 9)
+    assert append_outcome(append(9, 1, expect=NO_STREAM), None) == Appended(1, 0, 9)
 
 
 def test_one_that_is_not_is_told_what_there_was():
-    assert judge_append(append(9, 7, expect=seq(6)), JOURNAL) == NotAsExpected(seq(6), 5)
-    assert judge_append(append(9, 7, expect=seq(6)), None) == NotAsExpected(seq(6), None)
+    assert append_outcome(append(9, 7, expect=seq(6)), JOURNAL) == ExpectationFailed(seq(6), 5)
+    assert append_outcome(append(9, 7, expect=seq(6)), None) == ExpectationFailed(seq(6), None)
 
 
 def test_one_without_an_expectation_is_told_when_another_came_first():
-    assert judge_append(append(9, 4, 5), JOURNAL) == Overtaken(5, None)
-    assert judge_append(append(9, 4, 6), JOURNAL) == Overtaken(5, 6)
+    assert append_outcome(append(9, 4, 5), JOURNAL) == Overtaken(5, None)
+    assert append_outcome(append(9, 4, 6), JOURNAL) == Overtaken(5, 6)
 
 
 def test_only_an_append_is_judged():
     with pytest.raises(InvariantError):
-        judge_append(mark(9), JOURNAL)
+        append_outcome(mark(9), JOURNAL)
 
 
 def test_appends_of_a_transaction_are_judged_one_behind_the_other():
     first, second, third = append(9, 6, expect=seq(5)), append(10, 7, expect=seq(6)), append(11, 8, expect=seq(5))
 
-    judgements, after = judge_appends([first, second, third], JOURNAL)
+    judgements, after = append_outcomes([first, second, third], JOURNAL)
 
-    assert judgements == (Appended(6, 0, 9), Appended(7, 0, 10), NotAsExpected(seq(5), 7))
+    assert judgements == (Appended(6, 0, 9), Appended(7, 0, 10), ExpectationFailed(seq(5), 7))
     assert after.seq_nr == 7
 
 
@@ -148,8 +148,8 @@ def test_an_append_that_is_repeated_gets_the_answer_of_the_first_time(count, exp
     later = append(11, first + count, event_ids=("x",))
     state = apply_actions(None if expect is NO_STREAM else JOURNAL, [done, later])
 
-    assert isinstance(judge_append(again, state), NotAsExpected)
-    assert first_answer(again.action, [*rows_of(done), *rows_of(later)]) == Appended(first + count - 1, 0, 9)
+    assert isinstance(append_outcome(again, state), ExpectationFailed)
+    assert original_result(again.action, [*rows_of(done), *rows_of(later)]) == Appended(first + count - 1, 0, 9)
 
 
 @pytest.mark.parametrize("ids", [(), ("a",), ("b", "a"), ("a", "b", "c"), ("x", "y")])
@@ -157,5 +157,5 @@ def test_other_ids_or_none_are_a_conflict(ids):
     done = rows_of(append(9, 6, 7, event_ids=("a", "b")))
     other = append(12, 6, 5 + max(len(ids), 1), event_ids=ids)
 
-    assert first_answer(other.action, done) is None
-    assert first_answer(other.action, []) is None
+    assert original_result(other.action, done) is None
+    assert original_result(other.action, []) is None

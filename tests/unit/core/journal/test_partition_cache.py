@@ -123,14 +123,14 @@ def test_what_the_store_has_already_is_not_kept():
     ("share", "kept"), [(0.4, ["c"]), (0.5, ["c"]), (1.0, ["c"]), (0.0, ["b", "c"])], ids=lambda value: f"{value}"
 )
 def test_when_there_are_too_many_the_oldest_go(share, kept):
-    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, dropped_share=share)
+    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, evicted_fraction=share)
 
     assert [key_id for key_id in "abc" if isinstance(cache.get(key_id, end=3), Found)] == kept
     assert told(cache, "a", 3) == told(cache, "unheard of", 3) == "limited"
 
 
 def test_what_was_dropped_is_no_matter_once_it_is_replicated():
-    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, dropped_share=0.5)
+    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, evicted_fraction=0.5)
     cache.remove(1)
 
     assert [told(cache, key_id, 3) for key_id in "abc"] == [None, None, 3]
@@ -138,7 +138,7 @@ def test_what_was_dropped_is_no_matter_once_it_is_replicated():
 
 
 def test_a_journal_that_was_dropped_and_comes_again_is_not_taken_for_whole():
-    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "a"), steps_max=2, dropped_share=0.5)
+    cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "a"), steps_max=2, evicted_fraction=0.5)
 
     (summary,) = [cache.get("a", end=4).summary]
     assert summary.start > 0
@@ -146,7 +146,7 @@ def test_a_journal_that_was_dropped_and_comes_again_is_not_taken_for_whole():
 
 
 def test_the_newest_journal_is_kept_however_small_the_cache():
-    cache = a_cache(at(0, "a"), at(1, "b"), steps_max=1, dropped_share=1.0)
+    cache = a_cache(at(0, "a"), at(1, "b"), steps_max=1, evicted_fraction=1.0)
 
     assert (told(cache, "a", 2), told(cache, "b", 2)) == ("limited", 2)
 
@@ -221,7 +221,7 @@ def test_of_what_it_has_not_read_or_has_forgotten_it_does_not_say_so():
 
 @given(st.data())
 def test_whatever_comes_it_never_says_so_where_there_was_an_action(data):
-    cache, seen, end, pointer = a_cache(steps_max=4, dropped_share=0.5), [], 0, -1
+    cache, seen, end, pointer = a_cache(steps_max=4, evicted_fraction=0.5), [], 0, -1
     for _ in range(data.draw(st.integers(1, 25))):
         key_id, kind = data.draw(st.sampled_from("abcdef")), data.draw(st.integers(0, 9))
         if kind == 0 and end:

@@ -10,7 +10,7 @@ from exactlog.core.journal.errors import JournalInputError, Repartitioned
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.head_summary import join, summarize
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Fork, Terms
+from exactlog.core.journal.key_plan import Fork, PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, Place, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, new_append, new_purge_of_due
 from exactlog.core.journal.partition_cache import Found, PartitionCache, Unknown
@@ -20,7 +20,7 @@ from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.ids import TopicPartition
 from tests.support.event_journals import KEY, TOPIC_PARTITION, StepStore, append, delete, life_at, mark, purge, record
 
-TERMS = Terms(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=3)
+TERMS = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=3)
 EVERYTHING = SeqRange(1, SEQ_NR_MAX)
 
 
@@ -116,7 +116,7 @@ def test_purged_events_do_not_come_back_while_the_purge_is_not_replicated():
 def test_30_a_journal_whose_partition_changed_is_refused_by_name():
     store = StepStore()
     replicate(store, append(0, 1))
-    elsewhere = Terms(topic_partition=TopicPartition("orders", 4), now_ms=7)
+    elsewhere = PlanContext(topic_partition=TopicPartition("orders", 4), now_ms=7)
 
     with pytest.raises(Repartitioned, match="partition 0 has actions in orders-4"):
         plan_batches(store.head, optimize_actions([append(0, 2, partition=4)]), elsewhere)

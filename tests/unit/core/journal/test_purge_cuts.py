@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.purge_cuts import cut_at_purges
 from tests.support.event_journals import TOPIC_PARTITION, StepStore, append, delete, life_at, mark, purge
@@ -15,7 +15,7 @@ ON_TERMS = Expectation(exists=True, seq_nr=4, record_id=life_at(3))
 
 
 def offsets(*records):
-    return [[record.offset for record in stretch] for stretch in cut_at_purges(records)]
+    return [[record.offset for record in offsets] for offsets in cut_at_purges(records)]
 
 
 @pytest.mark.parametrize(
@@ -41,15 +41,15 @@ def test_a_poll_is_cut_before_a_purge_on_terms_of_a_journal_that_was_changed(rec
 def test_without_the_cut_a_crash_would_begin_a_purged_journal_anew_out_of_its_middle():
     """The pointer stands behind event 3; the rest was carried out, and then the replicator died."""
     begun, rest = [append(3, 1, 3)], [append(4, 4), purge(9, expect=ON_TERMS), append(10, 1, 2)]
-    terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=7)
+    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)
 
     def after_a_crash(stretches):
         """Dead before the next pointer: the last stretch comes again, after its purge and nothing else was done."""
         store = StepStore()
         store.do_all(plan_batches(store.head, optimize_actions(begun), terms))
-        for stretch in stretches:
+        for offsets in stretches:
             store.do_all(
-                plan_batches(store.head, optimize_actions(stretch[: -1 if stretch[-1].offset == 10 else None]), terms)
+                plan_batches(store.head, optimize_actions(offsets[: -1 if offsets[-1].offset == 10 else None]), terms)
             )
         store.do_all(plan_batches(store.head, optimize_actions(stretches[-1]), terms))
         return store.visible()

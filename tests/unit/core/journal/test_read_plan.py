@@ -10,11 +10,11 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, Place, SeqRange
 from exactlog.core.journal.read_plan import (
     LogPart,
     LogReader,
+    OffsetRange,
     ReadPath,
-    Stretch,
-    held_offset,
-    needed_stretch,
     plan_read,
+    stored_offset,
+    unreplicated_range,
 )
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
@@ -54,39 +54,39 @@ def streamed(planned, *records, next_seq_nr=1, times=1):
     ("pointer", "end", "expected"),
     [
         (None, 0, None),
-        (None, 4, Stretch(0, 4)),
-        (1, 4, Stretch(2, 4)),
-        (2, 4, Stretch(3, 4)),
+        (None, 4, OffsetRange(0, 4)),
+        (1, 4, OffsetRange(2, 4)),
+        (2, 4, OffsetRange(3, 4)),
         (3, 4, None),
         (9, 4, None),
     ],
 )
 def test_the_log_is_needed_from_what_is_replicated_to_the_mark(pointer, end, expected):
-    assert needed_stretch(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0) == expected
+    assert unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0) == expected
 
 
 @pytest.mark.parametrize(("pointer", "log_start"), [(None, 1), (3, 5), (3, 9)])
 def test_a_head_that_retention_took_is_lost_and_said_to_be(pointer, log_start):
     with pytest.raises(HeadLost, match="neither replicated nor in the log") as told:
-        needed_stretch(TOPIC_PARTITION, pointer=pointer, end=20, log_start=log_start)
+        unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=20, log_start=log_start)
     assert told.value.hint
 
 
 def test_what_is_replicated_may_go_from_the_log():
-    assert needed_stretch(TOPIC_PARTITION, pointer=3, end=20, log_start=4) == Stretch(4, 20)
-    assert needed_stretch(TOPIC_PARTITION, pointer=19, end=20, log_start=50) is None
+    assert unreplicated_range(TOPIC_PARTITION, pointer=3, end=20, log_start=4) == OffsetRange(4, 20)
+    assert unreplicated_range(TOPIC_PARTITION, pointer=19, end=20, log_start=50) is None
 
 
 @pytest.mark.parametrize(
     ("pointer", "head", "expected"), [(None, None, -1), (7, None, 7), (7, HEAD, 10), (12, HEAD, 12), (None, HEAD, 10)]
 )
 def test_a_head_row_holds_everything_up_to_the_pointer_or_its_own_offset(pointer, head, expected):
-    assert held_offset(TOPIC_PARTITION, pointer=pointer, head=head) == expected
+    assert stored_offset(TOPIC_PARTITION, pointer=pointer, head=head) == expected
 
 
 def test_a_head_row_of_another_partition_is_refused():
     with pytest.raises(Repartitioned, match="of partition 3 now belongs to orders-0"):
-        held_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
+        stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
 
 
 # --- from where -------------------------------------------------------------------------------------------------------
@@ -103,7 +103,7 @@ def test_what_is_not_comes_from_the_log_behind_it_from_its_first_action_on():
     planned = plan(HEAD, append(14, 6), append(16, 7))
 
     assert (planned.path, planned.wanted, planned.store) == (ReadPath.STORE_THEN_LOG, SeqRange(3, 7), SeqRange(3, 7))
-    assert planned.log == LogPart(stretch=Stretch(14, 20), before=HEAD.state)
+    assert planned.log == LogPart(offsets=OffsetRange(14, 20), before=HEAD.state)
 
 
 def test_a_journal_of_which_nothing_is_replicated_comes_from_the_log():
@@ -125,7 +125,7 @@ def test_behind_a_purge_nothing_of_the_store_counts():
 
     assert (purged.path, purged.state) == (ReadPath.NOTHING, None)
     assert (anew.path, anew.wanted, anew.store) == (ReadPath.LOG, SeqRange(1, 3), None)
-    assert anew.log == LogPart(stretch=Stretch(16, 20), before=None)
+    assert anew.log == LogPart(offsets=OffsetRange(16, 20), before=None)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.head_summary import summarize
 from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import Terms
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX
 from exactlog.core.journal.partition_cache import PartitionCache
 from exactlog.journal import Conflict, Envelope, ForkedJournalError, Journals, JournalSettings
@@ -82,7 +82,7 @@ async def test_a_journal_with_gaps_as_wide_as_can_be_is_read_deleted_and_purged(
 def test_what_is_kept_and_done_depends_on_the_events_and_not_on_their_numbers(seq_nrs):
     records = [append(offset, seq_nr) for offset, seq_nr in enumerate(seq_nrs)]
     records += [delete(len(records), seq_nrs[-1]), purge(len(records) + 1)]
-    terms = Terms(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
+    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
 
     def work():
         cache = PartitionCache(TOPIC_PARTITION, start=0)

@@ -183,7 +183,7 @@ async def test_5_the_head_cache_lets_go_of_what_is_replicated(log_url, store, to
         for n in range(5):
             told = await journals[topic, f"e{n}"].append(["a"])
         assert await numbers(journals[topic, "e4"]) == [1]  # the cache has come so far
-        follower = journals.parts.looker._cache._followers[TopicPartition(topic, 0)]
+        follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         assert follower.cache.steps == 5
         async with replicating(log_url, store, topic):
             await pointer_at(store, topic, told.offset)
@@ -248,9 +248,9 @@ async def test_5_a_partition_that_nobody_asks_for_is_followed_no_more(log_url, s
     async with Journals.open(log_url, store=store, settings=settings) as journals:
         await journals[topic, "e"].append(["a"])
         assert await numbers(journals[topic, "e"]) == [1]
-        followers = journals.parts.looker._cache._followers
+        followers = journals.parts.views._cache._followers
         first = followers[TopicPartition(topic, 0)]
-        while not first.is_over:  # noqa: ASYNC110  nobody tells
+        while not first.is_stopped:  # noqa: ASYNC110  nobody tells
             await asyncio.sleep(0.005)
         assert await numbers(journals[topic, "e"]) == [1]
         assert followers[TopicPartition(topic, 0)] is not first

@@ -83,7 +83,7 @@ async def test_what_was_replicated_meanwhile_is_not_read_again_either(log_url, t
             last = (await journals[topic, "e0"].mark("replicated to here")).offset
             async with replicating(log_url, store, topic):
                 await pointer_at(store, topic, last)
-            follower = journals.parts.looker._cache._followers[TopicPartition(topic, 0)]
+            follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
             while follower.cache.start <= last:  # noqa: ASYNC110  nobody tells
                 await asyncio.sleep(0.005)
             assert follower.cache.steps == 0
@@ -127,7 +127,7 @@ async def test_what_was_written_here_counts_only_once_all_before_it_is_known(log
             for entity in range(ENTITIES):
                 await client.produce(topic, [NewRecord(b"x", key=b"nobody")] * (entity % 3), partition=0)
                 await entities.append(journals, entity)
-        follower = journals.parts.looker._cache._followers[TopicPartition(topic, 0)]
+        follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         assert not follower._own
         for entity in range(ENTITIES):
             assert await journals[topic, f"e{entity}"].pointer() == 3
@@ -141,7 +141,7 @@ async def test_marks_that_nobody_asks_for_do_not_pile_up(log_url, topic, monkeyp
         await client.produce(topic, [NewRecord(b"x", key=b"nobody")], partition=0)
         for n in range(20):
             await journal.mark(f"{n}")
-        follower = journals.parts.looker._cache._followers[TopicPartition(topic, 0)]
+        follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         assert len(follower._own) == 5
         before = journals.metrics.spared[Spared.SCAN].value
         assert await journal.pointer() == 1
@@ -153,7 +153,7 @@ async def test_what_nobody_asks_for_is_read_now_and_then(log_url, topic):
     async with Journals.open(log_url, settings=JournalSettings(pointer_ms=10)) as journals, connect(log_url) as client:
         await journals[topic, "e"].append(["1"])
         assert await journals[topic, "e"].pointer() == 1
-        follower = journals.parts.looker._cache._followers[TopicPartition(topic, 0)]
+        follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         (last,) = await client.produce(topic, [NewRecord(b"x", key=b"nobody")], partition=0)
         while follower.end <= last.offset:  # noqa: ASYNC110  nobody tells
             await asyncio.sleep(0.005)

@@ -231,7 +231,7 @@ class DyingStore(MemoryJournalStore):
 async def a_purge_on_terms_and_another_life(journal):
     """Behind what the journal has, in the log, for a replicator that finds all of it in one poll."""
     await journal.append(["4"])
-    state = (await journal._parts.looker.look(journal.key)).state
+    state = (await journal._parts.views.load(journal.key)).state
     await journal.purge(expect=Expectation(exists=True, seq_nr=4, record_id=state.record_id))  # as purge_expired does
     return await journal.append(["new 1", "new 2"])
 
@@ -313,9 +313,9 @@ class LogOfRecords:
     async def start(self, place):
         return 0
 
-    async def records(self, place, stretch):
+    async def records(self, place, offsets):
         for record in self._records:
-            if stretch.start <= record.offset < stretch.end:
+            if offsets.start <= record.offset < offsets.end:
                 yield record
 
 

@@ -11,10 +11,10 @@ from cassandra.cluster import NoHostAvailable
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores import cassandra_session
-from exactlog.journal.stores.cassandra_location import CassandraPlace
+from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_session import TRIES_MAX, CassandraSession
 
-PLACE = CassandraPlace(contact_points=(("host", 9042),), keyspace="journal")
+PLACE = CassandraLocation(contact_points=(("host", 9042),), keyspace="journal")
 FOR_NOW = [
     OperationTimedOut(),
     NoHostAvailable("nobody", {}),
@@ -117,7 +117,7 @@ async def test_of_many_statements_none_is_on_its_way_when_one_has_failed():
 
 
 async def test_no_more_than_so_many_are_on_their_way(monkeypatch):
-    monkeypatch.setattr(cassandra_session, "AT_ONCE_MAX", 3)
+    monkeypatch.setattr(cassandra_session, "IN_FLIGHT_MAX", 3)
     waiting = []
 
     class Waiting(Answer):

@@ -17,7 +17,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores import sqlite_store
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.journal.stores.sqlite_thread import WRITES_TOGETHER_MAX, SqliteThread
+from exactlog.journal.stores.sqlite_thread import WRITES_PER_COMMIT_MAX, SqliteThread
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
 
 KEY = JournalKey("topic", "entity-1")
@@ -42,12 +42,12 @@ async def test_the_file_is_in_wal_mode_and_every_commit_is_synced(path):
     async with SqliteJournalStore(path) as store:
         writer, reader = store._threads
         settings = [
-            await writer.ask(lambda c, name=name: c.execute(f"PRAGMA {name}").fetchone()[0])
+            await writer.run(lambda c, name=name: c.execute(f"PRAGMA {name}").fetchone()[0])
             for name in ("journal_mode", "synchronous")
         ]
 
         assert settings == ["wal", 2]
-        assert await reader.ask(lambda c: c.execute("PRAGMA query_only").fetchone()) == (1,)
+        assert await reader.run(lambda c: c.execute("PRAGMA query_only").fetchone()) == (1,)
 
 
 async def test_a_store_that_was_not_entered_or_was_left_says_so(path):
@@ -129,7 +129,7 @@ async def in_hand(writer, may_go_on):
         has_begun.set()
         may_go_on.wait(30)
 
-    blocked = asyncio.ensure_future(writer.ask(wait))
+    blocked = asyncio.ensure_future(writer.run(wait))
     await asyncio.to_thread(has_begun.wait)
     return blocked
 
@@ -148,8 +148,8 @@ async def test_what_is_written_at_one_time_shares_a_commit(path):
     await writer.start()
     blocked = await in_hand(writer, may_go_on)
     asked = [
-        asyncio.ensure_future(writer.ask(lambda c, n=n: c.execute("INSERT INTO t VALUES (?)", (n,)).rowcount))
-        for n in range(WRITES_TOGETHER_MAX + 10)
+        asyncio.ensure_future(writer.run(lambda c, n=n: c.execute("INSERT INTO t VALUES (?)", (n,)).rowcount))
+        for n in range(WRITES_PER_COMMIT_MAX + 10)
     ]
     await asyncio.sleep(0)  # all have asked
     may_go_on.set()
@@ -158,7 +158,7 @@ async def test_what_is_written_at_one_time_shares_a_commit(path):
 
     assert traced.count("COMMIT") == 3  # the one that was in hand, as many as go together, and the rest
     with closing(sqlite3.connect(path)) as connection:
-        assert connection.execute("SELECT count(*) FROM t").fetchone() == (WRITES_TOGETHER_MAX + 10,)
+        assert connection.execute("SELECT count(*) FROM t").fetchone() == (WRITES_PER_COMMIT_MAX + 10,)
 
 
 async def test_who_was_cancelled_before_it_was_its_turn_has_nothing_done(path):
@@ -167,8 +167,8 @@ async def test_who_was_cancelled_before_it_was_its_turn_has_nothing_done(path):
     writer = SqliteThread("here", lambda: sqlite3.connect(path, isolation_level=None), is_writer=True)
     await writer.start()
     blocked = await in_hand(writer, may_go_on)
-    cancelled = asyncio.ensure_future(writer.ask(lambda _: done.append("cancelled")))
-    other = asyncio.ensure_future(writer.ask(lambda _: done.append("other")))
+    cancelled = asyncio.ensure_future(writer.run(lambda _: done.append("cancelled")))
+    other = asyncio.ensure_future(writer.run(lambda _: done.append("other")))
     await asyncio.sleep(0)  # all have asked
     cancelled.cancel()
     await asyncio.sleep(0)
@@ -245,13 +245,13 @@ async def test_a_full_disk_is_told_and_what_was_there_stays(path):
         script = ActionScript(KEY)
         await apply(store, script.append(1))
         writer, _ = store._threads
-        await writer.ask(lambda c: c.execute("PRAGMA max_page_count = 1").fetchone())
+        await writer.run(lambda c: c.execute("PRAGMA max_page_count = 1").fetchone())
         large = script.append(2, header_data='"' + "x" * 1_000_000 + '"')
         with pytest.raises(Retriable, match="full"):
             await apply(store, large)
 
         assert await seq_nrs(store, KEY) == [1]
-        await writer.ask(lambda c: c.execute("PRAGMA max_page_count = 100000").fetchone())
+        await writer.run(lambda c: c.execute("PRAGMA max_page_count = 100000").fetchone())
         await apply(store, large)
         assert await seq_nrs(store, KEY) == [1, 2]
 

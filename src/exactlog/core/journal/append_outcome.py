@@ -12,7 +12,7 @@ from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.expectation import Expectation
-from exactlog.core.journal.state import JournalState, taken_from
+from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import InvariantError
 
 
@@ -30,7 +30,7 @@ class Appended(Struct, frozen=True):
     offset: int
 
 
-class NotAsExpected(Struct, frozen=True):
+class ExpectationFailed(Struct, frozen=True):
     """The journal was not as expected at the place of the append: nothing of it is seen by anybody.
 
     Attributes:
@@ -54,35 +54,35 @@ class Overtaken(Struct, frozen=True):
     taken: int | None
 
 
-Judgement: TypeAlias = Appended | NotAsExpected | Overtaken
+AppendOutcome: TypeAlias = Appended | ExpectationFailed | Overtaken
 
 
-def judge_append(record: ActionRecord, before: JournalState | None) -> Judgement:
+def append_outcome(record: ActionRecord, before: JournalState | None) -> AppendOutcome:
     """What became of an append, by the state of its journal before it."""
     append = record.action
     if not isinstance(append, Append):
         raise InvariantError(f"not an append: {record.place}")
     actual = None if before is None else before.seq_nr
     if not append.expect.holds(before):
-        return NotAsExpected(append.expect, actual)
-    first_free = taken_from(before)
+        return ExpectationFailed(append.expect, actual)
+    first_free = next_free_seq_nr(before)
     if append.range.first < first_free:
         return Overtaken(first_free - 1, append.range.last if append.range.last >= first_free else None)
     return Appended(append.range.last, record.place.partition, record.place.offset)
 
 
-def judge_appends(
+def append_outcomes(
     records: Sequence[ActionRecord], before: JournalState | None
-) -> tuple[tuple[Judgement, ...], JournalState | None]:
+) -> tuple[tuple[AppendOutcome, ...], JournalState | None]:
     """What becomes of appends to one journal that stand one behind the other, as in a transaction; the state then."""
-    judgements = []
+    outcomes = []
     for record in records:
-        judgements.append(judge_append(record, before))
+        outcomes.append(append_outcome(record, before))
         before = apply_action(before, record)
-    return tuple(judgements), before
+    return tuple(outcomes), before
 
 
-def first_answer(append: Append, rows: Sequence[EventRow]) -> Appended | None:
+def original_result(append: Append, rows: Sequence[EventRow]) -> Appended | None:
     """The answer of the first time, where an append whose expectation failed had been carried out before.
 
     The same ids with the same expectation get the same answer, however many events there are.
