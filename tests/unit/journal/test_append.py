@@ -217,7 +217,7 @@ async def test_journals_that_were_written_to_once_leave_nothing_behind(journals,
     memory = journals.parts.appender.states
     await asyncio.gather(*(journals[topic, f"e-{number}"].purge() for number in range(20)))
     gc.collect()
-    assert not list(memory._turns)
+    assert not list(memory._locks)
 
     async with memory.turn(("t", "e")):
         assert memory.turn(("t", "e")).locked()
