@@ -54,8 +54,10 @@ from exactlog.core.protocol.messages.produce import (
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
 from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
 from exactlog.storage.partition.partition_log import Appended, AppendRefused, PartitionLog
+from exactlog.storage.rate_limited_log import RateLimitedLog
 
 _logger = logging.getLogger(__name__)
+_rejections = RateLimitedLog(_logger, logging.WARNING)
 
 TOPIC_IDS_SINCE = 13
 ZSTD_SINCE = 7
@@ -70,6 +72,10 @@ TOLD_WITH_LOG_START = frozenset(
     }
 )
 """Errors found in what the log knows: they come with where it starts, as in Kafka."""
+_LOGGED_ERRORS: Final = frozenset(
+    {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.POLICY_VIOLATION}
+)
+"""Errors that always come from the broker's disk or one of its limits. Most clients drop the response's message."""
 INTERNAL_WRITER = "__admin_client"
 """The client id that may write to the coordinators' topics, as in Kafka."""
 # As `NO_ERROR`: names for what every request asks.
@@ -77,7 +83,7 @@ _WRITE: Final = Operation.WRITE
 _TOPIC: Final = ResourceType.TOPIC
 
 _ACKS_0_FAILED: Final = "acks-0-failed"
-_DISK_REFUSED: Final = "The disk refused the write."
+_NOT_COMMITTED: Final = "The write was not committed. Retry it."
 _NO_RESULT: Final = PartitionProduceResponse()
 """In place of one that is not known yet."""
 
@@ -175,7 +181,10 @@ class _Produce(Struct, eq=False):
         """What is to be appended to a partition, or why it cannot be; no log is asked."""
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
-            return _refusal(part.index, partition, self._tell_why(topic.name, part.index) or partition.name)
+            reason = self._tell_why(topic.name, part.index)
+            if reason is not None:
+                _log_rejection(TopicPartition(topic.name, part.index), partition, reason)
+            return _refusal(part.index, partition, reason or partition.name)
         config = topic.config
         records = part.records
         if records is None:
@@ -198,6 +207,8 @@ class _Produce(Struct, eq=False):
                 )
             _check_batch(validated.header, topic, now_ms=self.now_ms)
         except KafkaError as error:
+            if error.error_code is ErrorCode.NOT_ENOUGH_REPLICAS:
+                _log_rejection(partition.topic_partition, error.error_code, str(error))
             return _refusal(part.index, error.error_code, str(error), partition=partition)
         header = validated.header
         if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
@@ -348,7 +359,7 @@ class _Share(Struct, eq=False):
             if error is NO_ERROR:
                 self.produce.put(self, _result_on_terms(self, outcome))
             else:
-                self.produce.put(self, self.refusal(error, partition.failure or _DISK_REFUSED))
+                self.produce.put(self, self.refusal(error, partition.storage_error or _NOT_COMMITTED))
 
         partition.when_published(when_published)
 
@@ -373,7 +384,7 @@ class _Share(Struct, eq=False):
         """What came of its append is committed, or never will be."""
         outcome, partition = self.outcome, self.partition
         if error is not NO_ERROR:
-            result = self.refusal(error, partition.failure or _DISK_REFUSED)
+            result = self.refusal(error, partition.storage_error or _NOT_COMMITTED)
         elif isinstance(outcome, Appended):
             self.produce.context.broker.first_sequences.end(self.sender)
             result = PartitionProduceResponse(
@@ -393,7 +404,7 @@ class _Share(Struct, eq=False):
         """What makes it part of the transaction is committed, or never will be."""
         produce = self.produce
         if error is not NO_ERROR:
-            produce.lose(self, *in_words_of_produce(error, produce.context.api_version))
+            produce.lose(self, *self._coordinator_error(error))
         produce.go_on()
 
     def refuse(self, error: ErrorCode) -> None:
@@ -401,9 +412,24 @@ class _Share(Struct, eq=False):
         produce = self.produce
         if not error.is_retriable:
             produce.context.broker.first_sequences.end(self.sender)
-        produce.put(self, self.refusal(*in_words_of_produce(error, produce.context.api_version)))
+        produce.put(self, self.refusal(*self._coordinator_error(error)))
         produce.note_taken()
         produce.go_on()  # nor does it wait for the coordinator any more
+
+    def _coordinator_error(self, error: ErrorCode) -> tuple[ErrorCode, str]:
+        """Return the error code and message for a batch that the coordinator rejected, and log a broker-side cause."""
+        request, context = self.produce.request, self.produce.context
+        reason = context.broker.transactions.explain_rejection(
+            request.transactional_id or "",
+            error,
+            may_add=self.produce.may_add,
+            partition_count=sum(len(data.partition_data) for data in request.topic_data),
+        )
+        error_code = in_words_of_produce(error, context.api_version)
+        if reason is not None:
+            _log_rejection(self.partition.topic_partition, error_code, reason)
+        detail = "" if reason is None else f": {reason}"
+        return error_code, f"The transaction coordinator rejected the batch with {error.name}{detail}."
 
     def refusal(
         self, error_code: ErrorCode, message: str, *, delta_version: int = NO_DELTA_VERSION
@@ -465,6 +491,11 @@ def _result_on_terms(
             assert_never(unreachable)
 
 
+def _log_rejection(topic_partition: TopicPartition, error_code: ErrorCode, reason: str) -> None:
+    message = f"rejected a produce to {topic_partition} with {error_code.name}: {reason}"
+    _rejections.log((topic_partition.topic, error_code), message)
+
+
 def _refusal(
     index: int,
     error_code: ErrorCode,
@@ -474,6 +505,8 @@ def _refusal(
     batch_index: int | None = None,
     delta_version: int = NO_DELTA_VERSION,
 ) -> PartitionProduceResponse:
+    if error_code in _LOGGED_ERRORS and partition is not None:
+        _log_rejection(partition.topic_partition, error_code, message)
     log_start_offset = -1
     if error_code in TOLD_WITH_LOG_START and partition is not None:
         log_start_offset = partition.log_start_offset

@@ -24,7 +24,7 @@ from exactlog.broker.coordinator.transaction_orphans import Orphans
 from exactlog.broker.coordinator.transaction_writes import Held, ToldOfAdd, TransactionWrites, Writer
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.timers import Timers
-from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import Stopped, TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -46,6 +46,7 @@ from exactlog.core.transaction.requests import (
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import Settling, WaitCallback
 
 _logger = logging.getLogger(__name__)
@@ -212,6 +213,21 @@ class TransactionCoordinator(Shards[TransactionShard]):
         """Whether the id's transaction is about to end: what comes now is of the next one."""
         runner = self.find(transactional_id)
         return runner is not None and runner.machine.is_ending(transactional_id)
+
+    def explain_rejection(
+        self, transactional_id: str, error: ErrorCode, *, may_add: bool, partition_count: int
+    ) -> str | None:
+        """Describe the limit or disk error for which a write was just rejected. None if it had another cause."""
+        if error in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
+            index = self.partition_of(transactional_id)
+            log = None if index is None else self._topics.partition(TRANSACTION_STATE, index)
+            if isinstance(log, PartitionLog):
+                return log.storage_error
+            return log.reason if isinstance(log, Stopped) else None
+        runner = self.find(transactional_id)
+        if runner is None or (error is ErrorCode.TRANSACTION_ABORTABLE and not may_add):  # It was never added.
+            return None
+        return runner.machine.exceeded_limit(transactional_id, error, partition_count=partition_count)
 
     def abort_orphans(self, held: Sequence[Held], then: Callable[[Held], None]) -> None:
         """What producers have open in partitions is aborted, as far as it is part of no transaction."""

@@ -93,7 +93,7 @@ def writer_of(request: ProduceRequest, context: RequestContext, header: BatchHea
     )
 
 
-def in_words_of_produce(error: ErrorCode, version: int) -> tuple[ErrorCode, str]:
+def in_words_of_produce(error: ErrorCode, version: int) -> ErrorCode:
     """The coordinator's error as the answer to a Produce of that version has it, and a text for who reads it."""
     told = error
     if error is ErrorCode.PRODUCER_FENCED:
@@ -102,4 +102,4 @@ def in_words_of_produce(error: ErrorCode, version: int) -> tuple[ErrorCode, str]
         told = ErrorCode.NOT_ENOUGH_REPLICAS
     elif error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
         told = ErrorCode.INVALID_TXN_STATE
-    return told, f"The transaction coordinator has not let the batch in: {error.name}."
+    return told

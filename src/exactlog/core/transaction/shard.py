@@ -13,7 +13,7 @@ from exactlog.core.model.decisions import NOTHING, CoordinatorRecord, Decision, 
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
-from exactlog.core.model.limits import TRANSACTIONS_PER_CHECK_MAX
+from exactlog.core.model.limits import PARKED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
 from exactlog.core.transaction.adding import add_partitions
 from exactlog.core.transaction.deferred_requests import Parking
@@ -253,6 +253,26 @@ class TransactionShard:
     def is_settled(self, transactional_id: str) -> bool:
         """Whether all that is decided of a transactional id is committed: head and committed share its entry then."""
         return self._head.get(transactional_id) is self._committed.get(transactional_id)
+
+    def exceeded_limit(self, transactional_id: str, error: ErrorCode, *, partition_count: int) -> str | None:
+        """Describe the limit behind the error of a request that just tried to add partitions. None if there is none."""
+        limits, head = self._limits, self._head
+        if error is ErrorCode.TRANSACTION_ABORTABLE:
+            return (
+                f"a transaction can write to at most {limits.partitions_per_transaction_max} partitions; "
+                "abort it and write to fewer, or raise transaction.partitions.max"
+            )
+        if error is not ErrorCode.CONCURRENT_TRANSACTIONS:
+            return None
+        if len(self._parking.by_id.get(transactional_id, ())) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
+            return f"{PARKED_REQUESTS_PER_TRANSACTION_MAX} requests already wait for the previous transaction; retry"
+        if self.is_ending(transactional_id):
+            return None
+        if transactional_id not in head.open_ids and len(head.open_ids) >= limits.open_transactions_max:
+            return f"the limit of {limits.open_transactions_max} open transactions is reached; retry when some end"
+        if head.open_partitions + partition_count > limits.open_partitions_max:
+            return f"open transactions can span at most {limits.open_partitions_max} partitions; retry when some end"
+        return None
 
     def find_by_producer(self, producer_id: ProducerId) -> TransactionEntry | None:
         """The transactional id that has this producer id, by head; None where none has."""

@@ -57,6 +57,7 @@ from exactlog.storage.partition.pending_versions import DecidedChanges, PendingV
 from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.partition.waiters import WaitCallback, Waiting
+from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
@@ -102,6 +103,9 @@ class PartitionLog:
         self.settings = settings
         self.committed = CommittedLog(directory, opened, files=files, checkpointer=checkpointer, background=background)
         self.failure: str | None = None
+        self._write_error: str | None = None
+        """Why the last round failed for this partition. None if it succeeded."""
+        self._error_log = RateLimitedLog(_logger, logging.ERROR)
         self._files = files
         self._background = background
         self._mark_dirty = mark_dirty
@@ -158,6 +162,11 @@ class PartitionLog:
         """The first offset a read_committed reader may not see: all below it is decided."""
         return self.committed.last_stable_offset
 
+    @property
+    def storage_error(self) -> str | None:
+        """Why writes currently fail with KAFKA_STORAGE_ERROR, or None if the last write succeeded."""
+        return self.failure or self._write_error or self._publication.unnamed
+
     # --- appending ----------------------------------------------------------------------------------------------
 
     def append(
@@ -186,7 +195,10 @@ class PartitionLog:
         )
         if isinstance(decision, Fresh):
             if is_client and self._publication.is_clogged:
-                return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, f"no delta commit: {self._publication.refusal}")
+                reason = (
+                    f"too much data is waiting for a commit file that cannot be written: {self._publication.refusal}"
+                )
+                return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, reason)
             appended = self._head.append(header, batch, now_ms)
             self._mark_dirty(self, len(batch))
             return appended
@@ -388,6 +400,7 @@ class PartitionLog:
     def complete_write(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Takes in how the round ended; a failed sync ends the node and never arrives here."""
         taken, self._in_flight = self._in_flight, []
+        self._write_error = None
         match outcome:
             case Stored():
                 self._commit(taken, now_ms=now_ms)
@@ -397,7 +410,8 @@ class PartitionLog:
                 self._commit(taken, named=stored, now_ms=now_ms)
                 self._publication.park(taken[stored:], reason, now_ms=now_ms)
             case StorageRefused(reason=reason, groups_stored=stored):
-                _logger.error("storage refused a write: %s", reason)
+                self._write_error = f"cannot write to the data directory: {reason}"
+                self._error_log.log("write", self._write_error)
                 self._commit(taken[:stored], now_ms=now_ms)
                 self._reset_head(put_back=[refused.version.pending for refused in taken[stored:] if refused.version])
             case ForeignVersion():

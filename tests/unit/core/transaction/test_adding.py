@@ -237,3 +237,20 @@ def test_who_waits_for_the_own_markers_is_not_refused_by_the_bound():
     runtime.write_markers()
 
     assert waiting.error_code is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("limit", ["open_transactions_max", "open_partitions_max"])
+def test_exceeded_limit_names_the_limit_that_rejected_a_transaction(limit):
+    runtime = TransactionRuntime(**{limit: 1})
+    runtime.add(runtime.producer("a"), transactional_id="a")
+    error = runtime.add(runtime.producer("b"), transactional_id="b").error_code
+
+    assert " 1 " in runtime.shard.exceeded_limit("b", error, partition_count=1)
+
+
+def test_exceeded_limit_is_none_while_a_request_only_waits_for_markers():
+    runtime = TransactionRuntime(open_partitions_max=1)
+    prepared(runtime)
+    transactional_id = runtime.entry().transactional_id
+
+    assert runtime.shard.exceeded_limit(transactional_id, ErrorCode.CONCURRENT_TRANSACTIONS, partition_count=1) is None

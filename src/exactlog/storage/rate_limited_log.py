@@ -1,0 +1,34 @@
+"""A log for errors that can repeat with every request, such as a full disk."""
+
+import logging
+from collections.abc import Callable, Hashable
+from time import monotonic
+from typing import Final
+
+INTERVAL_S: Final = 10.0
+_KEYS_MAX: Final = 10_000
+
+
+class RateLimitedLog:
+    """Logs at most one message for each key every `INTERVAL_S` seconds, and counts the suppressed ones."""
+
+    def __init__(self, logger: logging.Logger, level: int, *, now_s: Callable[[], float] = monotonic) -> None:
+        self._logger = logger
+        self._level = level
+        self._now_s = now_s
+        self._logged: dict[Hashable, tuple[float, int]] = {}
+        """For each key, the time of its last message and the number suppressed since then."""
+
+    def log(self, key: Hashable, message: str) -> None:
+        """Log the message, unless one with the same key was logged recently."""
+        now_s = self._now_s()
+        logged_s, suppressed = self._logged.get(key, (now_s - 2 * INTERVAL_S, 0))
+        if now_s - logged_s < INTERVAL_S:
+            self._logged[key] = logged_s, suppressed + 1
+            return
+        if len(self._logged) >= _KEYS_MAX:
+            self._logged.clear()
+        self._logged[key] = now_s, 0
+        self._logger.log(
+            self._level, "%s%s", message, f" ({suppressed} similar messages suppressed)" if suppressed else ""
+        )
