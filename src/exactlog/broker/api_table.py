@@ -1,4 +1,4 @@
-"""The APIs this broker serves: the only place where a handler is registered."""
+"""The table of the APIs that the broker serves. Handlers are registered only here."""
 
 from collections.abc import Callable, Coroutine, Mapping
 from types import MappingProxyType
@@ -52,20 +52,21 @@ from exactlog.core.protocol.messages.api_versions import ApiVersion
 
 Answer = Message | None
 Handler = Callable[[Any, RequestContext], Answer | Coroutine[None, None, Answer]]
-"""Takes a request of its own type. Returns its response; or None, and answers through the context later; or a coroutine
-of either, while which no further request of the connection is looked at."""
+"""Handles one request type.
+
+A handler returns its response, or returns None and responds later through the context. It may also return a coroutine
+with either result. The connection processes no further requests until that coroutine finishes.
+"""
 
 
 class BrokerApi(Struct, frozen=True):
-    """One API as this broker serves it.
+    """One API that the broker serves.
 
     Attributes:
-        key: its number.
-        name: as Kafka spells it.
-        min_version: the lowest version that is named to clients; Produce names 0 and refuses 0 to 2.
-        max_version: the highest version that is served.
-        handler: what carries a request out.
-        doc: what it does and does not do: the docstring of its module.
+        name: Kafka's name for the API.
+        min_version: the lowest advertised version. Produce advertises 0 but rejects versions 0 to 2.
+        max_version: the highest supported version.
+        doc: the docstring of the handler's module.
     """
 
     key: ApiKey
@@ -138,9 +139,9 @@ API_TABLE: Final[Mapping[int, BrokerApi]] = MappingProxyType(
         ),
     }
 )
-"""Every API that is served, by key. Look up with any int: an `ApiKey` is one."""
+"""Every served API, by key. A plain int works as well as an `ApiKey`."""
 
 ADVERTISED_VERSIONS: Final = tuple(
     ApiVersion(api_key=api.key, min_version=api.min_version, max_version=api.max_version) for api in API_TABLE.values()
 )
-"""What ApiVersions tells."""
+"""The version ranges in the ApiVersions response."""

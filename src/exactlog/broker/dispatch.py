@@ -1,7 +1,7 @@
-"""From a frame to a handler and back: header, version, body, answer.
+"""Decodes request frames and dispatches them to the API handlers.
 
-What cannot be understood closes its connection, as in Kafka: an unknown API, an unknown version, a malformed header or
-body. The one exception is ApiVersions, whose unknown versions are answered so that any client finds out what to use.
+As in Kafka, an unknown API, an unknown version or a malformed request closes the connection. The exception is an
+unknown version of ApiVersions, which gets a response so that the client can pick a supported version.
 """
 
 import asyncio
@@ -35,11 +35,11 @@ from exactlog.network import Connection, Reply
 _logger = logging.getLogger(__name__)
 
 STOP_WAIT_S = 10.0
-"""How long a broker that stops waits for requests whose connections have ended already."""
+"""How long shutdown waits for running requests after their connections have closed."""
 
 
 class _Route(Struct, frozen=True):
-    """What is needed to carry out requests of one API in one version."""
+    """The decoder, handler and response format of one API version."""
 
     decode: Callable[[Buffer, int], tuple[Message, int]]
     handler: Handler
@@ -49,30 +49,30 @@ class _Route(Struct, frozen=True):
 
 
 class Dispatcher:
-    """Handles the frames of all connections of one broker; with `faults`, some of them wrongly, as ordered."""
+    """Handles the frames of all of a broker's connections, and applies the injected `faults`, if any."""
 
     def __init__(self, broker: BrokerServices, faults: AnswerFaults | None = None) -> None:
         self._broker = broker
         self._faults = faults
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_reading = False
-        self._routes: dict[tuple[int, int], _Route] = {}  # filled when first used: decoders are compiled then
+        self._routes: dict[tuple[int, int], _Route] = {}  # filled on first use, which compiles the codecs
 
     def connection_opened(self, connection: Connection) -> None:
-        """A client has connected; nothing is kept of it until it asks something."""
+        """Do nothing, because a new connection needs no state."""
 
     def connection_closed(self, connection: Connection) -> None:
-        """A client is gone, and so is whatever waits for something on its behalf."""
+        """Cancel the connection's waiting requests."""
         abandon_requests(connection)
 
     def frames_handled(self, connection: Connection) -> None:
-        """A read is over: what it brought can be made good together."""
+        """Allow the group commit to start, now that all frames of one socket read are handled."""
         self._is_reading = False
         self._broker.rounds.release(connection.id)
 
     def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
-        """Carries out one request."""
-        if not self._is_reading:  # it is the first one of a read
+        """Decode and execute one request."""
+        if not self._is_reading:  # first frame of a socket read: delay the group commit until the last one
             self._is_reading = True
             self._broker.rounds.hold()
         try:
@@ -83,10 +83,13 @@ class Dispatcher:
                 reply.send([head, *encode(refuse_version(ADVERTISED_VERSIONS), 0)])
                 return
             if len(frame) > route.bytes_max:
-                raise DecodeError(f"{len(frame)} bytes are too many for a request without records")
+                raise DecodeError(
+                    f"the request has {len(frame)} bytes, and the limit for a request without records is "
+                    f"{route.bytes_max}"
+                )
             request, _ = route.decode(frame, body)
         except DecodeError as error:
-            _logger.info("%s: the connection is closed: %s", connection.peer, error)
+            _logger.info("%s: closing the connection: %s", connection.peer, error)
             connection.close("malformed-request")
             return
         route.requests.value += 1
@@ -99,7 +102,7 @@ class Dispatcher:
             slot = met
         context = context_of(header, self._broker, connection, slot, route.answer_form)
         answer = route.handler(request, context)
-        if answer is None:  # it comes later
+        if answer is None:  # the handler responds later
             return
         if isinstance(answer, Message):
             context.answer(answer)
@@ -110,16 +113,16 @@ class Dispatcher:
             task.add_done_callback(self._tasks.discard)
 
     def _find_route(self, header: RequestHeader) -> _Route | None:
-        """The way of a request; None for a version of ApiVersions that is not known.
+        """Build and cache the route of a request. Return None for an unknown version of ApiVersions.
 
         Raises:
-            DecodeError: the API, or this version of it, is not served.
+            DecodeError: the API or the version is not supported.
         """
         api = API_TABLE.get(header.api_key)
         if api is None or header.api_version not in APIS[header.api_key].versions:
             if header.api_key == ApiKey.API_VERSIONS:
                 return None
-            raise DecodeError(f"API {header.api_key} version {header.api_version} is not served")
+            raise DecodeError(f"API {header.api_key} version {header.api_version} is not supported")
         request = APIS[header.api_key].request
         route = _Route(
             decoder(request, header.api_version),
@@ -137,30 +140,34 @@ class Dispatcher:
     async def _finish(
         self, handling: Coroutine[None, None, Answer], context: RequestContext, connection: Connection
     ) -> None:
-        """Carries a request out that has to wait for something; later ones of its connection wait for it."""
+        """Run an asynchronous handler. Later requests on the same connection wait until it finishes."""
         try:
             answer = await handling
             if answer is not None:
                 context.answer(answer)
-        except Exception:  # the loop would swallow it; nobody else is hurt
-            _logger.exception("%s: API %d failed; the connection is closed", connection.peer, context.api_key)
+        except Exception:  # the task would hide the error; only this connection is affected
+            _logger.exception(
+                "%s: the handler of API %d failed; closing the connection", connection.peer, context.api_key
+            )
             connection.close("handler-error")
         finally:
             connection.release()
 
     async def stop(self) -> None:
-        """Waits for the requests that are being carried out, and gives up those that do not end: nobody is there."""
+        """Wait for running requests, then cancel any that remain. Their connections are already closed."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=STOP_WAIT_S)
         for task in tuple(self._tasks):
-            _logger.error("a request is given up, it waits at %s", _place_of(task))
+            _logger.error(
+                "cancelling a request that did not finish before shutdown; it is waiting at %s", _place_of(task)
+            )
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
 
 
 def _place_of(task: asyncio.Task[None]) -> str:
-    """Where a request waits: which function awaits which."""
+    """Format the chain of coroutines in which a task is suspended."""
     awaited: object = task.get_coro()
     places = []
     while (frame := getattr(awaited, "cr_frame", None)) is not None:

@@ -1,4 +1,4 @@
-"""What a broker does without being asked: records leave by retention, files of what was removed go in the end."""
+"""Background maintenance: applies retention, and deletes the files of removed segments and topics."""
 
 import asyncio
 from collections.abc import Sequence
@@ -11,11 +11,11 @@ from exactlog.storage.partition.retention import Retention
 from exactlog.storage.partition.waiters import until_settled
 
 DELETE = "delete"
-"""The value of `cleanup.policy` by which old segments are dropped."""
+"""The `cleanup.policy` value that enables retention."""
 
 
 class Upkeep:
-    """The regular work on the topics of one broker; whoever makes it calls it now and then."""
+    """The maintenance tasks of one broker. The owner must call `start_retention` and `sweep` periodically."""
 
     def __init__(self, topics: TopicRegistry, clock: Clock) -> None:
         self._topics = topics
@@ -24,14 +24,14 @@ class Upkeep:
         self._sweeping: asyncio.Task[None] | None = None
 
     def start_retention(self) -> None:
-        """Begins to look at every partition, one after the other, unless that is still going on since the last time."""
+        """Start applying retention to each partition in turn, unless the previous run is still in progress."""
         if self._retaining is None or self._retaining.done():
             self._retaining = asyncio.ensure_future(self._retain_all())
 
     def sweep(self) -> None:
-        """Lets the files go whose time has come: those of deleted topics, and of removed segments.
+        """Delete the files of deleted topics and removed segments whose delay has expired.
 
-        The latter one partition after the other, unless that is still going on since the last time.
+        Segments are deleted one partition at a time, and only if the previous sweep has finished.
         """
         self._topics.sweep_deleted()
         if self._sweeping is None or self._sweeping.done():
@@ -40,7 +40,7 @@ class Upkeep:
                 self._sweeping = asyncio.ensure_future(self._sweep_all(found, now_ms=self._clock.now_ms()))
 
     def stop(self) -> None:
-        """Ends what has begun."""
+        """Cancel the running tasks."""
         for task in (self._retaining, self._sweeping):
             if task is not None:
                 task.cancel()
@@ -60,7 +60,7 @@ class Upkeep:
             if retention is None:
                 continue
             for index in range(topic.partition_count):
-                # Also a partition that nobody has touched since the start gets older: it is opened for this.
+                # Retention also applies to partitions that have not been used since startup, so open them.
                 if isinstance(self._topics.partition(topic.name, index), NotOpenYet):
                     await self._topics.open(topic.name, index)
                 partition = self._topics.partition(topic.name, index)
@@ -73,25 +73,25 @@ class Upkeep:
 
 
 class _Changed:
-    """Partitions that publish a version for the upkeep: so few at once that no round of them holds up the loop."""
+    """Limits how many partitions publish a maintenance version together, so that the event loop is not stalled."""
 
     def __init__(self) -> None:
         self._waiting: list[PartitionLog] = []
 
     async def add(self, partition: PartitionLog) -> None:
-        """One more; where that is enough for now, waits for all."""
+        """Add a partition. If the limit is reached, wait for all of them."""
         self._waiting.append(partition)
         if len(self._waiting) >= UPKEEP_PARTITIONS_AT_ONCE_MAX:
             await self.wait()
 
     async def wait(self) -> None:
-        """Waits until the versions of all are there, or refused."""
+        """Wait until every partition's version is published or has failed."""
         await asyncio.gather(*(until_settled(each.when_published) for each in self._waiting))
         self._waiting.clear()
 
 
 def retention_of(topic: Topic) -> Retention | None:
-    """How much of a topic's partitions is kept; None for all of it: of an internal topic its coordinator decides."""
+    """Return a topic's retention, or None if it has none. Coordinators clean up their own topics."""
     config = topic.config
     if (
         topic.is_internal

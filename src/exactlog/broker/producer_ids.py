@@ -1,4 +1,4 @@
-"""Producer ids: handed out of blocks that the catalog has set aside durably, so that none is ever given twice."""
+"""Allocates producer ids from blocks that the catalog reserves durably, so that no id is ever issued twice."""
 
 import asyncio
 import logging
@@ -11,11 +11,11 @@ from exactlog.storage.catalog.catalog import Catalog
 
 _logger = logging.getLogger(__name__)
 
-_IDS_IN_HAND_LEAST: Final = 250  # below that the next block is fetched: who cannot wait finds an id all the same
+_IDS_IN_HAND_LEAST: Final = 250  # prefetch the next block below this, for callers that cannot wait
 
 
 class ProducerIds:
-    """Gives out producer ids; one disk write for each block of a thousand (KIP-730). It belongs to the event loop."""
+    """Issues producer ids, with one disk write per 1,000 ids (KIP-730). Use it only on the event loop."""
 
     def __init__(self, catalog: Catalog, executor: Executor, *, least_in_hand: int = _IDS_IN_HAND_LEAST) -> None:
         self._catalog = catalog
@@ -26,18 +26,18 @@ class ProducerIds:
 
     @property
     def is_empty(self) -> bool:
-        """Whether `take_now` would have none."""
+        """Whether `take_now` would return None."""
         return not self._blocks
 
     @property
     def is_refilling(self) -> bool:
-        """Whether a block is being fetched."""
+        """Whether a block is being reserved."""
         return self._refilling is not None
 
     def take_now(self) -> ProducerId | None:
-        """A producer id that nobody had before; None where none is in hand: `fill` gets some.
+        """Return a new producer id without waiting, or None if no reserved id is left (see `fill`).
 
-        The next block is fetched in the background before this one ends.
+        The next block is reserved in the background before the current one runs out.
         """
         blocks = self._blocks
         producer_id = None
@@ -51,20 +51,20 @@ class ProducerIds:
         return producer_id
 
     async def take(self) -> ProducerId:
-        """A producer id that nobody had before, waited for. What a crash leaves of a block is skipped.
+        """Return a new producer id, waiting for a block if necessary. A crash skips the rest of a block.
 
         Raises:
-            OSError: the disk refuses to set ids aside.
+            OSError: the reservation cannot be written.
         """
         while (producer_id := self.take_now()) is None:
             await self.fill()
         return producer_id
 
     async def fill(self) -> None:
-        """Sees to it that `take_now` has an id.
+        """Wait until `take_now` has an id.
 
         Raises:
-            OSError: the disk refuses to set ids aside.
+            OSError: the reservation cannot be written.
         """
         while self.is_empty:
             await asyncio.shield(self._refilling or self._refill())
@@ -83,6 +83,6 @@ class ProducerIds:
 
 
 def _log_failure(task: asyncio.Task[None]) -> None:
-    """Nobody need have waited; who finds no id left tries again."""
+    """Log a failed prefetch, which may have no waiter. The next caller that finds no id retries it."""
     if not task.cancelled() and task.exception() is not None:
-        _logger.error("no block of producer ids could be set aside: %s", task.exception())
+        _logger.error("cannot reserve a block of producer ids: %s", task.exception())

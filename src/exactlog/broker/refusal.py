@@ -1,7 +1,7 @@
-"""The answer of any API to a request that is refused as a whole: the error in every place the answer has for one.
+"""Builds an error response to any request, with the error in every error field.
 
-It is made from the declarations of the messages. An entry of the answer that has an error code belongs to the entry of
-the request that is called by the same key, so that a client finds the error wherever it looks.
+The response is derived from the message schemas. Each request entry (topic, partition, group and so on) gets a response
+entry with the same key, so that the client finds the error wherever it looks.
 """
 
 from functools import cache
@@ -23,7 +23,7 @@ from exactlog.core.protocol.api_keys import APIS, ApiKey
 
 _ERRORS: Final = frozenset({"error_code", "partition_error_code"})
 
-# What an entry is called by; where its key has another name in the request, that one.
+# Maps each key field of a response entry to its alternative name in the request.
 _KEYS: Final = {
     "group_id": "group_id",
     "group_instance_id": "group_instance_id",
@@ -41,7 +41,7 @@ _KEYS: Final = {
     "transactional_id": "transactional_id",
 }
 
-# Where the declared default would be taken for a value.
+# Fields that are set to -1, because their schema default would look like a real value.
 _NOTHING: Final = dict.fromkeys(
     ("base_offset", "committed_offset", "high_watermark", "low_watermark", "node_id", "producer_epoch"), -1
 )
@@ -56,7 +56,7 @@ _ERRORS_OF_FETCH_SESSIONS: Final = frozenset(
 
 
 class Refusal(Struct, frozen=True):
-    """Why requests of a version are refused."""
+    """The error to return, and the API version of the response."""
 
     error_code: ErrorCode
     message: str
@@ -64,10 +64,10 @@ class Refusal(Struct, frozen=True):
 
 
 def refuse(request: Message, refusal: Refusal) -> Message:
-    """The answer that refuses a request: every error code in it says why, and every error message.
+    """Build a response that has the error in every error code and error message field.
 
-    Of a Fetch that names partitions these alone say it. The error at its top is one of its session, and a client that
-    finds any there looks no further.
+    A Fetch that lists partitions gets the error only per partition. Its top-level code is for session errors, and
+    clients ignore the partitions if it is set.
     """
     is_fetch_session_error = refusal.error_code in _ERRORS_OF_FETCH_SESSIONS
     values = _values(APIS[request.api_key].response, request, refusal)
@@ -77,7 +77,7 @@ def refuse(request: Message, refusal: Refusal) -> Message:
 
 
 def _values(structure: type[Structure], asked: object, refusal: Refusal) -> dict[str, Any]:
-    """The fields of a structure of the answer that are not as declared."""
+    """Return the fields of a response structure that differ from their defaults."""
     values: dict[str, Any] = {}
     for field in _fields(structure, refusal.version):
         if field.name in _ERRORS:
@@ -92,7 +92,7 @@ def _values(structure: type[Structure], asked: object, refusal: Refusal) -> dict
 
 
 def _entries(structure: type[Structure], asked: object, refusal: Refusal) -> tuple[Structure, ...]:
-    """One entry for each that the request has; none where the answer tells no errors by entry, or nothing was named."""
+    """Build one response entry per request entry, or none if this kind of entry has no error field."""
     if not isinstance(asked, Structure) or not _tells_errors(structure, refusal.version):
         return ()
     for field in _fields(type(asked), refusal.version):
@@ -122,7 +122,7 @@ def _tells_errors(structure: type[Structure], version: int) -> bool:
 
 @cache
 def _shared_keys(answer: type[Structure], asked: WireType, version: int) -> tuple[tuple[str, str | None], ...]:
-    """The key of an entry: the names of its fields in the answer and in the request; None: the plain entry itself."""
+    """Return an entry's key as (response field, request field) pairs. None means the request entry is a scalar."""
     keys = {field.name: field for field in _fields(answer, version) if field.name in _KEYS}
     if not isinstance(asked, StructureOf):
         return tuple((name, None) for name, field in keys.items() if field.type == asked)[:1]

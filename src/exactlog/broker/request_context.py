@@ -1,4 +1,4 @@
-"""One request on its way through the broker: what its header said, and the way its answer takes."""
+"""The per-request context that handlers use to read the header and send the response."""
 
 import logging
 import struct
@@ -17,37 +17,36 @@ from exactlog.network import Connection
 _logger = logging.getLogger(__name__)
 
 ANONYMOUS = "User:ANONYMOUS"
-"""The principal of a connection that has not said who it is."""
+"""The principal of an unauthenticated connection."""
 
 
 class AnswerForm(Struct, frozen=True):
-    """How the answers of one API in one version are written."""
+    """The response encoder and header layout of one API version."""
 
     encode: Callable[[Message], list[Buffer]]
     header: struct.Struct
-    """Packs the correlation id that stands before them."""
+    """Packs the correlation id into the response header."""
 
 
 class AnswerSlot(Protocol):
-    """Where an answer goes: the place of a frame's answer (`network.Reply`), or what stands in front of it."""
+    """The destination of a response: a `network.Reply`, or a fault-injection wrapper around one."""
 
     def send(self, parts: Sequence[Buffer]) -> None:
-        """Answers with these bytes."""
+        """Send these bytes as the response."""
 
     def skip(self) -> None:
-        """Gives no answer."""
+        """Complete the request without a response."""
 
 
 class RequestContext(Struct, eq=False):
-    """What a handler knows of a request besides its body.
+    """Everything that a handler needs besides the request body.
 
-    A handler returns its response, or returns None and calls `answer` or `skip` later, exactly once.
+    A handler either returns its response, or returns None and later calls `answer` or `skip` exactly once.
 
     Attributes:
-        broker: what the handlers share.
-        api_key: which API is asked.
-        api_version: the version the request is written in, and the answer will be.
-        client_id: what the client calls itself.
+        broker: the services that all handlers share.
+        api_version: the version of the request and of its response.
+        client_id: the name that the client chose for itself.
     """
 
     broker: BrokerServices
@@ -60,7 +59,7 @@ class RequestContext(Struct, eq=False):
     _form: AnswerForm
 
     def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether who asks may do this; the authorizer decides."""
+        """Return whether the authorizer allows the client to perform this operation."""
         if self.broker.allows_everything:
             return True
         requester = Requester(ANONYMOUS, self.client_host, self.client_id)
@@ -68,50 +67,52 @@ class RequestContext(Struct, eq=False):
 
     @property
     def client_host(self) -> str:
-        """The address the request comes from, without its port."""
+        """The client's address, without the port."""
         return self._connection.peer.host
 
     def answer(self, response: Message) -> None:
-        """Sends the response, once all earlier requests of the connection have theirs."""
+        """Send the response after those of all earlier requests on the connection."""
         form = self._form
         parts = form.encode(response)
         parts[0] = form.header.pack(self._correlation_id) + parts[0]
         self._reply.send(parts)
 
     def skip(self) -> None:
-        """The request gets no response (Produce with acks=0)."""
+        """Complete the request without a response (Produce with acks=0)."""
         self._reply.skip()
 
     def park(self, byte_count: int) -> None:
-        """So many bytes of the request wait for a coordinator; with too many the connection is read no further."""
+        """Count bytes of a request that is deferred for a coordinator. Too many pause reading the connection."""
         self._connection.park(byte_count)
 
     def unpark(self, byte_count: int) -> None:
-        """They wait no longer."""
+        """Release bytes that `park` counted."""
         self._connection.unpark(byte_count)
 
     def close(self, reason: str) -> None:
-        """Closes the connection, for the cases in which Kafka does; the reason is a constant in kebab case."""
+        """Close the connection, in the cases where Kafka does. `reason` is a constant in kebab case."""
         self._connection.close(reason)
 
     def finish(self, work: Callable[[], None]) -> None:
-        """Does what is left of a request that has waited, unless nobody waits for it any more.
+        """Run the rest of a request that has waited, unless its connection is closing.
 
-        It runs in the middle of what ended the wait, often another client's request: should it fail, this connection
-        alone is closed.
+        `work` runs inside the code that ended the wait, which is often another client's request. If it raises, only
+        this connection is closed.
         """
         if self._connection.is_closing:
             return
         try:
             work()
-        except Exception:  # what ended the wait must go on
-            _logger.exception("%s: API %d failed; the connection is closed", self._connection.peer, self.api_key)
+        except Exception:  # the code that ended the wait must continue
+            _logger.exception(
+                "%s: the handler of API %d failed; closing the connection", self._connection.peer, self.api_key
+            )
             self._connection.close("handler-error")
 
     def when_abandoned(self, callback: Callable[[], None]) -> None:
-        """Calls back if the connection ends before `forget_abandoned`, so that nothing waits for nobody.
+        """Register a callback that cancels a wait if the connection closes before `forget_abandoned`.
 
-        At once where it has ended already, while the request waited for a partition to open.
+        It runs immediately if the connection has already closed, for example while a partition was opening.
         """
         if self._connection.is_closing:
             callback()
@@ -121,12 +122,12 @@ class RequestContext(Struct, eq=False):
         self._connection.session[callback] = None
 
     def forget_abandoned(self, callback: Callable[[], None]) -> None:
-        """Undoes `when_abandoned`; one that was not there is fine."""
+        """Unregister a `when_abandoned` callback, if it is registered."""
         (self._connection.session or {}).pop(callback, None)
 
 
 def abandon_requests(connection: Connection) -> None:
-    """Calls back those who wait for something on behalf of a connection that has ended."""
+    """Run the `when_abandoned` callbacks of a closed connection."""
     for callback in list(connection.session or ()):
         callback()
 
@@ -134,7 +135,7 @@ def abandon_requests(connection: Connection) -> None:
 def context_of(
     header: RequestHeader, broker: BrokerServices, connection: Connection, reply: AnswerSlot, form: AnswerForm
 ) -> RequestContext:
-    """That of a request with this header."""
+    """Create the context of a request."""
     return RequestContext(
         broker,
         header.api_key,

@@ -1,4 +1,4 @@
-"""The configuration of the broker while it runs: what it was started with, and what clients have set over that."""
+"""The broker's configuration at runtime: the startup values plus dynamic overrides."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -15,14 +15,14 @@ from exactlog.storage.catalog.catalog import BrokerScope, Catalog
 
 
 class RunningConfig:
-    """What the broker runs with at this moment. It belongs to the event loop.
+    """Holds and changes the broker's effective configuration. Use it only on the event loop.
 
     Attributes:
-        layers: where that comes from.
-        current: what it comes to.
+        layers: the startup configuration and the dynamic overrides.
+        current: the effective configuration.
 
     Raises:
-        DamageError: the catalog has settings of the broker that are not valid.
+        DamageError: the overrides in the catalog are invalid.
     """
 
     def __init__(self, started_with: BrokerConfig, catalog: Catalog, executor: Executor) -> None:
@@ -37,26 +37,26 @@ class RunningConfig:
         )
         current = self.layers.in_force()
         if isinstance(current, InvalidConfig):
-            raise DamageError(f"catalog: what was set on the broker is not valid: {current}")
+            raise DamageError(f"catalog: the stored broker configuration is invalid: {current}")
         self.current = current
 
     def when_changed(self, callback: Callable[[BrokerConfig], Awaitable[None]]) -> None:
-        """Awaits this with what the broker runs with, each time that has changed, before the change is answered."""
+        """Register a callback that is awaited with the new configuration before each change is acknowledged."""
         self._on_changed.append(callback)
 
     def check(self, scope: BrokerScope, change: Callable[[Mapping[str, str]], Mapping[str, str]]) -> None:
-        """Sees to it that a change can be made, and does not make it; raises as `alter`."""
+        """Validate a change without applying it. This raises the same validation errors as `alter`."""
         self._changed(scope, change)
 
     async def alter(self, scope: BrokerScope, change: Callable[[Mapping[str, str]], Mapping[str, str]]) -> None:
-        """Changes what is set on brokers; it is durable, and acts, when this returns.
+        """Change the dynamic overrides. The change is durable and in effect on return.
 
         Args:
-            change: what is to be set, from what is set at that moment; what it raises is raised.
+            change: maps the current overrides to the new ones. Its exceptions propagate.
 
         Raises:
-            KafkaError: INVALID_REQUEST for values that cannot be, KAFKA_STORAGE_ERROR when the disk refuses; all is as
-                it was then.
+            KafkaError: INVALID_REQUEST for an invalid value, or KAFKA_STORAGE_ERROR for a disk error. The
+                configuration is then unchanged.
         """
         async with self._changing:
             layers, current, values = self._changed(scope, change)
@@ -65,7 +65,7 @@ class RunningConfig:
                 await asyncio.get_running_loop().run_in_executor(self._executor, write)
             except OSError as error:
                 raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"the configuration could not be changed: {error}"
+                    ErrorCode.KAFKA_STORAGE_ERROR, f"cannot store the broker configuration: {error}"
                 ) from error
             self.layers, self.current = layers, current
             for callback in self._on_changed:
@@ -81,5 +81,5 @@ class RunningConfig:
             layers = replace(self.layers, node=values)
         current = layers.in_force()
         if isinstance(current, InvalidConfig):
-            raise KafkaError(ErrorCode.INVALID_REQUEST, str(current))  # sic: of a topic's it would be INVALID_CONFIG
+            raise KafkaError(ErrorCode.INVALID_REQUEST, str(current))  # deliberate: only topics get INVALID_CONFIG
         return layers, current, values

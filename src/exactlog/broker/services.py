@@ -1,4 +1,4 @@
-"""What every API handler may reach: the state and the parts of one broker."""
+"""The broker components that API handlers can use."""
 
 from collections.abc import Callable
 from uuid import UUID, uuid4
@@ -22,30 +22,30 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 from exactlog.storage.group_commit.committer import RoundCommitter
 
-_FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools print ids in
+_FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools use for ids
 
 
 def random_topic_id() -> UUID:
-    """A random id whose printed form does not begin with a dash, which tools take for an option (as Kafka's own)."""
+    """Return a random topic id. As in Kafka, its text never starts with a dash, which would look like an option."""
     while (topic_id := uuid4()).bytes[0] >> 2 == _FIRST_SIX_BITS_OF_A_DASH:
         pass
     return topic_id
 
 
 class Address(Struct, frozen=True):
-    """Where clients find a broker."""
+    """The address at which clients reach a broker."""
 
     host: str
     port: int
 
 
 class BrokerServices(Struct, frozen=True, kw_only=True):
-    """The parts of a broker, as the composition root put them together."""
+    """The components of one broker, assembled at startup."""
 
     running: RunningConfig
     cluster_id: str
     leader_epoch: int
-    """The leader epoch of every partition here: one more at every start."""
+    """The leader epoch of all partitions. It increases at every startup."""
     topics: TopicRegistry
     groups: GroupCoordinator
     transactions: TransactionCoordinator
@@ -57,21 +57,21 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     timers: Timers
     metrics: Registry
     advertised: Callable[[], Address]
-    """The address this broker tells its clients; known once the server listens."""
+    """Returns the advertised address, which is known once the server is listening."""
     api_versions: tuple[ApiVersion, ...]
-    """What ApiVersions tells."""
+    """The version ranges in the ApiVersions response."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
     allows_everything: bool = False
-    """Whether there are no rules, so that nobody need be asked: follows from `authorizer`."""
+    """Whether authorization checks can be skipped. It is derived from `authorizer`."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "allows_everything", type(self.authorizer) is AllowAll)
 
     @property
     def config(self) -> BrokerConfig:
-        """What this broker runs with; some of it can change while it does."""
+        """The effective configuration. Dynamic keys may change at runtime."""
         return self.running.current
 
     @property

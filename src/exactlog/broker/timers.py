@@ -1,6 +1,6 @@
-"""Timers by key on the broker's clock: one due time a key, set anew or taken back at will.
+"""Keyed timers on the broker's clock. Each key has one deadline, which can be reset or cancelled.
 
-They follow the clock port, not the loop: a test that moves its clock makes them go off at once (`look`).
+They use the injected `Clock`, not the event loop's, so a test can advance the clock and call `look` to fire them.
 """
 
 import asyncio
@@ -14,11 +14,11 @@ from exactlog.core.model.clock import Clock
 
 _logger = logging.getLogger(__name__)
 
-_STALE_ENTRIES_LEAST: Final = 64  # a heap with more entries that were taken back than live ones is built anew
+_STALE_ENTRIES_LEAST: Final = 64  # the heap is rebuilt when stale entries outnumber live ones by this many
 
 
 class Timers:
-    """The timers of one broker; they belong to its event loop."""
+    """The timers of one broker. Use them only on its event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
         self._loop = loop
@@ -31,7 +31,7 @@ class Timers:
         self._is_stopped = False
 
     def set(self, key: Hashable, delay_ms: int, callback: Callable[[], None]) -> None:
-        """Calls back once `delay_ms` from now, instead of whatever the key was set to."""
+        """Call `callback` once after `delay_ms`, replacing any timer with the same key."""
         due_ms = self._clock.monotonic_ms() + max(0, delay_ms)
         number = next(self._numbers)
         self._due[key] = due_ms, number, callback
@@ -43,11 +43,11 @@ class Timers:
         self._wake_by(due_ms)
 
     def cancel(self, key: Hashable) -> None:
-        """Takes a timer back; one that is not set is fine."""
+        """Cancel a timer if it is set."""
         self._due.pop(key, None)
 
     def look(self) -> None:
-        """Lets everything go off that is due: the clock may have been moved."""
+        """Fire all timers that are due. Call this after advancing the clock."""
         if self._is_stopped:
             return
         self._cancel_wake()
@@ -64,7 +64,7 @@ class Timers:
             self._wake_by(self._heap[0][0])
 
     def stop(self) -> None:
-        """Nothing goes off any more."""
+        """Cancel all timers permanently."""
         self._is_stopped = True
         self._cancel_wake()
         self._due.clear()
@@ -73,8 +73,8 @@ class Timers:
     def _go_off(self, key: Hashable, callback: Callable[[], None]) -> None:
         try:
             callback()
-        except Exception:  # the other timers go on
-            _logger.exception("what was to happen for %s failed", key)
+        except Exception:  # the other timers must still fire
+            _logger.exception("the callback of timer %s failed", key)
 
     def _is_live(self, _: int, number: int, key: Hashable) -> bool:
         entry = self._due.get(key)

@@ -1,1 +1,1 @@
-"""The rules of the system, pure: no I/O, clock, randomness or event loop. Time arrives as `now_ms`."""
+"""Pure logic, without I/O, clocks, randomness or an event loop. The time is passed in as `now_ms`."""

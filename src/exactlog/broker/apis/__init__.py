@@ -1,1 +1,1 @@
-"""One module per Kafka API: what the broker does when asked."""
+"""The request handlers, with one module per Kafka API."""

@@ -1,10 +1,10 @@
 """AddOffsetsToTxn (key 25), versions 0 to 4.
 
-Does: makes the partition that keeps a group's offsets part of a transaction.
-Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, INVALID_REQUEST (an empty transactional id),
-INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS (the last transaction is not over yet),
-COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 2 PRODUCER_FENCED, before that INVALID_PRODUCER_EPOCH.
+Adds the group's `__consumer_offsets` partition to a transaction.
+
+Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id),
+INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED (INVALID_PRODUCER_EPOCH before version 2), CONCURRENT_TRANSACTIONS (the
+previous transaction is still completing), COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
 """
 
 import logging
@@ -27,7 +27,6 @@ FENCED_SINCE = 2
 
 
 async def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffsetsToTxnResponse | None:
-    """Adds the partition of the group."""
     if not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
         return AddOffsetsToTxnResponse(error_code=ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
@@ -35,10 +34,10 @@ async def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> Ad
     if not request.transactional_id:
         return AddOffsetsToTxnResponse(error_code=ErrorCode.INVALID_REQUEST)
     try:
-        # Opened, so that what another transaction left there is known.
+        # Open the partition first, to discover any transaction that was left open in it.
         partition = await context.broker.groups.open_partition_of(request.group_id)
     except KafkaError as error:
-        _logger.error("the offsets of group %s have no place: %s", request.group_id, error)
+        _logger.error("cannot open the offsets partition of group %s: %s", request.group_id, error)
         return AddOffsetsToTxnResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
     later = _ask(request, partition, context)
     if later is not None:
@@ -52,7 +51,7 @@ def _ask(request: AddOffsetsToTxnRequest, partition: TopicPartition, context: Re
         producer_id=ProducerId(request.producer_id),
         producer_epoch=ProducerEpoch(request.producer_epoch),
         partitions=(partition,),
-        transaction_version=1,  # in the second one TxnOffsetCommit adds it
+        transaction_version=1,  # in version 2, TxnOffsetCommit adds the partition
     )
 
     def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:

@@ -1,14 +1,17 @@
 """AddPartitionsToTxn (key 24), versions 0 to 5.
 
-Does: makes partitions part of a transaction, all of them or none. From version 4 on brokers ask, for several
-transactions at once; `verify_only` tells whether partitions are part of one already.
-Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED (from version 4 on),
-TOPIC_AUTHORIZATION_FAILED (also for a coordinator's topic: a group gets there by AddOffsetsToTxn) and
-UNKNOWN_TOPIC_OR_PARTITION (with OPERATION_NOT_ATTEMPTED for the other partitions),
-INVALID_REQUEST (an empty transactional id), INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS (the
-last transaction is not over yet), TRANSACTION_ABORTABLE (a partition is not part of it, or too many are),
-COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 2 PRODUCER_FENCED, before that INVALID_PRODUCER_EPOCH; 4 several transactions, verification (KIP-890).
+Adds partitions to a transaction, either all or none. Versions 4 and later are for brokers (KIP-890). They batch several
+transactions, and `verify_only` checks whether partitions were already added.
+
+Errors:
+- TRANSACTIONAL_ID_AUTHORIZATION_FAILED, or CLUSTER_AUTHORIZATION_FAILED from version 4.
+- TOPIC_AUTHORIZATION_FAILED (also for internal topics; use AddOffsetsToTxn) and UNKNOWN_TOPIC_OR_PARTITION. The other
+  partitions then get OPERATION_NOT_ATTEMPTED.
+- INVALID_REQUEST (empty transactional id) and INVALID_PRODUCER_ID_MAPPING.
+- PRODUCER_FENCED, or INVALID_PRODUCER_EPOCH before version 2.
+- CONCURRENT_TRANSACTIONS: the previous transaction is still completing.
+- TRANSACTION_ABORTABLE: a verified partition is not in the transaction, or there are too many partitions.
+- COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -41,7 +44,6 @@ SEVERAL_SINCE = 4
 
 
 async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPartitionsToTxnResponse | None:
-    """Adds the partitions of each transaction, or says of each what is wrong with it."""
     is_of_client = context.api_version < SEVERAL_SINCE
     if not is_of_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
@@ -53,7 +55,7 @@ async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) ->
         if not refused
         for question in _questions(transaction, context)
     ]
-    # So that what another transaction left there is found out before this one has a part in it.
+    # Open the partitions first, to discover any transaction left open in them before this one is added.
     await _open([key for question in questions for key in question.partitions], context)
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
@@ -76,7 +78,7 @@ async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) ->
 
 
 _Errors = Mapping[tuple[str, int], ErrorCode]
-"""What became of partitions, by topic and index."""
+"""Error codes by topic and partition index."""
 
 
 def _decide(question: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
@@ -97,7 +99,7 @@ def _names_of(transaction: AddPartitionsToTxnTransaction) -> list[tuple[str, int
 
 
 def _find_refusals(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> _Errors:
-    """What is wrong with the partitions of a transaction that the coordinator is not asked about; empty: nothing."""
+    """Return the errors that can be found without the coordinator. The result is empty if there are none."""
     names = _names_of(transaction)
     is_of_client = context.api_version < SEVERAL_SINCE
     transactional_id = transaction.transactional_id
@@ -123,7 +125,7 @@ def _judge(name: str, index: int, context: RequestContext, *, is_of_client: bool
 
 
 def _questions(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> list[AddPartitionsRequest]:
-    """One for all partitions; one for each where only that is asked."""
+    """Build one coordinator request for all partitions, or one per partition for `verify_only`."""
     topics = context.broker.topics
     partitions = [
         TopicPartition(topic.name, index)

@@ -1,13 +1,14 @@
 """AlterConfigs (key 33), versions 0 to 2.
 
-Does: sets the configuration of topics (type 2) and of this broker (type 4; the empty name means every broker) to what
-is named, and drops whatever else was set; or only checks that (`validate_only`). What was set is durable, and acts on
-partitions that are open, when the answer says so; each topic's delta log records it.
-Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (a resource or a key named
-twice, a null, a broker's key that takes a restart, another broker), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED,
+Replaces the overrides of a topic (type 2) or a broker (type 4; an empty name means all brokers), or only validates them
+(`validate_only`). When the response is sent, the change is durable and applies to open partitions. Each partition's
+delta log records it.
+
+Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (duplicate resource or key,
+null value, a broker key that needs a restart, another broker's id), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED,
 CLUSTER_AUTHORIZATION_FAILED.
-Versions: 2 flexible.
-Not done: loggers, client metrics and groups have no configuration here: INVALID_REQUEST.
+
+Loggers, client metrics and groups are not supported and get INVALID_REQUEST.
 """
 
 from exactlog.broker.handling.config_alteration import Alteration, alter_all
@@ -22,7 +23,6 @@ from exactlog.core.protocol.messages.alter_configs import (
 
 
 async def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfigsResponse:
-    """Changes the resources in the order of the request."""
     alterations = [
         Alteration(
             resource_type=asked.resource_type,

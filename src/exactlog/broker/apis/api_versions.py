@@ -1,11 +1,11 @@
 """ApiVersions (key 18), versions 0 to 5.
 
-Does: names every API this broker serves with its versions, the feature of appends on terms, and the transaction version
-in force (KIP-890). A version the broker does not know is answered in version 0 with UNSUPPORTED_VERSION and all ranges,
-so that any client can go on (KIP-511).
-Errors: UNSUPPORTED_VERSION, INVALID_REQUEST (a client name that is none; a cluster without a node, or a node without
-a cluster), REBOOTSTRAP_REQUIRED (the client means another cluster or node, KIP-1242).
-Versions: 3 client name and version, features; 4 features whose lowest level is 0; 5 cluster and node check.
+Lists the served APIs and their versions, the conditional append feature, and the active transaction version (KIP-890).
+An unknown request version gets a version 0 response with UNSUPPORTED_VERSION and all version ranges, so that any client
+can retry (KIP-511).
+
+Errors: UNSUPPORTED_VERSION, INVALID_REQUEST (invalid client software name or version; only one of cluster id and node
+id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242).
 """
 
 import re
@@ -28,16 +28,15 @@ NO_NODE_ID = -1
 SUPPORTED_FEATURES = (
     SupportedFeatureKey(name=APPEND_FEATURE, min_version=APPEND_FEATURE_LEVEL, max_version=APPEND_FEATURE_LEVEL),
 )
-"""What this broker can do besides what its API versions say; each client decides for itself whether to use it."""
+"""Optional features beyond the API versions. Each client chooses whether to use them."""
 
 TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_FEATURE_LEVELS = SupportedFeatureKey(name=TRANSACTION_FEATURE, min_version=0, max_version=2)
 FEATURES_FROM_ZERO_SINCE = 4
-"""Before that clients take a feature whose lowest level is 0 for malformed (KAFKA-17011)."""
+"""Older clients treat a feature with minimum level 0 as malformed (KAFKA-17011)."""
 
 
 def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsResponse:
-    """Answers with the ranges of all APIs."""
     if context.api_version >= CLIENT_SOFTWARE_SINCE and not (
         _CLIENT_SOFTWARE.fullmatch(request.client_software_name)
         and _CLIENT_SOFTWARE.fullmatch(request.client_software_version)
@@ -63,7 +62,7 @@ def _supported_features(context: RequestContext) -> tuple[SupportedFeatureKey, .
 
 
 def _finalized_features(context: RequestContext) -> tuple[FinalizedFeatureKey, ...]:
-    """What clients go by: that they may leave AddPartitionsToTxn out, not that the APIs have the versions for it."""
+    """Return the transaction version. Clients use it, not the API versions, to decide to skip AddPartitionsToTxn."""
     config = context.broker.config
     if not config.transactions_enabled:
         return ()
@@ -72,5 +71,5 @@ def _finalized_features(context: RequestContext) -> tuple[FinalizedFeatureKey, .
 
 
 def refuse_version(api_versions: tuple[ApiVersion, ...]) -> ApiVersionsResponse:
-    """The answer to a version that is not known, to be sent in version 0."""
+    """Build the response to an unknown request version. It must be encoded as version 0."""
     return ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=api_versions)

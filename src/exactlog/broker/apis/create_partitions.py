@@ -1,11 +1,11 @@
 """CreatePartitions (key 37), versions 0 to 3.
 
-Does: gives topics more partitions, or only checks that it could (`validate_only`). They are durable and usable when the
-answer names their topic without an error; a crash in between leaves none of them.
-Errors: INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, UNKNOWN_TOPIC_OR_PARTITION, INVALID_REQUEST (a topic named
-twice), INVALID_TOPIC_EXCEPTION (a coordinator's topic: its number of partitions says where groups are),
+Adds partitions to topics, or only validates the request (`validate_only`). After a successful response, the new
+partitions are durable and usable. If a crash interrupts the change, none of them is created.
+
+Errors: INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, UNKNOWN_TOPIC_OR_PARTITION, INVALID_REQUEST (duplicate topic),
+INVALID_TOPIC_EXCEPTION (an internal topic, whose partition count determines where each group is stored),
 POLICY_VIOLATION (too many partitions in one request), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED.
-Versions: 2 flexible.
 """
 
 from exactlog.broker.handling.topic_creation import check_is_not_internal, check_replicas
@@ -24,7 +24,6 @@ from exactlog.core.protocol.messages.create_partitions import (
 
 
 async def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse:
-    """Lets the topics grow in the order of the request."""
     named: dict[str, list[CreatePartitionsTopic]] = {}
     for asked in request.topics:
         named.setdefault(asked.name, []).append(asked)
@@ -84,5 +83,5 @@ def _check_count(asked: CreatePartitionsTopic, topic: Topic) -> None:
         )
     if asked.count > PARTITIONS_PER_TOPIC_MAX:
         raise KafkaError(
-            ErrorCode.INVALID_PARTITIONS, f"A topic can have 1 to {PARTITIONS_PER_TOPIC_MAX} partitions, not more."
+            ErrorCode.INVALID_PARTITIONS, f"A topic can have at most {PARTITIONS_PER_TOPIC_MAX} partitions."
         )

@@ -1,13 +1,12 @@
 """CreateTopics (key 19), versions 0 to 7.
 
-Does: creates topics one by one, or only checks them (`validate_only`). A topic is durable and usable when the answer
-names it without an error.
+Creates topics one at a time, or only validates them (`validate_only`). After a successful response, a topic is durable
+and usable. From version 5, the response includes the topic's configuration if the client may describe it.
+
 Errors: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR,
-INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, INVALID_REQUEST (a topic named twice), POLICY_VIOLATION (too many
-partitions in one request), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED. A topic with several faults is told the
-first in Kafka's order: name, configuration, replicas, partitions.
-Versions: 4 defaults for partitions and replicas; 5 the settings of the new topic, unless who asks may not see them;
-7 its id.
+INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, INVALID_REQUEST (duplicate topic), POLICY_VIOLATION (too many partitions in
+one request), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED. Checks run in Kafka's order (name, configuration,
+replicas, partitions), and the first error is returned.
 """
 
 from exactlog.broker.handling.topic_creation import (
@@ -38,7 +37,6 @@ _DEFAULT = -1
 
 
 async def handle(request: CreateTopicsRequest, context: RequestContext) -> CreateTopicsResponse:
-    """Creates the topics in the order of the request."""
     named: dict[str, list[CreatableTopic]] = {}
     for topic in request.topics:
         named.setdefault(topic.name, []).append(topic)
@@ -49,8 +47,8 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
             if partitions > PARTITIONS_CREATED_PER_REQUEST_MAX:
                 raise KafkaError(
                     ErrorCode.POLICY_VIOLATION,
-                    f"Excessively large number of partitions per request: {partitions} are asked for, "
-                    f"{PARTITIONS_CREATED_PER_REQUEST_MAX} is the most.",
+                    f"Excessively large number of partitions per request: {partitions} were requested, and the limit "
+                    f"is {PARTITIONS_CREATED_PER_REQUEST_MAX}.",
                 )
             if len(topics) > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
@@ -95,10 +93,10 @@ def _may_create(name: str, context: RequestContext) -> bool:
 
 
 def _partition_count(topic: CreatableTopic, context: RequestContext) -> int:
-    """How many partitions are asked for.
+    """Return the requested number of partitions.
 
     Raises:
-        KafkaError: replicas, partitions or an assignment that a single broker cannot give.
+        KafkaError: the count is invalid, or a single broker cannot satisfy the replication factor or assignment.
     """
     count = _assigned_count(topic, context) if topic.assignments else _number_asked_for(topic, context)
     if count < 1:

@@ -1,9 +1,9 @@
 """DeleteGroups (key 42), versions 0 to 3.
 
-Does: forgets groups without members, and how far they have read.
-Errors: per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP, NOT_COORDINATOR,
+Deletes empty groups and their offsets.
+
+Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP, NOT_COORDINATOR,
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 3 error messages.
 """
 
 from collections.abc import Coroutine, Iterable, Sequence
@@ -26,7 +26,6 @@ from exactlog.core.protocol.messages.delete_groups import (
 
 
 def handle(request: DeleteGroupsRequest, context: RequestContext) -> Later:
-    """Deletes them, each by itself."""
     names = tuple(dict.fromkeys(request.groups_names))
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:

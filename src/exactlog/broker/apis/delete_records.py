@@ -1,12 +1,12 @@
 """DeleteRecords (key 21), versions 0 to 2.
 
-Does: moves the start of logs up to an offset, for good; -1 is the high watermark. Answers where each log begins now,
-once the delta version that says so is published. An offset at or below the log start changes nothing. Where a partition
-is named twice the last one counts, as in Kafka.
-Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION (a coordinator's topic),
-OFFSET_OUT_OF_RANGE (above the high watermark, or negative), POLICY_VIOLATION (a topic that is only compacted),
+Permanently advances the log start offset. Offset -1 means the high watermark, and an offset at or below the log start
+changes nothing. The response returns the new log start offset after its delta version is published. As in Kafka, the
+last entry wins if a partition is listed twice.
+
+Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION (internal topic),
+OFFSET_OUT_OF_RANGE (above the high watermark, or negative), POLICY_VIOLATION (the cleanup policy is only `compact`),
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
-Versions: 2 flexible.
 """
 
 from collections import defaultdict
@@ -30,7 +30,6 @@ INVALID_LOW_WATERMARK = -1
 
 
 def handle(request: DeleteRecordsRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
-    """Moves the log starts; the answer follows when the last of them is published."""
     deletion = _Deletion(request, context)
     closed = closed_partitions(context.broker.topics, deletion.offsets)
     if closed:
@@ -45,7 +44,7 @@ async def _handle_when_open(deletion: "_Deletion", closed: list[TopicPartition])
 
 
 class _Deletion:
-    """One request on its way, answered when the last partition's result is known."""
+    """A request in progress. It responds when all partitions have a result."""
 
     __slots__ = ("_results", "context", "offsets")
 
@@ -59,7 +58,7 @@ class _Deletion:
         self._results: dict[TopicPartition, DeleteRecordsPartitionResult] = {}
 
     def carry_out(self) -> None:
-        """Moves the start of each log, in the order of the request."""
+        """Advance each partition's log start offset, in request order."""
         if not self.offsets:
             self._answer()
         for place, offset in self.offsets.items():
@@ -94,7 +93,7 @@ class _Deletion:
         partition.when_published(when_published)
 
     def _put(self, place: TopicPartition, low_watermark: int, error_code: ErrorCode) -> None:
-        """One partition's result is known."""
+        """Store one partition's result, and respond if it was the last."""
         self._results[place] = DeleteRecordsPartitionResult(
             partition_index=place.partition, low_watermark=low_watermark, error_code=error_code
         )

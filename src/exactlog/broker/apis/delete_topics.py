@@ -1,9 +1,9 @@
 """DeleteTopics (key 20), versions 0 to 6.
 
-Does: deletes topics by name or id. From the moment of the answer nobody can use the topic, also after a crash.
-Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_REQUEST (both or neither of name and id, a topic named
-twice), INVALID_TOPIC_EXCEPTION (a coordinator's topic), TOPIC_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
-Versions: 5 error messages; 6 by id.
+Deletes topics by name, or by id from version 6. Once the response is sent, the deletion survives a crash.
+
+Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_REQUEST (both or neither of name and id; duplicate topic),
+INVALID_TOPIC_EXCEPTION (internal topic), TOPIC_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
 """
 
 from collections import Counter
@@ -26,7 +26,6 @@ BY_ID_SINCE = 6
 
 
 async def handle(request: DeleteTopicsRequest, context: RequestContext) -> DeleteTopicsResponse:
-    """Deletes the topics in the order of the request."""
     asked = request.topics
     if context.api_version < BY_ID_SINCE:
         asked = tuple(DeleteTopicState(name=name) for name in request.topic_names)
@@ -35,7 +34,7 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
     for state in named:
         try:
             if named[state] > 1:
-                raise KafkaError(ErrorCode.INVALID_REQUEST, "A topic to delete is named more than once.")
+                raise KafkaError(ErrorCode.INVALID_REQUEST, "The request lists this topic more than once.")
             topic = _find(state, context)
             check_is_not_internal(topic.name)
             await context.broker.topics.delete(topic)
@@ -54,16 +53,16 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
 
 
 def _find(state: DeleteTopicState, context: RequestContext) -> Topic:
-    """The topic to delete.
+    """Look up the topic to delete.
 
     Raises:
-        KafkaError: it is named wrongly, there is none, or who asks may not delete it.
+        KafkaError: the entry is invalid, the topic does not exist, or the client may not delete it.
     """
     topics = context.broker.topics
     if (state.name is None) == (state.topic_id == ZERO_UUID):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "Name a topic to delete either by its name or by its id.")
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "Specify either the name or the id of the topic to delete.")
     if state.name is not None and not _may(Operation.DESCRIBE, state.name, context):
-        raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)  # nor is it told whether there is one
+        raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)  # do not reveal whether the topic exists
     if state.name is None:
         topic = topics.by_id(state.topic_id)
         missing = KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, f"There is no topic with id {state.topic_id}.")
@@ -78,13 +77,13 @@ def _find(state: DeleteTopicState, context: RequestContext) -> Topic:
 
 
 def _may(operation: Operation, topic: str, context: RequestContext) -> bool:
-    """Who may delete from the cluster may delete every topic."""
+    """Check a topic permission. DELETE on the cluster grants it for every topic."""
     return context.allows(Operation.DELETE, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
         operation, ResourceType.TOPIC, topic
     )
 
 
 def _name_to_tell(state: DeleteTopicState, context: RequestContext) -> str | None:
-    """The name of a topic that is named by its id and stays: only for those who may know it."""
+    """Return the name of a topic requested by id for an error response, if the client may describe it."""
     topic = context.broker.topics.by_id(state.topic_id)
     return topic.name if topic is not None and _may(Operation.DESCRIBE, topic.name, context) else None

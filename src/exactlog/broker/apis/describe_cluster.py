@@ -1,9 +1,9 @@
 """DescribeCluster (key 60), versions 0 to 2.
 
-Does: tells the cluster id, the controller and the brokers.
-Errors: UNSUPPORTED_ENDPOINT_TYPE, MISMATCHED_ENDPOINT_TYPE (controllers are asked for; this is a broker).
-Nobody is refused; the field of authorized operations says what whoever asks may do with the cluster (KIP-430).
-Versions: 1 endpoint type (KIP-919); 2 fenced brokers (KIP-1073).
+Returns the cluster id, the controller and the brokers. It needs no permission, and can report the client's authorized
+operations on the cluster (KIP-430).
+
+Errors: UNSUPPORTED_ENDPOINT_TYPE, MISMATCHED_ENDPOINT_TYPE (the request asks for controllers).
 """
 
 from exactlog.broker.handling.authorized_operations import NOT_ASKED, cluster_authorized_operations
@@ -19,13 +19,12 @@ BROKERS, CONTROLLERS = 1, 2
 
 
 def handle(request: DescribeClusterRequest, context: RequestContext) -> DescribeClusterResponse:
-    """Answers with the one broker there is."""
     broker = context.broker
     if request.endpoint_type != BROKERS:
         is_known = request.endpoint_type == CONTROLLERS
         return DescribeClusterResponse(
             error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE if is_known else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
-            error_message="This is a broker; it answers for endpoint type 1.",
+            error_message="This node is a broker and supports only endpoint type 1.",
         )
     address = broker.advertised()
     return DescribeClusterResponse(

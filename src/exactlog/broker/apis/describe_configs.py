@@ -1,12 +1,13 @@
 """DescribeConfigs (key 32), versions 0 to 4.
 
-Does: shows the configuration of topics (type 2) and of this broker (type 4), with where each value comes from; the
-broker without a name: what was set for every broker. No keys, and null for keys, are all of them. A key that goes by
-two names is shown by the one it is asked for.
-Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (another resource, another broker),
+Returns the configuration of a topic (type 2) or this broker (type 4), with the source of each value. An empty broker
+name returns the cluster-wide overrides. An empty or null key list selects all keys. A key with an alias is returned
+under the requested name. Version 0 reports only whether a value is the default.
+
+Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (another broker's id),
 TOPIC_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED.
-Versions: 0 says only whether a value is the default; 1 sources and synonyms; 3 types and documentation.
-Not done: loggers, client metrics and groups have no configuration here: INVALID_REQUEST.
+
+Loggers, client metrics and groups are not supported and get INVALID_REQUEST.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,7 +38,6 @@ from exactlog.core.protocol.messages.describe_configs import (
 
 
 def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
-    """Answers resource by resource."""
     return DescribeConfigsResponse(results=tuple(_describe(asked, request, context) for asked in request.resources))
 
 
@@ -54,7 +54,7 @@ def _describe(
             resource_name=asked.resource_name,
         )
     return DescribeConfigsResult(
-        error_message="",  # as Kafka: none is an empty text here
+        error_message="",  # Kafka sends an empty string here, not null
         resource_type=asked.resource_type,
         resource_name=asked.resource_name,
         configs=tuple(_result(entry, request, context) for entry in _asked_for(entries, asked)),
@@ -62,7 +62,7 @@ def _describe(
 
 
 def _asked_for(entries: Sequence[ConfigEntry], asked: DescribeConfigsResource) -> Iterable[ConfigEntry]:
-    """Those of the entries that the request names, by the names it gives them."""
+    """Select the requested entries, under the names that the request uses."""
     if not asked.configuration_keys:
         return entries
     if asked.resource_type == ConfigResourceType.TOPIC:
@@ -77,10 +77,10 @@ def _asked_for(entries: Sequence[ConfigEntry], asked: DescribeConfigsResource) -
 
 
 def _entries(asked: DescribeConfigsResource, context: RequestContext) -> Sequence[ConfigEntry]:
-    """The configuration of a resource.
+    """Return the configuration of a resource.
 
     Raises:
-        KafkaError: there is no such resource here, or who asks may not see it.
+        KafkaError: the resource does not exist, or the client may not describe it.
     """
     match asked.resource_type:
         case ConfigResourceType.TOPIC:
@@ -89,7 +89,8 @@ def _entries(asked: DescribeConfigsResource, context: RequestContext) -> Sequenc
             return _broker_entries(asked.resource_name, context)
         case _:
             raise KafkaError(
-                ErrorCode.INVALID_REQUEST, f"Resources of type {asked.resource_type} have no configuration here."
+                ErrorCode.INVALID_REQUEST,
+                f"This broker has no configuration for resources of type {asked.resource_type}.",
             )
 
 

@@ -1,9 +1,9 @@
 """DescribeGroups (key 15), versions 0 to 6.
 
-Does: shows groups: their state, protocol, members, subscriptions and assignments.
-Errors: per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND (before version 6 an unknown group
-is `Dead`, without an error), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 3 what the client may do with the group; 4 static members; 6 an error of its own for an unknown group.
+Returns each group's state, protocol, members, subscriptions and assignments.
+
+Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND (before version 6, an unknown group
+is reported as `Dead` without an error), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
 from collections.abc import Iterable, Sequence
@@ -35,17 +35,16 @@ GROUP_OPERATIONS = (
     Operation.DESCRIBE_CONFIGS,
     Operation.ALTER_CONFIGS,
 )
-"""What can be done with a group at all."""
+"""The operations that apply to a group."""
 
 
 class _Found(Struct, frozen=True):
-    """What there is of a group."""
+    """The result of a lookup. `group` is None if the group does not exist."""
 
     group: GroupDescription | None
 
 
 def handle(request: DescribeGroupsRequest, context: RequestContext) -> Later:
-    """Reads them, group by group."""
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
         described = [
@@ -64,7 +63,7 @@ def handle(request: DescribeGroupsRequest, context: RequestContext) -> Later:
 
 
 def _read(runner: Runner | ErrorCode | None, group_id: str, waiter: Waiter, context: RequestContext) -> bool:
-    """Reads one group; False where its shard must be loaded first."""
+    """Read one group. Return False if its shard must be loaded first."""
     if not context.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id):
         waiter.fail(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     elif runner is None:
@@ -119,7 +118,7 @@ def _describe(
 
 
 def _operations(group_id: str, context: RequestContext) -> int:
-    """A bit for each operation that is allowed (KIP-430)."""
+    """Return the bit field of authorized operations (KIP-430)."""
     return sum(
         1 << operation for operation in GROUP_OPERATIONS if context.allows(operation, ResourceType.GROUP, group_id)
     )

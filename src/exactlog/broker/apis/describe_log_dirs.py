@@ -1,10 +1,11 @@
 """DescribeLogDirs (key 35), versions 0 to 5.
 
-Does: tells the data directory, the bytes of its disk, and how many bytes of batches each partition has committed;
-indexes and delta logs do not count. No list of topics means all of them. Partitions are opened for it. Kept in memory
-they are in the directory `memory`, of whose size nothing is known. What is unknown or cannot be opened is left out.
-Errors: CLUSTER_AUTHORIZATION_FAILED.
-Versions: 3 an error for the whole answer; 4 bytes of the disk; 5 directories that take no new partitions: never.
+Returns the data directory, its disk space, and each partition's committed batch bytes, excluding indexes and the delta
+log. A null topic list selects all topics. Partitions are opened if necessary, and are omitted if they are unknown or
+cannot be opened. An in-memory broker reports the directory `memory` with unknown disk space. The directory is never
+cordoned.
+
+Errors: CLUSTER_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
 """
 
 import shutil
@@ -33,7 +34,6 @@ UNKNOWN_BYTES = -1
 def handle(
     request: DescribeLogDirsRequest, context: RequestContext
 ) -> DescribeLogDirsResponse | Coroutine[None, None, DescribeLogDirsResponse]:
-    """Answers from the partitions' segments."""
     if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     asked = _asked(request, context)
@@ -52,7 +52,7 @@ def _asked(request: DescribeLogDirsRequest, context: RequestContext) -> list[Top
 async def _answer_when_open(
     asked: Iterable[TopicPartition], context: RequestContext, closed: list[TopicPartition]
 ) -> DescribeLogDirsResponse:
-    for place in closed:  # one by one: nobody is in a hurry, and others open partitions too
+    for place in closed:  # one at a time, to leave the opening threads free for other requests
         await context.broker.topics.open(place.topic, place.partition)
     return _answer(asked, context)
 

@@ -1,7 +1,8 @@
 """DescribeProducers (key 61), version 0.
 
-Does: shows who produces to partitions, as of what is committed: each producer's epoch, its last sequence, and where its
-open transaction began (KIP-664).
+Returns each partition's producers from the committed state, with their epoch, last sequence, and the first offset of
+any open transaction (KIP-664).
+
 Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, TOPIC_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR,
 LEADER_NOT_AVAILABLE.
 """
@@ -30,7 +31,6 @@ NO_TRANSACTION = -1
 def handle(
     request: DescribeProducersRequest, context: RequestContext
 ) -> DescribeProducersResponse | Coroutine[None, None, DescribeProducersResponse]:
-    """Answers from the partitions' producer state."""
     closed = closed_partitions(
         context.broker.topics,
         (TopicPartition(topic.name, index) for topic in request.topics for index in topic.partition_indexes),

@@ -1,9 +1,10 @@
 """DescribeTopicPartitions (key 75), version 0.
 
-Does: describes topics in the order of their names, page by page: at most `response_partition_limit` partitions, and a
-cursor to where the next page begins. No topics named means all of them. Topics in front of the cursor are left out.
-Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST (a cursor of a
-topic that is not asked for, or of a negative partition).
+Describes topics in name order, in pages of at most `response_partition_limit` partitions. Each page starts at the
+request's cursor and returns a cursor for the next page. An empty topic list selects all topics.
+
+Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST (the cursor has
+a negative partition or a topic that was not requested).
 """
 
 from msgspec import Struct
@@ -25,14 +26,13 @@ from exactlog.core.protocol.messages.describe_topic_partitions import (
 
 
 class _Page(Struct, frozen=True):
-    """Topics of an answer, and where the next one begins, if there is more."""
+    """The topics of one response, and the start of the next page, if any."""
 
     topics: list[DescribeTopicPartitionsResponseTopic]
     next_cursor: Cursor | None
 
 
 def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> DescribeTopicPartitionsResponse:
-    """Answers with one page."""
     asked = {topic.name for topic in request.topics}
     cursor = request.cursor or Cursor()
     if cursor.partition_index < 0 or (asked and request.cursor is not None and cursor.topic_name not in asked):
@@ -55,7 +55,7 @@ def _refuse(request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsR
 
 
 def _page(names: list[str], cursor: Cursor, limit: int, context: RequestContext) -> _Page:
-    """At least one partition, so that whoever follows the cursors gets to the end."""
+    """Build a page of at least one partition, so that a client that follows the cursors always makes progress."""
     left = max(1, min(limit, PARTITIONS_DESCRIBED_PER_REQUEST_MAX))
     described: list[DescribeTopicPartitionsResponseTopic] = []
     for name in names:

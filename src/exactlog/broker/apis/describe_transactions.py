@@ -1,8 +1,9 @@
 """DescribeTransactions (key 65), version 0 (KIP-664).
 
-Does: shows of transactional ids who their producer is, and the state, start and partitions of the transaction, as of
-what is committed. Partitions of topics that the client may not describe are left out.
-Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (an empty id), TRANSACTIONAL_ID_NOT_FOUND,
+Returns each transactional id's producer, transaction state, start time and partitions from the committed state. Topics
+that the client may not describe are omitted.
+
+Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty id), TRANSACTIONAL_ID_NOT_FOUND,
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
 """
 
@@ -27,13 +28,12 @@ from exactlog.core.transaction.shard import TransactionShard
 
 
 class _Found(Struct, frozen=True):
-    """What there is of one id."""
+    """The result of a lookup. `description` is None if the id does not exist."""
 
     description: TransactionDescription | None
 
 
 async def handle(request: DescribeTransactionsRequest, context: RequestContext) -> None:
-    """Reads each from its shard."""
     ids = request.transactional_ids
     refusals = [_refusal(transactional_id, context) for transactional_id in ids]
 

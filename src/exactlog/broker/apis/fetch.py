@@ -1,19 +1,21 @@
 """Fetch (key 1), versions 4 to 18.
 
-Does: returns whole batches below the high watermark, from the batch that holds the fetch offset on; waits up to
-`max_wait_ms` for `min_bytes`. The first batch of an answer may exceed the limits, so that every consumer moves on
-(KIP-74). In a session (KIP-227) a request says what has changed, and its answer what is new.
-With read_committed (KIP-98) it returns, and waits for, batches below the last stable offset, whoever wrote them, and
-names the aborted transactions that reach into them, by first offset; the reader leaves their records out.
-Errors: of the session FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR (names in a
-session of ids, or the other way round). Of a partition UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID,
-INCONSISTENT_TOPIC_ID (the topic was deleted and created anew inside the session), TOPIC_AUTHORIZATION_FAILED,
-OFFSET_OUT_OF_RANGE, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE,
-INVALID_REQUEST (an isolation level that is none), NOT_LEADER_OR_FOLLOWER (a replica asks, and there is none besides
-this one; a storage error before version 6).
-What is unknown or not allowed does not end a wait for the other partitions, any other error does, as in Kafka.
-Versions: 5 log start offset; 7 sessions; 9 leader epochs; 12 flexible, diverging epoch; 13 topic ids; 16 address of the
-leader.
+Returns whole batches below the high watermark, starting with the batch that contains the fetch offset. It waits up to
+`max_wait_ms` for `min_bytes`. The first batch of a response may exceed the size limits, so that every consumer makes
+progress (KIP-74). In a fetch session, requests and responses carry only changes (KIP-227).
+
+With read_committed (KIP-98), the last stable offset replaces the high watermark. The response also lists the aborted
+transactions that overlap its batches, and the consumer skips their records.
+
+Session errors: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR (topic names and
+ids are mixed in one session).
+
+Partition errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INCONSISTENT_TOPIC_ID (the topic was recreated during
+the session), TOPIC_AUTHORIZATION_FAILED, OFFSET_OUT_OF_RANGE, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH,
+KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (invalid isolation level), NOT_LEADER_OR_FOLLOWER (a fetch
+from a replica, or a storage error before version 6).
+
+As in Kafka, an unknown or unauthorized partition does not end the wait for the others. Any other error does.
 """
 
 import logging
@@ -62,12 +64,12 @@ NO_EPOCH = -1
 LETS_OTHERS_WAIT = frozenset(
     {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 )
-"""Errors that are told with the others' records, whenever these come."""
+"""Errors that do not end the wait. They are returned with the other partitions' records."""
 LEADER_HAS_CHANGED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
 
 
 class Asked(Struct, frozen=True):
-    """One partition that is asked for, and what is known of it before anything is read: where it is, or an error."""
+    """A requested partition, resolved to its log or to an error."""
 
     key: PartitionKey
     request: FetchPartition
@@ -78,7 +80,7 @@ class Asked(Struct, frozen=True):
 def handle(
     request: FetchRequest, context: RequestContext
 ) -> FetchResponse | Coroutine[None, None, FetchResponse | None] | None:
-    """Answers with what there is, or waits until there is enough."""
+    """Respond immediately if there is enough data, and otherwise wait for it."""
     if request.isolation_level not in ISOLATION_LEVELS:
         return _refuse_isolation_level(request, context)
     scope = context.broker.fetch_sessions.take(request, takes_ids=context.api_version >= TOPIC_IDS_SINCE)
@@ -95,14 +97,14 @@ def handle(
 
 
 def _refuse_isolation_level(request: FetchRequest, context: RequestContext) -> FetchResponse:
-    message = f"{request.isolation_level} is no isolation level."
+    message = f"Invalid isolation level {request.isolation_level}; use 0 or 1."
     refused = refuse(request, Refusal(ErrorCode.INVALID_REQUEST, message, context.api_version))
     assert isinstance(refused, FetchResponse)
     return refused
 
 
 class _Fetch:
-    """One request on its way."""
+    """A Fetch request in progress."""
 
     __slots__ = ("context", "is_replica", "request", "scope")
 
@@ -112,10 +114,10 @@ class _Fetch:
         self.scope = scope
         self.is_replica = max(request.replica_id, request.replica_state.replica_id) >= 0
 
-    # --- what is asked --------------------------------------------------------------------------------------------
+    # --- resolving partitions ---
 
     def look_up(self) -> list[Asked]:
-        """Finds the partitions, in the order in which they are to be read."""
+        """Resolve the partitions, in read order."""
         found: list[Asked] = []
         topic: Topic | ErrorCode = ErrorCode.NONE
         current: str | UUID | None = None
@@ -163,15 +165,15 @@ class _Fetch:
             return ErrorCode.UNKNOWN_LEADER_EPOCH if epoch >= 0 else ErrorCode.NOT_LEADER_OR_FOLLOWER
         return found
 
-    # --- what there is --------------------------------------------------------------------------------------------
+    # --- reading ---
 
     async def carry_out_when_open(self, closed: list[TopicPartition]) -> FetchResponse | None:
-        """Opens partitions first."""
+        """Open the closed partitions, then execute the fetch."""
         await open_partitions(self.context.broker.topics, closed)
         return self.carry_out(self.look_up())
 
     def carry_out(self, asked: Sequence[Asked]) -> FetchResponse | None:
-        """The answer, or None: it comes when there is enough, or the time is over."""
+        """Return the response, or return None and respond once there is enough data or the wait has expired."""
         request = self.request
         bytes_wanted = min(request.min_bytes, request.max_bytes)
         found = self._read(asked)
@@ -196,7 +198,7 @@ class _Fetch:
         return None
 
     def _read(self, asked: Sequence[Asked]) -> "_Found":
-        """Reads what every partition has, within the limits of the request and of the broker."""
+        """Read all partitions within the byte limits of the request and the broker."""
         bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
         bytes_read = 0
         is_urgent = False
@@ -242,7 +244,7 @@ class _Fetch:
                 is_clean = not committed.has_aborted_transactions or not len(records)
                 aborted = () if is_clean else _aborted_in(committed, Offset(offset), records)
         except (DamageError, OSError) as fault:
-            _logger.error("%s cannot be read at offset %d: %s", partition.topic_partition, offset, fault)
+            _logger.error("cannot read %s at offset %d: %s", partition.topic_partition, offset, fault)
             return self._failed(part, ErrorCode.KAFKA_STORAGE_ERROR)
         return PartitionData(
             partition_index=part.partition,
@@ -254,7 +256,7 @@ class _Fetch:
         )
 
     def _check_history(self, partition: PartitionLog, part: FetchPartition) -> PartitionData | None:
-        """What to tell a reader whose last records are not those of this log (KIP-595); None where they are."""
+        """Return the partition's response if the client's log has diverged from this one (KIP-595), else None."""
         end = partition.table.end_offset_for_epoch(
             part.last_fetched_epoch,
             leader_epoch=LeaderEpoch(self.context.broker.leader_epoch),
@@ -306,7 +308,7 @@ class _Fetch:
 
 
 def _aborted_in(committed: CommittedLog, offset: Offset, records: Buffer) -> tuple[AbortedTransaction, ...]:
-    """The aborted transactions that reach into batches that were read from an offset on, by first offset."""
+    """Return the aborted transactions that overlap the batches read at `offset`, sorted by first offset."""
     end_offset = Offset(committed.end_of_batches(offset, records))
     return tuple(
         [
@@ -317,7 +319,7 @@ def _aborted_in(committed: CommittedLog, offset: Offset, records: Buffer) -> tup
 
 
 class _Found(Struct, frozen=True):
-    """What could be answered now, and whether it is worth answering before there are enough bytes."""
+    """The result of a read. `is_urgent` means that it must be sent without waiting for `min_bytes`."""
 
     partitions: list[Read]
     bytes_read: int

@@ -1,10 +1,10 @@
 """FindCoordinator (key 10), versions 0 to 6.
 
-Does: names the broker that coordinates a group (type 0) or a transactional id (type 1): on a single node, this one.
-Errors: GROUP_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (an empty key, an unknown
-type), COORDINATOR_NOT_AVAILABLE (transactions are turned off; the disk refuses the coordinator's topic).
-Versions: 1 key types; 4 several keys at once, whose errors stand in their own entries.
-Not done: share groups (type 2).
+Returns the coordinator of a group (type 0) or a transactional id (type 1), which is always this broker. From version 4,
+a request has several keys, each with its own error code. Share groups (type 2) are not supported.
+
+Errors: GROUP_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id,
+unknown key type), COORDINATOR_NOT_AVAILABLE (transactions are disabled, or the internal topic cannot be created).
 """
 
 import logging
@@ -31,7 +31,7 @@ GROUP, TRANSACTION = 0, 1
 def handle(
     request: FindCoordinatorRequest, context: RequestContext
 ) -> FindCoordinatorResponse | Coroutine[None, None, FindCoordinatorResponse]:
-    """Answers with this broker; who is the first to look for one waits until there is a topic for what it keeps."""
+    """Respond with this broker. The first request waits until the coordinator's internal topic is created."""
     shards = _shards(request.key_type, context)
     keys = request.coordinator_keys if context.api_version >= SEVERAL_KEYS_SINCE else (request.key,)
     is_missing = shards is not None and shards.partition_of("") is None
@@ -57,7 +57,7 @@ async def _make_topic_and_answer(
     try:
         await shards.ensure_topic()
     except KafkaError as error:
-        _logger.error("there can be no coordinator: %s", error)
+        _logger.error("cannot create the coordinator's internal topic: %s", error)
         return _refuse_all(request, context, error)
     return _answer(request, context)
 
@@ -89,12 +89,16 @@ def _answer(request: FindCoordinatorRequest, context: RequestContext) -> FindCoo
 def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
     refused = _authorization_error(key, key_type, context)
     if refused is not None:
-        return _refused(key, "You may not describe it.", refused)
+        return _refused(key, "The client is not authorized to describe this key.", refused)
     if key_type not in (GROUP, TRANSACTION):
-        return _refused(key, f"Coordinators of type {key_type} are not known here.")
+        return _refused(key, f"Coordinator type {key_type} is not supported.")
     if key_type == TRANSACTION and not context.broker.transactions.is_enabled:
-        return _refused(key, "Transactions are turned off.", ErrorCode.COORDINATOR_NOT_AVAILABLE)
-    if not key and key_type == TRANSACTION and context.api_version < SEVERAL_KEYS_SINCE:  # as Apache Kafka
+        return _refused(
+            key,
+            "Transactions are disabled on this broker (transactions.enabled=false).",
+            ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        )
+    if not key and key_type == TRANSACTION and context.api_version < SEVERAL_KEYS_SINCE:  # as in Kafka
         return _refused(key, "The transactional id is empty.")
     address = context.broker.advertised()
     return Coordinator(
@@ -102,7 +106,7 @@ def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
         node_id=context.broker.node_id,
         host=address.host,
         port=address.port,
-        error_message="" if context.api_version >= SEVERAL_KEYS_SINCE else "NONE",  # as Apache Kafka says it
+        error_message="" if context.api_version >= SEVERAL_KEYS_SINCE else "NONE",  # Kafka's exact values
     )
 
 

@@ -1,9 +1,9 @@
 """Heartbeat (key 12), versions 0 to 4.
 
-Does: keeps a member in its group, and tells it when the group rebalances.
+Extends a member's session, and notifies the member of a rebalance.
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, FENCED_INSTANCE_ID,
 REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 3 static members.
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
@@ -18,7 +18,6 @@ from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest, Heartbea
 
 
 def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse | Later:
-    """Tells the group that the member is alive."""
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     life_sign = LifeSign(

@@ -1,14 +1,15 @@
 """IncrementalAlterConfigs (key 44), versions 0 to 1 (KIP-339).
 
-Does: changes single keys of topics (type 2) and of this broker (type 4; the empty name means every broker): sets them,
-drops what was set, appends to a list or takes from it; or only checks that (`validate_only`). A list that nothing is
-set for is appended to from what the broker defaults to. What was set is durable, and acts on partitions that are open,
-when the answer says so; each topic's delta log records it.
-Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (a resource or a key named
-twice, a null, an unknown operation, a broker's key that takes a restart, another broker), KAFKA_STORAGE_ERROR,
+Sets, deletes, appends to or subtracts from individual keys of a topic (type 2) or a broker (type 4; an empty name means
+all brokers), or only validates the changes (`validate_only`). A list without an override starts from the broker's
+default. When the response is sent, the change is durable and applies to open partitions. Each partition's delta log
+records it.
+
+Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (duplicate resource or key,
+null value, unknown operation, a broker key that needs a restart, another broker's id), KAFKA_STORAGE_ERROR,
 TOPIC_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED.
-Versions: 1 flexible.
-Not done: loggers, client metrics and groups have no configuration here: INVALID_REQUEST.
+
+Loggers, client metrics and groups are not supported and get INVALID_REQUEST.
 """
 
 from exactlog.broker.handling.config_alteration import Alteration, alter_all
@@ -23,7 +24,6 @@ from exactlog.core.protocol.messages.incremental_alter_configs import (
 
 
 async def handle(request: IncrementalAlterConfigsRequest, context: RequestContext) -> IncrementalAlterConfigsResponse:
-    """Changes the resources in the order of the request."""
     alterations = [
         Alteration(
             resource_type=asked.resource_type,

@@ -1,14 +1,16 @@
 """InitProducerId (key 22), versions 0 to 5.
 
-Does: gives an idempotent producer an id that nobody had before, with epoch 0. Gives a transactional one the id that its
-transactional id has, with an epoch that fences whoever had it before; an open transaction is aborted first.
-Errors: CLUSTER_AUTHORIZATION_FAILED (who may write to no topic gets no id, KIP-679),
-TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (a producer id without an epoch, or the other way round; an empty
-transactional id), INVALID_TRANSACTION_TIMEOUT, CONCURRENT_TRANSACTIONS (the last transaction is not over yet),
-PRODUCER_FENCED, COORDINATOR_NOT_AVAILABLE (transactions are turned off; the disk refuses to set ids aside),
-COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 3 a producer that bumps its epoch names its id and epoch (KIP-360); without a transactional id it just gets a
-new id; 4 PRODUCER_FENCED, before that INVALID_PRODUCER_EPOCH.
+An idempotent producer gets a new producer id with epoch 0, even if it sends its current id (KIP-360). A transactional
+producer gets the producer id of its transactional id, with a higher epoch that fences earlier instances. Any open
+transaction is aborted first.
+
+Errors:
+- CLUSTER_AUTHORIZATION_FAILED: the client may not write to any topic (KIP-679).
+- INVALID_REQUEST: only one of producer id and epoch is set, or the transactional id is empty.
+- CONCURRENT_TRANSACTIONS: the previous transaction is still completing.
+- PRODUCER_FENCED, or INVALID_PRODUCER_EPOCH before version 4.
+- COORDINATOR_NOT_AVAILABLE: transactions are disabled, or a disk error prevents reserving ids.
+- TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_TRANSACTION_TIMEOUT, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
 """
 
 import logging
@@ -30,7 +32,6 @@ FENCED_SINCE = 4
 
 
 async def handle(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse | None:
-    """Takes the next producer id, or asks the coordinator of the transactional id for its own."""
     refused = _authorization_error(request, context)
     if refused is not None:
         return _refuse(refused)
@@ -43,7 +44,7 @@ async def handle(request: InitProducerIdRequest, context: RequestContext) -> Ini
             return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
         await context.broker.producer_ids.fill()
     except OSError as error:
-        _logger.error("no block of producer ids could be set aside: %s", error)
+        _logger.error("cannot reserve a block of producer ids: %s", error)
         return _refuse(ErrorCode.COORDINATOR_NOT_AVAILABLE)
     later = _ask(request.transactional_id, request, context)
     if later is not None:

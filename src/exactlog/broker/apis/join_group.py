@@ -1,12 +1,11 @@
 """JoinGroup (key 11), versions 0 to 9.
 
-Does: makes the client a member of a group; answers once the members have come together: with the generation, and for
-the leader with everybody's subscription (classic protocol).
+Adds the client to a group of the classic protocol. The response is sent when the join phase of the rebalance completes.
+It carries the generation and, for the leader, every member's subscription. See `core.group.joining`.
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, INVALID_SESSION_TIMEOUT, INCONSISTENT_GROUP_PROTOCOL,
 UNKNOWN_MEMBER_ID, MEMBER_ID_REQUIRED, FENCED_INSTANCE_ID, GROUP_MAX_SIZE_REACHED, REBALANCE_IN_PROGRESS,
 NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 1 a rebalance timeout of its own; 4 a first join comes back with a member id (KIP-394); 5 static members
-(KIP-345); 9 a leader that need not assign (KIP-814).
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
@@ -24,7 +23,6 @@ SKIP_ASSIGNMENT_SINCE = 9
 
 
 def handle(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse | Later:
-    """Parks the request until its group has come together."""
 
     def refuse(error_code: ErrorCode) -> JoinGroupResponse:
         return _respond(JoinAnswer(error_code=error_code, member_id=request.member_id), context)

@@ -1,9 +1,10 @@
 """LeaveGroup (key 13), versions 0 to 5.
 
-Does: takes members out of a group, which rebalances.
+Removes members from a group and triggers a rebalance. Up to version 2, a request has one member, whose error is the
+top-level error. From version 3, it may have several members, including static ones (KIP-345), each with its own error.
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, NOT_COORDINATOR,
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: to 2 one member, whose error is the answer's; 3 many, each with its own, also static ones (KIP-345).
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
@@ -20,7 +21,6 @@ MANY_MEMBERS_SINCE = 3
 
 
 def handle(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupResponse | Later:
-    """Takes them out."""
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     has_many = context.api_version >= MANY_MEMBERS_SINCE

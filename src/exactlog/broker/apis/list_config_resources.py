@@ -1,9 +1,10 @@
 """ListConfigResources (key 74), versions 0 to 1.
 
-Does: lists what has a configuration here: this broker and every topic; or those of some types.
-Errors: UNSUPPORTED_VERSION (a type that there is not), CLUSTER_AUTHORIZATION_FAILED.
-Versions: 0 client metrics only (KIP-714), of which there are none; 1 any type (KIP-1142).
-Not done: loggers, client metrics and groups have no configuration here: none of them is listed.
+Lists this broker and all topics, optionally filtered by resource type (KIP-1142). Loggers, client metrics and groups
+have no configuration here and are never listed. Version 0 asks only for client metrics (KIP-714), so its result is
+empty.
+
+Errors: UNSUPPORTED_VERSION (unknown resource type), CLUSTER_AUTHORIZATION_FAILED.
 """
 
 from exactlog.broker.request_context import RequestContext
@@ -20,7 +21,6 @@ TYPES_SINCE = 1
 
 
 def handle(request: ListConfigResourcesRequest, context: RequestContext) -> ListConfigResourcesResponse:
-    """Answers with what there is of the types asked for."""
     if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME):
         return ListConfigResourcesResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     asked = set(request.resource_types) or set(ConfigResourceType)

@@ -1,8 +1,9 @@
 """ListGroups (key 16), versions 0 to 5.
 
-Does: names all groups the client may know of, with their state; filtered by states and types where asked.
+Lists the groups that the client may describe, optionally filtered by state (KIP-518) and type (KIP-848). All groups
+have the type `classic`.
+
 Errors: NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 4 states (KIP-518); 5 types (KIP-848): all groups are of type `classic`.
 """
 
 from collections.abc import Sequence
@@ -26,7 +27,6 @@ class _Found(Struct, frozen=True):
 
 
 async def handle(request: ListGroupsRequest, context: RequestContext) -> ListGroupsResponse | None:
-    """Reads them from all shards."""
     runners = await context.broker.groups.load_all()
     if isinstance(runners, ErrorCode):
         return ListGroupsResponse(error_code=runners)

@@ -1,14 +1,17 @@
 """ListOffsets (key 2), versions 0 to 11.
 
-Does: finds offsets by time: -1 the end of what the reader may see (high watermark, or last stable offset with
-read_committed), -2 and -4 the log start, -3 the record with the greatest timestamp, anything else the first record that
-is not older. Markers of transactions are no records. -5 and -6 speak of tiered storage, which there is none of: they
-find nothing, as in Kafka without it.
-Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST (a partition is asked twice, or an
-isolation level that is none), FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, UNSUPPORTED_VERSION (a special time the
-version lacks), KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
-Versions: 0 a list, of the one offset that version 1 would tell, or empty; 2 isolation level; 4 leader epochs; 7 to 11
-special times.
+Finds the first record at or after a timestamp, ignoring transaction markers. These timestamps are special:
+
+    -1      the high watermark, or the last stable offset with read_committed
+    -2, -4  the log start offset
+    -3      the record with the largest timestamp
+    -5, -6  tiered storage offsets; always not found, as in Kafka without tiered storage
+
+Version 0 returns a list, which holds the offset that version 1 would return or is empty.
+
+Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST (duplicate partition, invalid isolation
+level), FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, UNSUPPORTED_VERSION (a special timestamp that the version lacks),
+KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
 """
 
 import logging
@@ -52,7 +55,6 @@ _NOTHING = FoundRecord(-1, -1, -1)
 def handle(
     request: ListOffsetsRequest, context: RequestContext
 ) -> ListOffsetsResponse | Coroutine[None, None, ListOffsetsResponse]:
-    """Answers from the partitions' state and indexes."""
     closed = closed_partitions(
         context.broker.topics,
         (TopicPartition(topic.name, part.partition_index) for topic in request.topics for part in topic.partitions),
@@ -77,7 +79,7 @@ def _answer(request: ListOffsetsRequest, context: RequestContext) -> ListOffsets
             [
                 _look_up(request, context, topic.name, part, is_asked_twice=count > 1)
                 for part in topic.partitions
-                if (count := asked.pop((topic.name, part.partition_index), 0))  # once: told already
+                if (count := asked.pop((topic.name, part.partition_index), 0))  # one entry per partition
             ]
         )
         if partitions:
@@ -105,7 +107,7 @@ def _look_up(
     except KafkaError as error:
         return ListOffsetsPartitionResponse(partition_index=part.partition_index, error_code=error.error_code)
     except (DamageError, DecodeError, OSError) as fault:
-        _logger.error("%s-%d cannot be searched: %s", topic, part.partition_index, fault)
+        _logger.error("cannot look up an offset in %s-%d: %s", topic, part.partition_index, fault)
         return ListOffsetsPartitionResponse(
             partition_index=part.partition_index, error_code=ErrorCode.KAFKA_STORAGE_ERROR
         )
@@ -147,7 +149,7 @@ def _find(request: ListOffsetsRequest, context: RequestContext, partition: Parti
 
 
 def _epoch_of_log_start(partition: PartitionLog, context: RequestContext) -> int:
-    """The epoch of the leader that wrote the first record; ours where there is none."""
+    """Return the leader epoch of the first record, or the current epoch if there is none."""
     start = partition.log_start_offset
     epochs = [entry.epoch for entry in partition.table.leader_epochs if entry.start_offset <= start]
     return epochs[-1] if epochs else context.broker.leader_epoch

@@ -1,9 +1,9 @@
 """ListTransactions (key 66), versions 0 to 2 (KIP-664).
 
-Does: names all transactional ids that the client may describe, with their producer and the state of their transaction,
-as of what is committed; filtered by state, producer, age and pattern where asked.
+Lists the transactional ids that the client may describe, with their producer id and state, from the committed state.
+They can be filtered by state, producer id, minimum age (KIP-994) and a pattern that must match the whole id (KIP-1152).
+
 Errors: INVALID_REGULAR_EXPRESSION, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 1 a least age of the transaction (KIP-994); 2 a pattern that the whole id matches (KIP-1152).
 """
 
 import asyncio
@@ -25,11 +25,10 @@ _STATES = frozenset(state.kafka_name for state in TransactionState)
 
 
 IDS_PER_TURN = 100
-"""So many are looked at before others get their turn: a pattern takes its time."""
+"""The number of ids to check before yielding to the event loop, because pattern matching is slow."""
 
 
 async def handle(request: ListTransactionsRequest, context: RequestContext) -> ListTransactionsResponse:
-    """Reads them from all shards."""
     pattern = _compile(request.transactional_id_pattern)
     if isinstance(pattern, InvalidPattern):
         return ListTransactionsResponse(error_code=ErrorCode.INVALID_REGULAR_EXPRESSION)
@@ -40,7 +39,7 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
     filters = _Filters(request, pattern, now_ms=context.broker.clock.now_ms())
     listed: list[ListedTransaction] = []
     for runner in runners:
-        error = await until_settled(runner.when_committed)  # so that a reader sees what was before it
+        error = await until_settled(runner.when_committed)  # so that the result includes earlier writes
         if error is not ErrorCode.NONE:
             return ListTransactionsResponse(error_code=error)
         for number, found in enumerate(runner.machine.transactions()):
@@ -61,9 +60,10 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
 
 
 class _Filters:
-    """What a request asks for; a filter that is empty lets all pass.
+    """The filters of a request. An empty filter matches everything.
 
-    That by age looks at the start alone, which ended transactions keep and unused ids (-1) pass, as in Apache Kafka.
+    As in Apache Kafka, the age filter checks only the start time. Completed transactions keep theirs, and unused ids
+    (start time -1) always match.
     """
 
     def __init__(self, request: ListTransactionsRequest, pattern: LinearPattern | None, *, now_ms: int) -> None:
@@ -73,7 +73,7 @@ class _Filters:
         self._pattern = pattern
 
     def let_pass(self, found: TransactionDescription) -> bool:
-        """Whether all of them do."""
+        """Return whether the transaction matches all filters."""
         return (
             (not self._producer_ids or found.producer_id in self._producer_ids)
             and (not self._states or found.state in self._states)

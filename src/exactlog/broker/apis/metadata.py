@@ -1,12 +1,14 @@
 """Metadata (key 3), versions 0 to 13.
 
-Does: tells the brokers, the controller and the topics asked for (by name, by id, or all of them); creates a missing
-topic when the client and `auto.create.topics.enable` allow it, and answers once it can be used.
-Where ids are given, names are not looked at, as in Kafka. Topics that may not be described are left out of all topics.
+Returns the brokers, the controller and the requested topics. Topics are selected by name, by id (from version 12), or
+all together (null, or an empty list in version 0). As in Kafka, names are ignored if any id is given. A request for all
+topics omits those that the client may not describe.
+
+A missing topic is created if both the request and `auto.create.topics.enable` allow it. The response then waits until
+the topic is usable.
+
 Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, TOPIC_AUTHORIZATION_FAILED,
-KAFKA_STORAGE_ERROR; INVALID_REQUEST (an id where the version takes none), which refuses the whole request.
-Versions: 0 takes an empty list as all topics; 1 null for all; 4 auto-creation can be declined; 8 authorized operations
-(KIP-430), of the cluster until 10; 10 topic ids; 12 by id.
+KAFKA_STORAGE_ERROR. A topic id before version 12 fails the whole request with INVALID_REQUEST.
 """
 
 from collections.abc import Coroutine, Iterable
@@ -42,7 +44,6 @@ Found = dict[str, ErrorCode]
 def handle(
     request: MetadataRequest, context: RequestContext
 ) -> MetadataResponse | Coroutine[None, None, MetadataResponse]:
-    """Answers with what there is, after creating what is missing and may be created."""
     if context.api_version < BY_ID_SINCE and any(
         topic.name is None or topic.topic_id != ZERO_UUID for topic in request.topics or ()
     ):
@@ -69,7 +70,7 @@ async def _create_and_answer(request: MetadataRequest, context: RequestContext, 
                 raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
             await create_topic(context.broker, name)
         except KafkaError as error:
-            if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client was faster
+            if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client created it first
                 errors[name] = error.error_code
     return _answer(request, context, errors)
 
@@ -100,7 +101,7 @@ def _may_describe(name: str, context: RequestContext) -> bool:
 
 
 def _asked(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTopic]:
-    """Each topic that is asked for, once."""
+    """Return the requested topics without duplicates. If any has an id, those without one are dropped."""
     named = dict.fromkeys(topics)
     by_id = [topic for topic in named if topic.topic_id != ZERO_UUID]
     return by_id or list(named)

@@ -1,11 +1,11 @@
 """OffsetCommit (key 8), versions 0 to 10.
 
-Does: keeps for a group how far it has read, with a text of its own; answered once that is committed.
+Stores a group's offsets and their metadata, and responds when they are committed. Version 0 is stored in the same way,
+not in ZooKeeper. The commit timestamps of version 1 are ignored.
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION,
 UNKNOWN_TOPIC_ID, OFFSET_METADATA_TOO_LARGE, UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, FENCED_INSTANCE_ID,
 REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 0 is kept here too, not in ZooKeeper; 1 generations, and times of the commit, which are not looked at; 2 to 4
-a retention time; 6 leader epochs; 7 static members; 10 topic ids.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ TOPIC_IDS_SINCE = 10
 
 
 def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommitResponse | Later:
-    """Commits the offsets of partitions that exist, all together; the others get their own errors."""
+    """Commit the offsets of all valid partitions together. Invalid partitions get their own errors."""
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _respond(request, [[ErrorCode.GROUP_AUTHORIZATION_FAILED] * len(t.partitions) for t in request.topics])
     asked = OffsetsAsked(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)

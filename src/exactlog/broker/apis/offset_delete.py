@@ -1,6 +1,7 @@
 """OffsetDelete (key 47), version 0 (KIP-496).
 
-Does: lets a group forget how far it has read in partitions that none of its members subscribes to.
+Deletes a group's offsets in topics that none of its members subscribes to.
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP,
 GROUP_SUBSCRIBED_TO_TOPIC, UNKNOWN_TOPIC_OR_PARTITION, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE,
 COORDINATOR_LOAD_IN_PROGRESS.
@@ -23,7 +24,6 @@ from exactlog.core.protocol.messages.offset_delete import (
 
 
 def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse | Later:
-    """Takes them away."""
     if not context.allows(Operation.DELETE, ResourceType.GROUP, request.group_id):
         return OffsetDeleteResponse(error_code=ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if not request.group_id:

@@ -1,11 +1,12 @@
 """OffsetFetch (key 9), versions 0 to 10.
 
-Does: tells how far groups have read, as of all commits before it; -1 where nothing is committed. Topics null: all.
-Errors: GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNSTABLE_OFFSET_COMMIT (an open
-transaction has an offset of the partition, and only stable ones are asked for), NOT_COORDINATOR,
+Returns a group's committed offsets, including all commits received before this request, or -1 if there is none. A null
+topic list selects all topics. A group's error is reported per partition up to version 1, at the top level from version
+2, and per group from version 8.
+
+Errors: GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNSTABLE_OFFSET_COMMIT
+(`require_stable` is set and an open transaction has an offset for the partition, KIP-447), NOT_COORDINATOR,
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
-Versions: to 1 errors stand in the partitions; 2 in front of them; 5 leader epochs; 7 only stable offsets (KIP-447), on
-demand; 8 several groups, each with its error; 10 topic ids.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -43,20 +44,19 @@ _NOTHING = CommittedOffset(Offset(-1), -1, "", -1)
 
 
 class _Found(Struct, frozen=True):
-    """The offsets of one group, and where they are not to be told: there may soon be others."""
+    """A group's offsets, and the partitions to report as unstable instead."""
 
     offsets: Mapping[TopicPartition, CommittedOffset]
     unstable: AbstractSet[TopicPartition] = frozenset()
 
     def tell(self, key: TopicPartition) -> tuple[CommittedOffset, ErrorCode]:
-        """What is told of a partition."""
+        """Return the offset and error code for a partition."""
         if key in self.unstable:
             return _NOTHING, ErrorCode.UNSTABLE_OFFSET_COMMIT
         return self.offsets.get(key, _NOTHING), ErrorCode.NONE
 
 
 def handle(request: OffsetFetchRequest, context: RequestContext) -> Later:
-    """Reads them, group by group."""
     groups, only_stable = _groups_of(request, context), request.require_stable
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
@@ -94,7 +94,7 @@ def _read(
     *,
     only_stable: bool,
 ) -> bool:
-    """Reads the offsets of one group; False where its shard must be loaded first."""
+    """Read one group's offsets. Return False if its shard must be loaded first."""
     if not context.allows(Operation.DESCRIBE, ResourceType.GROUP, group.group_id):
         waiter.fail(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     elif runner is None:
@@ -123,7 +123,7 @@ async def _read_when_loaded(
 def _describe(
     group: OffsetFetchRequestGroup, outcome: Struct | ErrorCode, context: RequestContext
 ) -> OffsetFetchResponseGroup:
-    """One group's part of the answer, in its newest form."""
+    """Build one group's result in the format of the newest version."""
     if not isinstance(outcome, _Found):
         assert isinstance(outcome, ErrorCode)
         return OffsetFetchResponseGroup(
@@ -158,7 +158,7 @@ def _all_topics(found_offsets: _Found, context: RequestContext) -> tuple[OffsetF
         found = context.broker.topics.by_name(name)
         if context.api_version < TOPIC_IDS_SINCE:
             topics.append(OffsetFetchResponseTopics(name=name, partitions=tuple(partitions)))
-        elif found is not None:  # one that is being deleted has no id any more
+        elif found is not None:  # a topic that is being deleted has no id
             topics.append(OffsetFetchResponseTopics(topic_id=found.topic_id, partitions=tuple(partitions)))
     return tuple(topics)
 
@@ -188,7 +188,7 @@ def _topic(
 def _find(
     found_offsets: _Found, key: TopicPartition, error_code: ErrorCode, context: RequestContext
 ) -> tuple[CommittedOffset, ErrorCode]:
-    """What is told of a partition; what was committed in a deleted topic of that name does not count."""
+    """Return a partition's offset and error code, ignoring an offset from a deleted topic with the same name."""
     if error_code is not ErrorCode.NONE:
         return _NOTHING, error_code
     offset, error_code = found_offsets.tell(key)
@@ -196,7 +196,7 @@ def _find(
 
 
 def _is_of_another(key: TopicPartition, offset: CommittedOffset, context: RequestContext) -> bool:
-    """Whether it was committed in a deleted topic, and there is a new one of that name."""
+    """Return whether the offset belongs to a topic that was since deleted and recreated."""
     topic = context.broker.topics.by_name(key.topic)
     return topic is not None and offset.topic_id not in (ZERO_UUID, topic.topic_id)
 
@@ -212,7 +212,7 @@ def _partition(index: int, offset: CommittedOffset, error_code: ErrorCode) -> Of
 
 
 def _for_one_group(group: OffsetFetchResponseGroup, context: RequestContext) -> OffsetFetchResponse:
-    """The form of the answer before there could be several groups."""
+    """Convert a result to the single-group response of versions 0 to 7."""
     in_front = context.api_version >= ERROR_IN_FRONT_SINCE
     topics = () if in_front and group.error_code != ErrorCode.NONE else group.topics
     return OffsetFetchResponse(

@@ -1,11 +1,11 @@
 """OffsetForLeaderEpoch (key 23), versions 0 to 4.
 
-Does: tells where a leader epoch ends, so that a reader finds out whether its records are still those of the log
-(KIP-320): the greatest known epoch up to the one asked for, and its end. An epoch newer than all that are known is
-answered with -1 and -1.
+Returns the highest known epoch at or below the requested one, and its end offset. Clients use it to detect log
+truncation (KIP-320). An epoch newer than all known ones returns -1 for both. The replica id is ignored, because there
+is only one replica.
+
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH,
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
-Versions: 2 the leader epoch the reader knows; 3 who asks, which changes nothing here: there is one replica.
 """
 
 from collections.abc import Coroutine
@@ -29,7 +29,6 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
 def handle(
     request: OffsetForLeaderEpochRequest, context: RequestContext
 ) -> OffsetForLeaderEpochResponse | Coroutine[None, None, OffsetForLeaderEpochResponse]:
-    """Answers from the partitions' tables."""
     closed = closed_partitions(
         context.broker.topics,
         (TopicPartition(topic.topic, part.partition) for topic in request.topics for part in topic.partitions),

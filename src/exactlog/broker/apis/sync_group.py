@@ -1,11 +1,11 @@
 """SyncGroup (key 14), versions 0 to 5.
 
-Does: gives a member what the leader has assigned to it; the leader's request brings the assignments of all. It is
-answered once they are committed.
+Returns a member's assignment. The leader's request supplies all assignments, and the responses are sent when they are
+committed. From version 5, a request must name the group's protocol (KIP-559).
+
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, FENCED_INSTANCE_ID,
 REBALANCE_IN_PROGRESS, INCONSISTENT_GROUP_PROTOCOL, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE,
 COORDINATOR_LOAD_IN_PROGRESS.
-Versions: 3 static members; 5 the member says which protocol it takes the group to use (KIP-559).
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
@@ -21,7 +21,6 @@ PROTOCOL_NEEDED_SINCE = 5
 
 
 def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse | Later:
-    """Parks the request until the leader has assigned."""
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     lacks_protocol = request.protocol_type is None or request.protocol_name is None

@@ -1,15 +1,17 @@
 """TxnOffsetCommit (key 28), versions 0 to 6.
 
-Does: keeps for a group how far it has read, once the producer's transaction commits; answered when it is committed that
-it will be so. The partition that keeps the group's offsets becomes part of the transaction by this (5), or must be part
-of it already (AddOffsetsToTxn).
-Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, INVALID_GROUP_ID,
-UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, OFFSET_METADATA_TOO_LARGE, UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION,
-FENCED_INSTANCE_ID, GROUP_ID_NOT_FOUND; INVALID_PRODUCER_ID_MAPPING, INVALID_PRODUCER_EPOCH, CONCURRENT_TRANSACTIONS,
-TRANSACTION_ABORTABLE, INVALID_TXN_STATE (the group is not part of an open transaction); NOT_COORDINATOR,
-COORDINATOR_NOT_AVAILABLE, also while a coordinator is loaded, and where too much is pending.
-Versions: 2 leader epochs; 3 members and generations (KIP-447), before that nobody says so; 4 TRANSACTION_ABORTABLE,
-before that INVALID_TXN_STATE; 5 adds the group to the transaction (KIP-890); 6 topic ids (KIP-1319).
+Stores offsets that take effect when the producer's transaction commits, and responds when they are durable. From
+version 5, it adds the group's `__consumer_offsets` partition to the transaction (KIP-890). Earlier versions need
+AddOffsetsToTxn first. Group membership is checked from version 3 (KIP-447).
+
+Errors:
+- TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED and TOPIC_AUTHORIZATION_FAILED.
+- INVALID_GROUP_ID, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID and OFFSET_METADATA_TOO_LARGE.
+- UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, FENCED_INSTANCE_ID and GROUP_ID_NOT_FOUND.
+- INVALID_PRODUCER_ID_MAPPING, INVALID_PRODUCER_EPOCH and CONCURRENT_TRANSACTIONS.
+- TRANSACTION_ABORTABLE, or INVALID_TXN_STATE before version 4: the group is not in an open transaction.
+- NOT_COORDINATOR and COORDINATOR_NOT_AVAILABLE. The latter is also returned while a coordinator is loading, and when
+  too many offsets are pending.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,11 +46,11 @@ _IN_WORDS_OF_OFFSETS: Final = {
     ErrorCode.PRODUCER_FENCED: ErrorCode.INVALID_PRODUCER_EPOCH,
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: ErrorCode.COORDINATOR_NOT_AVAILABLE,
 }
-"""Where this API tells what a coordinator says by another code, as Apache Kafka does."""
+"""Coordinator errors that this API reports under another code, as Apache Kafka does."""
 
 
 def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse | Later:
-    """Commits the offsets of partitions that exist, all together; the others get their own errors."""
+    """Commit the offsets of all valid partitions together. Invalid partitions get their own errors."""
     refusal = _refusal(request, context)
     if refusal is not ErrorCode.NONE:
         return _respond(request, [[refusal] * len(topic.partitions) for topic in request.topics])
@@ -117,7 +119,10 @@ async def _write_when_loaded(
 
 
 class _OffsetsInTransaction:
-    """The offsets of one request on their way into the transaction; answered when they, and what lets them in, are."""
+    """Writes one request's offsets into a transaction.
+
+    It responds after two results: the offsets are committed, and so is the partition's membership in the transaction.
+    """
 
     __slots__ = ("_commit", "_context", "_error", "_missing", "_outcome", "_respond", "_runner")
 
@@ -132,39 +137,39 @@ class _OffsetsInTransaction:
         self._error = ErrorCode.NONE
         self._outcome: Sequence[ErrorCode] = ()
 
-    # --- a write into a partition -------------------------------------------------------------------------------
+    # --- callbacks from the transaction coordinator ---
 
     @property
     def partition(self) -> PartitionLog:
-        """The one that keeps the group's offsets."""
+        """The partition that stores the group's offsets."""
         return self._runner.partition
 
     def go(self) -> None:
-        """The coordinator of transactions knows that the group is part of the transaction."""
+        """Write the offsets, now that the coordinator has accepted the partition into the transaction."""
         commit = self._commit
         self._runner.decide(
             lambda shard, now_ms: shard.commit_transactional_offsets(commit, self, now_ms=now_ms), asker=self
         )
 
     def is_joined(self, error: ErrorCode) -> None:
-        """Whether that stands is known."""
+        """Receive the result of committing the partition's membership in the transaction."""
         self._end_wait(error)
 
     def refuse(self, error: ErrorCode) -> None:
-        """It does not know so, and nothing is written."""
+        """Fail the request without writing, because the transaction coordinator rejected it."""
         self._missing = 1
         self._end_wait(error)
 
-    # --- who waits for the group's coordinator ------------------------------------------------------------------
+    # --- callbacks from the group coordinator ---
 
     def answer(self, outcome: Struct) -> None:
-        """The offsets are committed, or refused one by one."""
+        """Receive the result of each offset."""
         assert isinstance(outcome, CommitAnswer)
         self._outcome = outcome.errors
         self._end_wait(ErrorCode.NONE)
 
     def fail(self, error_code: ErrorCode) -> None:
-        """None of them will ever be."""
+        """Receive an error that applies to all offsets."""
         self._end_wait(error_code)
 
     def _end_wait(self, error: ErrorCode) -> None:

@@ -1,11 +1,13 @@
 """WriteTxnMarkers (key 27), versions 0 to 2.
 
-Does: writes the markers that end transactions into partitions, past the coordinator: for administrators who abort a
-transaction that hangs (KIP-664). Offsets of groups that are part of it count, or are dropped, from then on.
+Writes transaction markers directly to partitions, bypassing the coordinator, so that an administrator can abort a
+hanging transaction (KIP-664). A marker in `__consumer_offsets` applies or discards the transaction's offsets. Version 2
+carries the transaction version. From transaction version 2, a marker's epoch must exceed that of its transaction
+(KIP-1228).
+
 Errors: CLUSTER_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION, TRANSACTION_COORDINATOR_FENCED (the partition has a
-marker of a newer coordinator), INVALID_PRODUCER_EPOCH, INVALID_REQUEST (no producer id or no epoch),
+marker from a newer coordinator), INVALID_PRODUCER_EPOCH, INVALID_REQUEST (missing producer id or epoch),
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 2 the transaction version: from 2 on a marker has an epoch above its transaction's (KIP-1228).
 """
 
 from collections.abc import Sequence
@@ -29,7 +31,7 @@ from exactlog.core.record.control_record_format import TransactionMarker
 
 
 async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> WriteTxnMarkersResponse | None:
-    """Writes all markers in one turn, and answers when they are committed."""
+    """Append all markers in one event loop iteration, and respond when they are committed."""
     places = [
         (marker, TopicPartition(topic.name, index))
         for marker in request.markers
@@ -56,14 +58,14 @@ async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> Wr
 
 
 def _may_write(context: RequestContext) -> bool:
-    """Administrators may, and other brokers."""
+    """Return whether the client is an administrator or another broker."""
     return context.allows(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
         Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME
     )
 
 
 def _respond(request: WriteTxnMarkersRequest, outcomes: Sequence[Struct | ErrorCode]) -> WriteTxnMarkersResponse:
-    """One result for each producer, as Apache Kafka gives: who asks takes them for a map."""
+    """Build one result per producer id, as Apache Kafka does, because clients read the results into a map."""
     errors = iter([outcome if isinstance(outcome, ErrorCode) else ErrorCode.NONE for outcome in outcomes])
     results: dict[int, dict[str, dict[int, ErrorCode]]] = {}
     for marker in request.markers:

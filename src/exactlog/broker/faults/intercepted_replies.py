@@ -1,4 +1,4 @@
-"""The places of answers that go wrong on purpose: each stands in front of the real one and passes on something else."""
+"""Wrappers around a response slot that drop, replace or delay the response for an injected fault."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -9,38 +9,35 @@ from exactlog.core.codec.wire_types import Buffer
 from exactlog.network import Connection
 
 CLOSED_BY_FAULT: Final = "ordered-fault"
-"""Why a connection is closed that a fault closes."""
+"""The reason recorded when an injected fault closes a connection."""
 
 
 class NoAnswer:
-    """The connection ends when the answer is given."""
+    """Closes the connection instead of sending the response."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def send(self, parts: Sequence[Buffer]) -> None:  # noqa: ARG002  they do not leave
-        """Closes the connection."""
         self.skip()
 
     def skip(self) -> None:
-        """Closes the connection."""
         self._connection.close(CLOSED_BY_FAULT)
 
 
 class OtherAnswer(NoAnswer):
-    """Another answer leaves than the one given. Where none was to leave (acks=0) the connection ends, as in Kafka."""
+    """Sends a different response. If the request has none (acks=0), it closes the connection, as Kafka does."""
 
     def __init__(self, connection: Connection, send_other: Callable[[], None]) -> None:
         super().__init__(connection)
         self._send_other = send_other
 
     def send(self, parts: Sequence[Buffer]) -> None:  # noqa: ARG002  others leave
-        """Sends the other answer."""
         self._send_other()
 
 
 class LateAnswer:
-    """The answer leaves at some time by the broker's clock, however soon it was given, or when it is let go."""
+    """Holds the response until a deadline on the broker's clock, or until it is released."""
 
     def __init__(
         self,
@@ -57,15 +54,15 @@ class LateAnswer:
         self._leave: Callable[[], None] | None = None
 
     def send(self, parts: Sequence[Buffer]) -> None:
-        """Sends the answer when it is due."""
+        """Send the response at the deadline."""
         self._leave_when_due(lambda: self._slot.send(parts))
 
     def skip(self) -> None:
-        """Says when it is due that there is no answer."""
+        """Complete the request without a response at the deadline."""
         self._leave_when_due(self._slot.skip)
 
     def let_go(self) -> None:
-        """Waits no longer."""
+        """End the delay early."""
         self._due_ms = 0
         if self._leave is not None:
             self._leave_when_due(self._leave)

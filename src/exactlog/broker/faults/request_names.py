@@ -1,6 +1,6 @@
-"""What a request is about: its topics and partitions, groups and transactional ids, found by the names of its fields.
+"""Extracts a request's topics, partitions, groups and transactional ids by inspecting its field names.
 
-For what asks this seldom, as a test that lets some requests fail; a handler knows its requests.
+This is generic and slow. It is meant for fault injection, not for handlers.
 """
 
 from typing import Any, Final, TypeAlias
@@ -20,11 +20,11 @@ _GROUPS: Final = frozenset({"group_id", "groups", "groups_names"})
 _TRANSACTIONAL_IDS: Final = frozenset({"transactional_id", "transactional_ids", "v3_and_below_transactional_id"})
 _PARTITIONS: Final = frozenset({"partition_data", "partition_indexes", "partitions"})
 _PARTITION_KEYS: Final = ("index", "partition", "partition_index")
-_KEY_OF_GROUP, _KEY_OF_TRANSACTION = 0, 1  # types of FindCoordinator
+_KEY_OF_GROUP, _KEY_OF_TRANSACTION = 0, 1  # the key types of FindCoordinator
 
 
 class RequestNames(Struct):
-    """What a request names."""
+    """The resources that a request refers to."""
 
     topics: set[Place] = field(default_factory=set)
     partitions: set[tuple[Place, int]] = field(default_factory=set)
@@ -33,7 +33,7 @@ class RequestNames(Struct):
 
 
 def names_of(request: Message) -> RequestNames:
-    """What a request names. What a Fetch asks to be forgotten (KIP-227) is not what it is about."""
+    """Collect the resources that a request refers to. The forgotten partitions of a Fetch are ignored."""
     names = RequestNames()
     _gather(request, names, array="")
     if isinstance(request, FindCoordinatorRequest):
@@ -46,7 +46,7 @@ def names_of(request: Message) -> RequestNames:
 
 
 def _gather(structure: Structure, names: RequestNames, *, array: str) -> None:
-    """Takes in what a structure names, which is an entry of an array of this name."""
+    """Add the resources of a structure to `names`. `array` is the name of the field that contains the structure."""
     values: dict[str, Any] = {
         declared.name: getattr(structure, declared.name) for declared in fields_of(type(structure))
     }
@@ -73,7 +73,7 @@ def _gather(structure: Structure, names: RequestNames, *, array: str) -> None:
 
 
 def _places(values: dict[str, Any], *, array: str) -> set[Place]:
-    """The topic that an entry is about, by name and by id where it has both; nothing where it is about none."""
+    """Return the name and id of the topic that an entry refers to, if it has them."""
     names = ["topic", "topic_id"]
     if "topic" in array:
         names.append("name")

@@ -1,7 +1,7 @@
-"""Answers that go wrong because a test ordered it: refused, late, or never given.
+"""Fault injection that makes requests fail, or delays or drops their responses.
 
-An order stands between the frames and the handlers, in `dispatch`; handlers know nothing of it. Orders are given from
-any thread. What they do is done on the event loop of the broker.
+`dispatch` applies the faults between decoding and the handler, so handlers are unaware of them. Faults may be added and
+removed from any thread. They are applied on the broker's event loop.
 """
 
 import asyncio
@@ -31,33 +31,33 @@ from exactlog.core.protocol.messages.metadata import MetadataResponse, MetadataR
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.network import Connection
 
-_MESSAGE: Final = "A test ordered this error."
+_MESSAGE: Final = "A test injected this error."
 
-# --- what is ordered -------------------------------------------------------------------------------------------------
+# --- fault actions ---
 
 
 class Fail(Struct, frozen=True):
-    """The request is refused and not carried out."""
+    """Return an error without executing the request."""
 
     error_code: ErrorCode
 
 
 class FailAfter(Struct, frozen=True):
-    """The request is carried out, and its client told that it was refused."""
+    """Execute the request, then return an error."""
 
     error_code: ErrorCode
 
 
 class Drop(Struct, frozen=True):
-    """The request is not carried out; its connection ends."""
+    """Close the connection without executing the request."""
 
 
 class DropAnswer(Struct, frozen=True):
-    """The request is carried out; its connection ends where the answer was to leave."""
+    """Execute the request, then close the connection instead of responding."""
 
 
 class Delay(Struct, frozen=True):
-    """The answer leaves later."""
+    """Delay the response."""
 
     delay_ms: int
 
@@ -66,17 +66,17 @@ Outcome: TypeAlias = Fail | FailAfter | Drop | DropAnswer
 
 
 class Selection(TypedDict, total=False):
-    """Which requests of an API an order is about; what is left out does not matter.
+    """Filters that select the requests to which a fault applies. An omitted filter matches all requests.
 
     Attributes:
-        topic: only requests that name this topic, alone or among others.
-        partition: only requests that name a partition of this index, of that topic if there is one.
-        group_id: only requests that name this group.
-        transactional_id: only requests that name this transactional id.
-        client_id: only requests of clients that call themselves so.
-        when: only requests for which this is true. It is given the request, a message with Kafka's fields in snake
-            case, and called on the broker's event loop: it must not wait.
-        times: only so many of them; then the order is done.
+        topic: match requests that include this topic.
+        partition: match requests that include this partition index, in `topic` if that is given.
+        group_id: match requests that include this group.
+        transactional_id: match requests that include this transactional id.
+        client_id: match requests with this client id.
+        when: match requests for which this returns true. It receives the request, whose fields have Kafka's names in
+            snake case. It runs on the broker's event loop and must not block.
+        times: remove the fault after this many matches.
     """
 
     topic: str
@@ -89,7 +89,7 @@ class Selection(TypedDict, total=False):
 
 
 class Call(Struct, frozen=True):
-    """One request that may meet an order, and everything its answer takes."""
+    """A request to match against the faults, with everything needed to respond to it."""
 
     header: RequestHeader
     request: Message
@@ -100,12 +100,12 @@ class Call(Struct, frozen=True):
 
 
 class Fault:
-    """One order, until it is removed. As a context manager it lasts for the block.
+    """An injected fault, which is active until it is removed. As a context manager, it is removed on exit.
 
     Attributes:
-        api: what it is about.
-        action: what becomes of a request that it meets.
-        hits: how many requests it has met.
+        api: the API that it applies to.
+        action: its effect on a matching request.
+        hits: the number of requests that it has matched.
     """
 
     def __init__(self, faults: "AnswerFaults", api: ApiKey, action: Outcome | Delay, selection: Selection) -> None:
@@ -125,23 +125,23 @@ class Fault:
         self.remove()
 
     def wait_for_hits(self, count: int = 1, *, timeout_s: float = 30) -> None:
-        """Waits until it has met so many requests.
+        """Block until the fault has matched `count` requests.
 
         Raises:
-            TimeoutError: it has not, in that time.
+            TimeoutError: that did not happen within `timeout_s`.
         """
         with self._hit:
             if not self._hit.wait_for(lambda: self.hits >= count, timeout_s):
-                raise TimeoutError(f"the fault met {self.hits} requests in {timeout_s} s, not {count}")
+                raise TimeoutError(f"the fault matched {self.hits} requests in {timeout_s} s; expected {count}")
 
     def remove(self) -> None:
-        """Takes the order back; answers that it keeps back leave. Again: nothing happens."""
+        """Remove the fault and release any responses that it delays. This is idempotent."""
         self._faults.remove(self)
 
     # --- for the broker -----------------------------------------------------------------------------------------
 
     def is_about(self, call: Call) -> bool:
-        """Whether the order is about a request."""
+        """Return whether the fault applies to a request."""
         wanted = self._selection
         return (
             self.api == call.header.api_key
@@ -153,21 +153,21 @@ class Fault:
 
     @property
     def is_done(self) -> bool:
-        """Whether it has met as many requests as it was to meet."""
+        """Whether the fault has matched `times` requests."""
         return "times" in self._selection and self.hits >= self._selection["times"]
 
     def hit(self) -> None:
-        """Notes that it has met a request."""
+        """Count a matched request."""
         with self._hit:
             self.hits += 1
             self._hit.notify_all()
 
 
 class AnswerFaults:
-    """The orders of one broker. A request meets the first outcome that is ordered for it, and every delay.
+    """The injected faults of one broker. A request gets the first matching outcome and every matching delay.
 
     Attributes:
-        orders: those that are not done, in the order in which they were given.
+        orders: the active faults, in the order in which they were added.
     """
 
     def __init__(self) -> None:
@@ -179,58 +179,59 @@ class AnswerFaults:
     # --- for tests ----------------------------------------------------------------------------------------------
 
     def fail(self, api: str | ApiKey, error_code: ErrorCode, **only: Unpack[Selection]) -> Fault:
-        """Requests of an API are refused with an error, and not carried out.
+        """Make requests of an API fail with an error, without executing them.
 
-        The error is in every place that the answer has for one: at its top, and for each topic, partition, group or
-        member that the request names. A Produce with acks=0 ends its connection, as in Kafka.
+        The error is set in every error field of the response: at the top level, and for each topic, partition, group or
+        member in the request. A Produce with acks=0 has its connection closed, as in Kafka.
 
         Args:
-            api: its name as Kafka spells it, as `"Produce"`, or its key.
-            error_code: as `ErrorCode.NOT_LEADER_OR_FOLLOWER`.
-            only: which requests; see `Selection`. A request is refused whole, though it name other topics as well.
+            api: Kafka's name for the API, such as `"Produce"`, or its key.
+            error_code: for example `ErrorCode.NOT_LEADER_OR_FOLLOWER`.
+            only: filters (see `Selection`). A matching request fails as a whole, even if it includes other topics.
 
         Raises:
-            ConfigError: there is no such API, or `times` is less than 1.
+            ConfigError: the API is unknown, or `times` is less than 1.
         """
         return self._order(api, Fail(error_code), only)
 
     def fail_after(self, api: str | ApiKey, error_code: ErrorCode, **only: Unpack[Selection]) -> Fault:
-        """Requests of an API are carried out, and answered as if they had been refused; else as `fail`."""
+        """Execute requests of an API, then respond with an error. See `fail` for the arguments."""
         return self._order(api, FailAfter(error_code), only)
 
     def drop(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
-        """Requests of an API are not carried out, and their connection is closed; else as `fail`."""
+        """Close the connection instead of executing requests of an API. See `fail` for the arguments."""
         return self._order(api, Drop(), only)
 
     def drop_answer(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
-        """Requests of an API are carried out, and their connection is closed in place of an answer; else as `fail`."""
+        """Execute requests of an API, then close the connection without responding. See `fail` for the arguments."""
         return self._order(api, DropAnswer(), only)
 
     def delay(self, api: str | ApiKey, delay_ms: int, **only: Unpack[Selection]) -> Fault:
-        """Requests of an API are carried out, and answered this long after they came or later; else as `fail`.
+        """Execute requests of an API, but respond no sooner than `delay_ms` after they arrive.
 
-        Later answers of the same connection wait behind, as the protocol has it; other connections do not. Of several
-        delays the longest counts, and a delay goes with any other order. It is over when the time has passed by the
-        broker's clock, which can be moved, or when the order is taken back.
+        Responses are ordered, so later ones on the same connection are delayed too. Other connections are unaffected.
+        If several delays match, the longest applies, and a delay combines with any other fault. It ends when the
+        broker's clock, which a test can advance, reaches the deadline, or when the fault is removed. See `fail` for the
+        other arguments.
         """
         if delay_ms < 0:
-            raise ConfigError(f"a delay is 0 ms or more, not {delay_ms}")
+            raise ConfigError(f"delay_ms must be 0 or more, not {delay_ms}")
         return self._order(api, Delay(delay_ms), only)
 
     def clear(self) -> None:
-        """Takes all orders back; answers that they keep back leave."""
+        """Remove all faults and release the responses that they delay."""
         with self._guard:
             self.orders = ()
         self._let_go_soon(None)
 
     def remove(self, fault: Fault) -> None:
-        """Takes an order back; answers that it keeps back leave."""
+        """Remove a fault and release the responses that it delays."""
         self._drop_orders({fault})
         self._let_go_soon(fault)
 
     def _order(self, api: str | ApiKey, action: Outcome | Delay, only: Selection) -> Fault:
         if only.get("times", 1) < 1:
-            raise ConfigError(f"a fault happens once or more often, not {only['times']} times")
+            raise ConfigError(f"a fault must apply at least once, not {only['times']} times")
         fault = Fault(self, _find_api(api), action, only)
         with self._guard:
             self.orders = (*self.orders, fault)
@@ -242,14 +243,14 @@ class AnswerFaults:
 
     def _let_go_soon(self, fault: Fault | None) -> None:
         if self._loop is not None:
-            with suppress(RuntimeError):  # the loop has ended, and with it every connection
+            with suppress(RuntimeError):  # the loop is closed, and so are all connections
                 self._loop.call_soon_threadsafe(self.let_go, fault)
 
     # --- for the broker, on its event loop ------------------------------------------------------------------------
 
     def meet(self, call: Call) -> AnswerSlot | None:
-        """Where the answer of a request is to go; None: the request is not to be carried out."""
-        if isinstance(call.request, FetchRequest):  # one of a session names only what is new
+        """Apply the matching faults. Return the slot for the response, or None if the request must not run."""
+        if isinstance(call.request, FetchRequest):  # an incremental fetch lists only changed partitions
             call = replace(call, request=call.broker.fetch_sessions.in_full(call.request))
         outcome: Outcome | None = None
         delays = []
@@ -280,14 +281,14 @@ class AnswerFaults:
         return late
 
     def let_go(self, fault: Fault | None = None) -> None:
-        """The answers that an order keeps back leave now; those of all orders for None."""
+        """Release the responses that `fault` delays, or all delayed responses if it is None."""
         for late, held_by in list(self._late.items()):
             if fault is None or held_by is fault:
                 late.let_go()
 
 
 def _end_of(call: Call, outcome: Outcome | None) -> AnswerSlot:
-    """Where the answer of a request ends."""
+    """Return the response slot that implements an outcome."""
     match outcome:
         case None:
             return call.slot
@@ -302,7 +303,7 @@ def _end_of(call: Call, outcome: Outcome | None) -> AnswerSlot:
 
 def _refused(call: Call, error_code: ErrorCode) -> Message:
     refused = refuse(call.request, Refusal(error_code, _MESSAGE, call.header.api_version))
-    if isinstance(refused, MetadataResponse):  # without a broker a client would not know where to ask again
+    if isinstance(refused, MetadataResponse):  # include the broker, so that the client knows where to retry
         address = call.broker.advertised()
         self_told = MetadataResponseBroker(node_id=call.broker.node_id, host=address.host, port=address.port)
         return replace(
@@ -312,7 +313,7 @@ def _refused(call: Call, error_code: ErrorCode) -> Message:
 
 
 def _names_what_is_wanted(call: Call, wanted: Selection) -> bool:
-    """Whether a request names the topic, partition, group and transactional id that an order is about."""
+    """Return whether a request matches the topic, partition, group and transactional id filters."""
     if not wanted.keys() & {"topic", "partition", "group_id", "transactional_id"}:
         return True
     names = names_of(call.request)

@@ -1,4 +1,4 @@
-"""What whoever asks may do with a resource, as the bit field of KIP-430."""
+"""Computes a client's authorized operations on a resource, as the bit field of KIP-430."""
 
 from collections.abc import Mapping
 from types import MappingProxyType
@@ -8,7 +8,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 
 NOT_ASKED: Final = -(2**31)
-"""The field where nobody asked for it."""
+"""The value of the field if the client did not request it."""
 
 POSSIBLE: Final[Mapping[ResourceType, tuple[Operation, ...]]] = MappingProxyType(
     {
@@ -33,13 +33,13 @@ POSSIBLE: Final[Mapping[ResourceType, tuple[Operation, ...]]] = MappingProxyType
         ),
     }
 )
-"""What can be done with a resource at all (Apache Kafka, ``AclEntry``)."""
+"""The operations that apply to each resource type (Apache Kafka, ``AclEntry``)."""
 
 _ALL: Final = MappingProxyType({kind: sum(1 << operation for operation in POSSIBLE[kind]) for kind in POSSIBLE})
 
 
 def authorized_operations(context: RequestContext, resource_type: ResourceType, name: str) -> int:
-    """A bit for each operation that is allowed, by its number."""
+    """Return a bit field in which bit n is set if operation n is allowed."""
     if context.broker.allows_everything:
         return _ALL[resource_type]
     return sum(
@@ -48,7 +48,7 @@ def authorized_operations(context: RequestContext, resource_type: ResourceType, 
 
 
 def cluster_authorized_operations(context: RequestContext) -> int:
-    """The same of the cluster; none where it may not even be described."""
+    """Return the bit field for the cluster, which is 0 if the client may not describe the cluster."""
     if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return 0
     return authorized_operations(context, ResourceType.CLUSTER, CLUSTER_NAME)

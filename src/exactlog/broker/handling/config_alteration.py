@@ -1,6 +1,6 @@
-"""Changing configurations, however it is asked for (AlterConfigs, IncrementalAlterConfigs).
+"""The shared implementation of AlterConfigs and IncrementalAlterConfigs.
 
-Each resource is changed whole or not at all, and answered for itself. Checks and words are those of Apache Kafka 4.4.
+Each resource is changed atomically and gets its own result. The checks and messages follow Apache Kafka 4.4.
 """
 
 from collections import Counter
@@ -21,10 +21,10 @@ from exactlog.storage.catalog.catalog import BrokerScope
 
 
 class Alteration(Struct, frozen=True, kw_only=True):
-    """What is asked for of one resource.
+    """The requested changes to one resource.
 
     Attributes:
-        is_replacing: whether what the changes do not name is to be dropped.
+        is_replacing: whether to drop the overrides that `changes` does not mention.
     """
 
     resource_type: int
@@ -34,14 +34,14 @@ class Alteration(Struct, frozen=True, kw_only=True):
 
     @property
     def resource(self) -> tuple[int, str]:
-        """What is to be changed."""
+        """The resource's type and name."""
         return self.resource_type, self.resource_name
 
 
 async def alter_all(
     alterations: Sequence[Alteration], context: RequestContext, *, validate_only: bool
 ) -> list[KafkaError | None]:
-    """Changes resources in the order of a request; the refusal of each, None where it was changed."""
+    """Change the resources in request order. Return each one's error, or None if it succeeded."""
     times = Counter(alteration.resource for alteration in alterations)
     refusals: list[KafkaError | None] = []
     for alteration in alterations:
@@ -65,7 +65,9 @@ async def _alter(alteration: Alteration, context: RequestContext, *, validate_on
             await _alter_broker(alteration, context, validate_only=validate_only)
         case ConfigResourceType.BROKER_LOGGER | ConfigResourceType.CLIENT_METRICS | ConfigResourceType.GROUP as known:
             name = ConfigResourceType(known).name
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Resources of type {name} have no configuration here.")
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, f"This broker has no configuration for resources of type {name}."
+            )
         case unknown:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown resource type {unknown}")
 
@@ -93,7 +95,8 @@ async def _alter_topic(alteration: Alteration, context: RequestContext, *, valid
         return change(topic.overrides)
 
     topic = topics.by_name(name)
-    change({} if topic is None else topic.overrides)  # as in Kafka, what cannot be is told before what is not there
+    # As in Kafka, an invalid value is reported before an unknown topic.
+    change({} if topic is None else topic.overrides)
     if topic is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
     if not validate_only:

@@ -1,4 +1,4 @@
-"""How a request is put to a coordinator and comes by its answer."""
+"""Helpers that submit a request to a coordinator shard and turn its result into a response."""
 
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeAlias
@@ -16,10 +16,10 @@ from exactlog.core.model.decisions import Answer, Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode
 
 Later: TypeAlias = Coroutine[None, None, None] | None
-"""What is left to be awaited; None: nothing, the answer is on its way."""
+"""A coroutine that the caller must await, or None if the request was already submitted."""
 
 Decide = Callable[[AnyMachine, Waiter, int], Decision]
-"""Lets the rules decide about a request, for who waits, at a time in ms since 1970."""
+"""Runs a request on a state machine, given the waiter and the time in milliseconds since 1970."""
 
 
 class RequestWaiter(Struct, eq=False):
@@ -30,21 +30,21 @@ class RequestWaiter(Struct, eq=False):
     _refuse: Callable[[ErrorCode], Message]
 
     def answer(self, outcome: Struct) -> None:
-        """Sends the response."""
+        """Send the response."""
         self._context.finish(lambda: self._context.answer(self._respond(outcome)))
 
     def fail(self, error_code: ErrorCode) -> None:
-        """Sends the refusal."""
+        """Send an error response."""
         self._context.finish(lambda: self._context.answer(self._refuse(error_code)))
 
 
 def ask(group_id: str, context: RequestContext, decide: Decide[GroupShard], waiter: Waiter) -> Later:
-    """Puts a request to the shard of a group: at once, or where that has to be loaded first, when it is awaited."""
+    """Submit a request to the group's shard, as `ask_shard` does."""
     return ask_shard(context.broker.groups, group_id, decide, waiter)
 
 
 def ask_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> Later:
-    """Puts a request to the shard of a key: at once, or where that has to be loaded first, when it is awaited."""
+    """Submit a request to the shard that owns `key`. If the shard is not loaded, return a coroutine that does so."""
     runner = shards.find(key)
     if runner is None:
         return _ask_when_loaded(shards, key, decide, waiter)
@@ -68,16 +68,14 @@ class Slot:
         self._index = index
 
     def answer(self, outcome: Struct) -> None:
-        """Notes the outcome."""
         self._gathering.put(self._index, outcome)
 
     def fail(self, error_code: ErrorCode) -> None:
-        """Notes that there is none."""
         self._gathering.put(self._index, error_code)
 
 
 class Gathering:
-    """Waits for several outcomes, each a value or an error, and answers with all of them in order."""
+    """Collects several outcomes, each a value or an error code, and responds when all have arrived."""
 
     def __init__(
         self, count: int, context: RequestContext, respond: Callable[[Sequence[Struct | ErrorCode]], Message]
@@ -91,7 +89,7 @@ class Gathering:
             context.answer(respond(()))
 
     def put(self, index: int, outcome: Struct | ErrorCode) -> None:
-        """One outcome is known."""
+        """Store one outcome, and respond if it was the last."""
         self._outcomes[index] = outcome
         self._missing -= 1
         if not self._missing:
@@ -99,12 +97,12 @@ class Gathering:
 
 
 def tell_decided(runner: Runner, look: Callable[[GroupShard], Struct], waiter: Waiter) -> None:
-    """Answers with what is decided by now, once that is committed."""
+    """Read the shard's latest state now, and respond once that state is committed."""
     runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, look(shard)),)), asker=waiter)
 
 
 def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter) -> None:
-    """Reads what is committed once all that is decided by now is, so that a reader sees what was before it."""
+    """Wait until all earlier writes are committed, then read the committed state."""
 
     def look(error: ErrorCode) -> None:
         if error is ErrorCode.NONE:

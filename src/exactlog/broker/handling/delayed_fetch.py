@@ -1,4 +1,4 @@
-"""A fetch that waits for enough bytes, or for its time to be over."""
+"""A fetch that waits until enough bytes are available or its timeout expires."""
 
 from collections.abc import Callable, Sequence
 
@@ -10,18 +10,18 @@ from exactlog.storage.partition.partition_log import PartitionLog
 
 
 class Watched(Struct, frozen=True):
-    """A partition that a fetch waits for, and the offset behind what it has found there."""
+    """A partition that a fetch waits on, and the offset from which stable data counts as new."""
 
     partition: PartitionLog
     end_offset: int
 
 
 class DelayedFetch:
-    """Watches partitions and goes off once: when they have grown by enough, one fails, or the time is over.
+    """Calls `then` once: when enough new bytes are available, a partition fails, or the timeout expires.
 
-    What it reads then is read at that moment; it only counts how much was committed since it began to wait. A reader
-    of what is stable counts what the last stable offset has passed since: records behind it are nothing to wake up for,
-    a marker that moves it over them is. When its client goes away it is gone too, however long it was to wait.
+    It only counts bytes, and the callback reads the records. A read_uncommitted fetch counts the bytes committed since
+    it started to wait. A read_committed fetch counts the bytes that the last stable offset has passed, so records in an
+    open transaction wake it only when their marker is written. If the connection closes, the wait is cancelled.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class DelayedFetch:
         return sum(each.partition.committed.size_bytes for each in self._watched) - self._bytes_before
 
     def _count_stable(self) -> int:
-        """How many bytes have become stable; as many as are wanted where they cannot be counted, so that it is told."""
+        """Count the newly stable bytes. After a read error, end the wait so that the fetch reports the error."""
         size = 0
         for partition, end_offset in ((each.partition, each.end_offset) for each in self._watched):
             stable_offset = partition.committed.last_stable_offset

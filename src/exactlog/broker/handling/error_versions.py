@@ -1,10 +1,10 @@
-"""What an error is called by in versions of an API whose clients do not know it yet."""
+"""Maps error codes to those that older API versions understand."""
 
 from exactlog.core.model.error_code import ErrorCode
 
 
 def in_words_of(version: int, error_code: ErrorCode, *, fenced_since: int) -> ErrorCode:
-    """An error as clients of a version know it: PRODUCER_FENCED came late (KIP-588)."""
+    """Replace PRODUCER_FENCED with INVALID_PRODUCER_EPOCH in versions that predate it (KIP-588)."""
     if error_code is ErrorCode.PRODUCER_FENCED and version < fenced_since:
         return ErrorCode.INVALID_PRODUCER_EPOCH
     return error_code

@@ -1,4 +1,4 @@
-"""Whether the leader epoch that a client names is the one of the partitions here."""
+"""Validates the leader epoch that a client sends."""
 
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.error_code import ErrorCode
@@ -7,7 +7,7 @@ NO_LEADER_EPOCH = -1
 
 
 def leader_epoch_error(context: RequestContext, client_epoch: int) -> ErrorCode | None:
-    """Why a client is refused whose leader epoch is not ours (KIP-320); None where it is ours, or none (-1)."""
+    """Return the error for a stale or future leader epoch (KIP-320), or None if it is current or unset (-1)."""
     if client_epoch in (context.broker.leader_epoch, NO_LEADER_EPOCH):
         return None
     is_old = client_epoch < context.broker.leader_epoch

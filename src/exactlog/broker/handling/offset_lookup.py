@@ -1,4 +1,4 @@
-"""Which of the offsets that a client commits can be kept: those in partitions that exist, and that it may read."""
+"""Validates the partitions of an offset commit: they must exist, and the client must be allowed to read them."""
 
 from collections.abc import Iterator, Sequence
 from typing import TypeAlias
@@ -15,10 +15,10 @@ AskedTopic: TypeAlias = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
 
 
 class OffsetsAsked:
-    """The offsets of one request: those to commit, and why the others are not.
+    """The offsets of one request, split into those to commit and those that have an error.
 
     Attributes:
-        offsets: those to commit, in the request's order.
+        offsets: the offsets to commit, in request order.
     """
 
     def __init__(self, topics: Sequence[AskedTopic], context: RequestContext, *, by_id: bool) -> None:
@@ -26,7 +26,7 @@ class OffsetsAsked:
         self.offsets = tuple(found for of_topic in self._found for found in of_topic if isinstance(found, NewOffset))
 
     def merge(self, errors: Sequence[ErrorCode]) -> list[list[ErrorCode]]:
-        """For each partition of each topic what came of it, given what came of those to commit, in order."""
+        """Merge the results for `offsets` with the validation errors, giving one list of codes per topic."""
         left = iter(errors)
         return [
             [next(left) if isinstance(found, NewOffset) else found for found in of_topic] for of_topic in self._found

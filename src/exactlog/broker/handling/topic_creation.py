@@ -1,4 +1,4 @@
-"""Making a topic: what must hold before one is created, however it is asked for."""
+"""Topic creation and its checks, shared by the admin APIs and automatic creation."""
 
 from collections.abc import Mapping, Sequence
 
@@ -12,10 +12,10 @@ from exactlog.core.model.topic_name import CLUSTER_METADATA, CONSUMER_OFFSETS, i
 
 
 def check_is_not_internal(name: str) -> None:
-    """Sees to it that clients leave the coordinators' topics alone.
+    """Reject a client's attempt to create, grow or delete an internal topic.
 
     Raises:
-        KafkaError: INVALID_TOPIC_EXCEPTION; INVALID_REQUEST for the one that Kafka refuses, too.
+        KafkaError: INVALID_TOPIC_EXCEPTION, or INVALID_REQUEST for `__cluster_metadata`, as in Kafka.
     """
     if name == CLUSTER_METADATA:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Creation of internal topic {name} is prohibited.")
@@ -27,10 +27,10 @@ def check_is_not_internal(name: str) -> None:
 
 
 def check_replicas(broker_ids: Sequence[int], *, node_id: int) -> None:
-    """Sees to it that a partition is assigned to this broker, and to it alone.
+    """Check that a replica assignment lists exactly this broker.
 
     Raises:
-        KafkaError: INVALID_REPLICA_ASSIGNMENT, and why.
+        KafkaError: INVALID_REPLICA_ASSIGNMENT.
     """
     reason = None
     strangers = [broker_id for broker_id in broker_ids if broker_id != node_id]
@@ -45,10 +45,10 @@ def check_replicas(broker_ids: Sequence[int], *, node_id: int) -> None:
 
 
 def check_new_name(broker: BrokerServices, name: str) -> None:
-    """Sees to it that a topic may be created by this name.
+    """Check that a topic name is valid and unused.
 
     Raises:
-        KafkaError: INVALID_TOPIC_EXCEPTION or TOPIC_ALREADY_EXISTS, and why.
+        KafkaError: INVALID_TOPIC_EXCEPTION or TOPIC_ALREADY_EXISTS.
     """
     fault = reason_name_is_invalid(name)
     if fault is not None:
@@ -57,10 +57,10 @@ def check_new_name(broker: BrokerServices, name: str) -> None:
 
 
 def config_of_new_topic(broker: BrokerServices, overrides: Mapping[str, str]) -> TopicConfig:
-    """The configuration a new topic would run with.
+    """Return the effective configuration of a new topic.
 
     Raises:
-        KafkaError: INVALID_CONFIG, and why.
+        KafkaError: INVALID_CONFIG.
     """
     config = validate_topic_config(overrides, defaults=broker.config.topic_defaults)
     if isinstance(config, InvalidConfig):
@@ -71,14 +71,14 @@ def config_of_new_topic(broker: BrokerServices, overrides: Mapping[str, str]) ->
 async def create_topic(
     broker: BrokerServices, name: str, *, partition_count: int | None = None, config: TopicConfig | None = None
 ) -> Topic:
-    """Creates a topic, with the broker's defaults for what is not given; durable and usable when this returns.
+    """Create a topic, using the broker's defaults for omitted arguments. It is durable and usable on return.
 
     Raises:
-        KafkaError: as `check_new_name`, or KAFKA_STORAGE_ERROR; UNKNOWN_TOPIC_OR_PARTITION for an internal topic that
-            its coordinator has not made yet.
+        KafkaError: the errors of `check_new_name`, KAFKA_STORAGE_ERROR, or UNKNOWN_TOPIC_OR_PARTITION for an internal
+            topic that its coordinator has not created yet.
     """
     if name == CONSUMER_OFFSETS:
-        return await broker.groups.ensure_topic()  # by its own settings; to name it is enough, as in Kafka
+        return await broker.groups.ensure_topic()  # as in Kafka, requesting it creates it with its own settings
     if is_internal(name) or name == CLUSTER_METADATA:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{name}' yet.")
     check_new_name(broker, name)

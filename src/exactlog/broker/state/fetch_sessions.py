@@ -1,4 +1,4 @@
-"""What one Fetch request is about, with a session or without one, and what its answer says (KIP-227)."""
+"""Determines which partitions a Fetch request reads and which its response includes (KIP-227)."""
 
 import secrets
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ NO_EPOCH_END = -1
 Partition: TypeAlias = SessionPartition[FetchPartition]
 Partitions: TypeAlias = dict[PartitionKey, Partition]
 Read: TypeAlias = tuple[PartitionKey, PartitionData]
-"""What there is to say of one partition."""
+"""The result of reading one partition."""
 
 
 class Sessions:
@@ -58,12 +58,12 @@ class Sessions:
         )
         metrics.gauge(
             "exactlog_fetch_session_evictions",
-            "Fetch sessions that have gone to make room for others.",
+            "Fetch sessions evicted to make room for others.",
             read=lambda: self._kept.evictions,
         )
 
     def take(self, request: FetchRequest, *, takes_ids: bool) -> "FetchScope | ErrorCode":
-        """What a request is about; or why its session is refused."""
+        """Apply a request to its session, and return the partitions to read or a session error."""
         asked = self._asked(request, takes_ids=takes_ids)
         if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
             if request.session_id != NO_SESSION_ID:
@@ -84,7 +84,7 @@ class Sessions:
         return session if isinstance(session, ErrorCode) else SessionScope(session)
 
     def in_full(self, request: FetchRequest) -> FetchRequest:
-        """A request with all partitions that it asks for, those its session remembers among them; nothing changes."""
+        """Expand an incremental request to all partitions of its session, without changing the session."""
         session = self._kept.find(request.session_id) if request.session_epoch > INITIAL_EPOCH else None
         if session is None:
             return request
@@ -106,12 +106,12 @@ class Sessions:
         )
 
     def open(self, partitions: Partitions, *, takes_ids: bool) -> int:
-        """Opens a session about partitions that were just told; its id, or 0 where there is no room for it."""
+        """Open a session for the partitions of a full response. Return its id, or 0 if there is no room."""
         session = self._kept.open(partitions, takes_ids=takes_ids, now_ms=self._clock.now_ms())
         return NO_SESSION_ID if session is None else session.session_id
 
     def _asked(self, request: FetchRequest, *, takes_ids: bool) -> Partitions:
-        """The partitions that a request names; of one that is named twice, the last."""
+        """Return the partitions that a request lists. For a duplicate, the last entry wins."""
         asked: Partitions = {}
         for topic in request.topics:
             if takes_ids:
@@ -126,10 +126,10 @@ class Sessions:
 
 
 class FetchScope:
-    """A request without a session: its own partitions, each of which is told.
+    """A sessionless request, which reads and returns exactly the partitions that it lists.
 
     Attributes:
-        partitions: in the order in which they are read.
+        partitions: the partitions in read order.
     """
 
     __slots__ = ("partitions",)
@@ -138,12 +138,12 @@ class FetchScope:
         self.partitions = partitions
 
     def answer(self, found: Sequence[Read]) -> FetchResponse:
-        """The answer that says what was found."""
+        """Build the response from the read results."""
         return _response(found, session_id=NO_SESSION_ID)
 
 
 class NewSessionScope(FetchScope):
-    """A request that opens a session, by its answer."""
+    """A full request that opens a session when its response is built."""
 
     __slots__ = ("_sessions", "_takes_ids")
 
@@ -159,7 +159,7 @@ class NewSessionScope(FetchScope):
 
 
 class SessionScope(FetchScope):
-    """A request of an open session: all partitions of the session, of which those with something new are told."""
+    """An incremental request, which reads all partitions of its session and returns those that changed."""
 
     __slots__ = ("_epoch", "_session")
 
@@ -170,7 +170,7 @@ class SessionScope(FetchScope):
 
     def answer(self, found: Sequence[Read]) -> FetchResponse:
         session = self._session
-        if session.epoch != self._epoch:  # the reader has sent another request of it while this one waited
+        if session.epoch != self._epoch:  # the client sent a newer request while this one was waiting
             return FetchResponse(error_code=ErrorCode.INVALID_FETCH_SESSION_EPOCH, session_id=session.session_id)
         news = [
             (key, data)
@@ -198,7 +198,7 @@ def _told(data: PartitionData) -> Told:
 
 
 def _response(found: Sequence[Read], *, session_id: int) -> FetchResponse:
-    """Partitions of one topic that stand behind each other are told as one topic."""
+    """Build a response, grouping consecutive partitions of the same topic."""
     topics: list[FetchableTopicResponse] = []
     partitions: list[PartitionData] = []
     current: str | UUID | None = None

@@ -1,4 +1,4 @@
-"""How a request comes by the partitions it touches: found, or opened first and waited for."""
+"""Looks up the partitions of a request, and opens them if necessary."""
 
 import asyncio
 from collections.abc import Iterable
@@ -10,11 +10,11 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.partition.partition_log import PartitionLog
 
 OPENING_WAIT_S = 5.0
-"""How long a request waits; a longer recovery is answered with LEADER_NOT_AVAILABLE, which clients try again."""
+"""How long a request waits for a partition to open. It then gets LEADER_NOT_AVAILABLE, which clients retry."""
 
 
 def find_partition(topics: TopicRegistry, name: str, index: int) -> PartitionLog | ErrorCode:
-    """An open partition, or the error that tells a client why it cannot be used."""
+    """Return the open partition, or the error code that explains why it is unusable."""
     found = topics.open_partition(name, index)
     if found is not None and found.failure is None:
         return found
@@ -34,11 +34,11 @@ def _why_not(topics: TopicRegistry, name: str, index: int) -> ErrorCode:
 
 
 def closed_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> list[TopicPartition]:
-    """Those of the partitions that exist and must be opened before they can be used."""
+    """Return the partitions that exist but are not open yet."""
     return [key for key in keys if isinstance(topics.partition(key.topic, key.partition), NotOpenYet)]
 
 
 async def open_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> None:
-    """Opens partitions side by side; how it went, or that it takes longer, is the registry's to say."""
+    """Open partitions concurrently, waiting at most `OPENING_WAIT_S`. Query the registry for the results."""
     tasks = [asyncio.ensure_future(topics.open(key.topic, key.partition)) for key in keys]
     await asyncio.wait(tasks, timeout=OPENING_WAIT_S)

@@ -1,10 +1,13 @@
-"""The topics of this broker and their partitions: which exist, which are open, and how one comes and goes.
+"""The broker's topics and open partitions, and their creation, growth and deletion.
 
-What exists is known from the catalog before the first connection; a partition is opened, and recovered if it must be,
-when it is first touched. Requests for it wait meanwhile. Creation, growth and deletion run on the catalog's thread: the
-catalog first says what is going to happen, then the directories follow, then the catalog says that it happened, so that
-a crash between two steps is finished or undone at the next start. Settings are in force once the catalog has them; the
-delta log of each open partition follows, that of a closed one when it is opened.
+Topics are loaded from the catalog before the first connection. A partition is opened, and recovered if necessary, on
+first use. Requests for it wait until then.
+
+Creation, growth and deletion run on the catalog's thread in three steps: record the intent in the catalog, change the
+directories, and record completion. The next startup completes or rolls back an interrupted change.
+
+A configuration change takes effect once it is in the catalog. Open partitions then write it to their delta logs, and
+closed ones do so when they are opened.
 """
 
 import asyncio
@@ -43,9 +46,9 @@ class Topic(Struct, frozen=True):
     topic_id: UUID
     partition_count: int
     overrides: Mapping[str, str]
-    """The configuration that was set for this topic, as given."""
+    """The values set on this topic, as unparsed text."""
     config: TopicConfig
-    """The configuration in force: what was set, over what the broker defaults to."""
+    """The effective configuration: the overrides on top of the broker's defaults."""
 
     @property
     def is_internal(self) -> bool:
@@ -54,15 +57,15 @@ class Topic(Struct, frozen=True):
 
 
 class UnknownTopicOrPartition(Struct, frozen=True):
-    """There is no such topic, or it has no such partition."""
+    """The topic or the partition does not exist."""
 
 
 class NotOpenYet(Struct, frozen=True):
-    """The partition exists and must be opened first: `TopicRegistry.open`."""
+    """The partition exists, but must first be opened with `TopicRegistry.open`."""
 
 
 class Stopped(Struct, frozen=True):
-    """The partition could not be opened; the reason has been logged and stays until the next start."""
+    """The partition failed to open and stays offline until the next startup. The reason has been logged."""
 
     reason: str
 
@@ -72,7 +75,7 @@ _NOT_OPEN_YET = NotOpenYet()
 
 
 class TopicRegistry:
-    """The topics of one broker. Everything but what is said to block belongs to the event loop's thread."""
+    """The topics of one broker. Use it only on the event loop, except for the blocking `load` and `close`."""
 
     def __init__(
         self,
@@ -90,13 +93,13 @@ class TopicRegistry:
         self._by_name: dict[str, Topic] = {}
         self._by_id: dict[UUID, Topic] = {}
         self._names_taken: dict[str, str] = {}
-        """The name of a topic by what no other name may have in common with it."""
+        """Topic names by their `collision_key`."""
         self._partitions: dict[tuple[str, int], PartitionLog] = {}
-        """Those that are open, by topic and index: a `TopicPartition` is such a pair."""
+        """The open partitions. A `TopicPartition` also works as a key."""
         self._stopped: dict[tuple[str, int], Stopped] = {}
         self._opening: dict[TopicPartition, asyncio.Task[None]] = {}
         self._deleted: list[tuple[int, str]] = []
-        """From when on the files of deleted partitions may go, in ms since 1970, and the directories they are in."""
+        """The directories of deleted partitions, each with the time (ms since 1970) when it may be removed."""
         self._catalog_thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-catalog")
         self._opening_threads = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="exactlog-open")
         self._changing = asyncio.Lock()
@@ -118,10 +121,10 @@ class TopicRegistry:
             "exactlog_recovery_seconds", "How long it took to open a partition.", bounds=_RECOVERY_SECONDS_BOUNDS
         )
 
-    # --- what exists ----------------------------------------------------------------------------------------
+    # --- topics ---
 
     def load(self) -> None:
-        """Reads the catalog, and finishes or undoes what a crash interrupted; blocks, before the first request."""
+        """Load the catalog, and complete or roll back interrupted changes. This blocks and runs at startup."""
         self._deleted += [(0, directory) for directory in self._store.prepare()]
         plans = self._catalog.partition_plans()
         for entry in self._catalog.topics():
@@ -134,27 +137,25 @@ class TopicRegistry:
                 self._remove_files(entry.name, entry.topic_id, entry.partition_count)
 
     def close(self) -> None:
-        """Ends the threads; what they do is finished first."""
+        """Stop the worker threads, waiting for their current work."""
         self._opening_threads.shutdown(wait=True, cancel_futures=True)
         self._catalog_thread.shutdown(wait=True)
 
     def topics(self) -> list[Topic]:
-        """All topics by name."""
+        """Return all topics, sorted by name."""
         return sorted(self._by_name.values(), key=lambda topic: topic.name)
 
     def by_name(self, name: str) -> Topic | None:
-        """A topic by its name."""
         return self._by_name.get(name)
 
     def by_id(self, topic_id: UUID) -> Topic | None:
-        """A topic by its id."""
         return self._by_id.get(topic_id)
 
     def check_is_free(self, name: str) -> None:
-        """Sees to it that a name is not taken.
+        """Check that a topic name is unused.
 
         Raises:
-            KafkaError: TOPIC_ALREADY_EXISTS, or INVALID_TOPIC_EXCEPTION for a name that collides with another one.
+            KafkaError: TOPIC_ALREADY_EXISTS, or INVALID_TOPIC_EXCEPTION if the name collides with another.
         """
         rival = self._names_taken.get(collision_key(name))
         if rival == name:
@@ -165,7 +166,7 @@ class TopicRegistry:
     # --- partitions -------------------------------------------------------------------------------------------
 
     def partition(self, name: str, index: int) -> PartitionLog | NotOpenYet | Stopped | UnknownTopicOrPartition:
-        """The partition if it is open, or why not."""
+        """Return the partition if it is open, and otherwise the reason why it is not."""
         found = self._partitions.get((name, index))
         if found is not None:
             return found
@@ -178,17 +179,17 @@ class TopicRegistry:
         return _NOT_OPEN_YET
 
     def open_partition(self, name: str, index: int) -> PartitionLog | None:
-        """The partition if it is open; else `partition` says why not."""
+        """Return the partition if it is open, and otherwise None. Use `partition` to get the reason."""
         return self._partitions.get((name, index))
 
     def open_partitions(self) -> list[PartitionLog]:
-        """The partitions that are open."""
+        """Return the partitions that are open."""
         return list(self._partitions.values())
 
     async def open(self, name: str, index: int) -> None:
-        """Opens a partition, once however many ask; afterwards `partition` says how it went."""
+        """Open a partition. Concurrent calls share one attempt, and `partition` returns the result."""
         key = TopicPartition(name, index)
-        # It may have been opened since whoever asks has looked: never open the same files twice.
+        # It may have been opened since the caller checked. The same files must never be opened twice.
         if key in self._partitions or key in self._stopped:
             return
         task = self._opening.get(key)
@@ -210,22 +211,27 @@ class TopicRegistry:
             for prepare in self._before_use:
                 await prepare(partition)
         except (DamageError, OSError) as error:
-            _logger.critical("%s cannot be opened: %s %s", key, error, getattr(error, "hint", ""))
+            _logger.critical(
+                "cannot open %s, which stays offline until the broker restarts: %s %s",
+                key,
+                error,
+                getattr(error, "hint", ""),
+            )
             self._stopped[key] = Stopped(str(error))
             return
-        except Exception as error:  # a broken invariant stops this partition, and only this one
-            _logger.exception("%s cannot be opened", key)
+        except Exception as error:  # a bug takes only this partition offline
+            _logger.exception("cannot open %s, which stays offline until the broker restarts", key)
             self._stopped[key] = Stopped(repr(error))
             return
         self._recoveries.observe(loop.time() - began)
         now = self._by_name.get(key.topic)
-        if now is not None and now.topic_id == topic.topic_id:  # else it was deleted meanwhile
+        if now is not None and now.topic_id == topic.topic_id:  # otherwise it was deleted while opening
             self._partitions[key] = partition
-            if now.config is not topic.config:  # it was changed meanwhile
+            if now.config is not topic.config:  # the configuration changed while opening
                 self._store.apply(partition, now.config)
 
     def before_use(self, prepare: Callable[[PartitionLog], Awaitable[None]]) -> None:
-        """Has `prepare` awaited for every partition that is opened, before anybody else comes by it."""
+        """Register a callback that is awaited for each newly opened partition, before requests can use it."""
         self._before_use.append(prepare)
 
     def _oldest_checkpoint_s(self) -> float:
@@ -233,13 +239,13 @@ class TopicRegistry:
         ages = (partition.committed.checkpoint_age_ms(now_ms=now_ms) for partition in self.open_partitions())
         return max(ages, default=0) / 1_000
 
-    # --- coming and going -------------------------------------------------------------------------------------
+    # --- creation, changes and deletion ---
 
     async def create(self, name: str, *, partition_count: int, config: TopicConfig, topic_id: UUID) -> Topic:
-        """Creates a topic; durable, and usable by every client, when it returns.
+        """Create a topic. It is durable and usable on return.
 
         Raises:
-            KafkaError: as `check_is_free`, or KAFKA_STORAGE_ERROR when the disk refuses.
+            KafkaError: the errors of `check_is_free`, or KAFKA_STORAGE_ERROR for a disk error.
         """
         async with self._changing:
             self.check_is_free(name)
@@ -259,11 +265,11 @@ class TopicRegistry:
             return topic
 
     async def grow(self, topic: Topic, partition_count: int) -> None:
-        """Gives a topic more partitions; durable, and usable by every client, when it returns.
+        """Add partitions to a topic. They are durable and usable on return.
 
         Raises:
-            KafkaError: UNKNOWN_TOPIC_OR_PARTITION or INVALID_PARTITIONS when somebody else was faster,
-                KAFKA_STORAGE_ERROR when the disk refuses; the topic is as it was then.
+            KafkaError: UNKNOWN_TOPIC_OR_PARTITION or INVALID_PARTITIONS after a concurrent change, or
+                KAFKA_STORAGE_ERROR for a disk error. The topic is then unchanged.
         """
         async with self._changing:
             now = self._still(topic)
@@ -280,14 +286,14 @@ class TopicRegistry:
             self._enter(replace(now, partition_count=partition_count))
 
     async def alter_config(self, topic: Topic, change: Callable[[Topic], TopicConfig]) -> None:
-        """Changes what is set on a topic; it is durable, and acts, when this returns.
+        """Change a topic's configuration. The change is durable and in effect on return.
 
         Args:
-            change: the configuration the topic is to have, from what it is at that moment; what it raises is raised.
+            change: maps the current topic to its new configuration. Its exceptions propagate.
 
         Raises:
-            KafkaError: UNKNOWN_TOPIC_OR_PARTITION when it was deleted, KAFKA_STORAGE_ERROR when the disk refuses; the
-                topic is as it was then.
+            KafkaError: UNKNOWN_TOPIC_OR_PARTITION if the topic was deleted, or KAFKA_STORAGE_ERROR for a disk error.
+                The topic is then unchanged.
         """
         async with self._changing:
             config = change(self._still(topic))
@@ -300,14 +306,14 @@ class TopicRegistry:
             await self._apply(replace(self._still(topic), overrides=config.overrides, config=config))
 
     async def set_defaults(self, defaults: TopicConfig) -> None:
-        """From now on the broker gives topics other defaults; those that have nothing else set on them follow."""
+        """Change the topic defaults, and apply them to existing topics that do not override them."""
         async with self._changing:
             self._defaults = defaults
             for topic in self.topics():
                 await self._apply(replace(topic, config=self._config_of(topic.name, topic.overrides)))
 
     async def _apply(self, topic: Topic) -> None:
-        """A topic has another configuration; waits until the delta logs of its open partitions say so."""
+        """Apply a topic's new configuration, and wait until its open partitions have published it."""
         self._enter(topic)
         published = []
         for index in range(topic.partition_count):
@@ -316,22 +322,26 @@ class TopicRegistry:
                 self._store.apply(found, topic.config)
                 published.append(until_settled(found.when_published))
         for error in await asyncio.gather(*published):
-            if error is not ErrorCode.NONE:  # it acts all the same, and the next opening makes up for it
-                _logger.error("a partition of topic %s does not say how it is set: %s", topic.name, error.name)
+            if error is not ErrorCode.NONE:  # the change is in effect, and the partition records it when it next opens
+                _logger.error(
+                    "a partition of topic %s could not write the new configuration to its delta log: %s",
+                    topic.name,
+                    error.name,
+                )
 
     def _still(self, topic: Topic) -> Topic:
-        """A topic as it is now."""
+        """Return the topic's current state, or raise `KafkaError` if it was deleted."""
         now = self._by_id.get(topic.topic_id)
         if now is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         return now
 
     async def delete(self, topic: Topic) -> None:
-        """Deletes a topic: nobody sees it any more when this returns; its files go after `file.delete.delay.ms`.
+        """Delete a topic. It is invisible on return, and its files are removed after `file.delete.delay.ms`.
 
         Raises:
-            KafkaError: UNKNOWN_TOPIC_OR_PARTITION when somebody else was faster, KAFKA_STORAGE_ERROR when the disk
-                refuses; the topic is as it was then.
+            KafkaError: UNKNOWN_TOPIC_OR_PARTITION if it was already deleted, or KAFKA_STORAGE_ERROR for a disk error.
+                The topic is then unchanged.
         """
         async with self._changing:
             topic = self._still(topic)
@@ -358,7 +368,7 @@ class TopicRegistry:
             )
 
     def when_deleted(self, callback: Callable[[Topic], None]) -> None:
-        """Calls back whenever a topic has been deleted, before its name is free again."""
+        """Register a callback that runs after a topic is deleted and before its name can be reused."""
         self._on_deleted.append(callback)
 
     async def _on_catalog_thread(self, work: partial[None]) -> None:
@@ -386,8 +396,10 @@ class TopicRegistry:
     def _undo_growth_or_leave_files(self, topic: Topic, planned_count: int) -> None:
         try:
             self._undo_growth(topic, planned_count)
-        except OSError as error:  # the catalog says what is to become of them
-            _logger.error("files of partitions that topic %s did not get stay: %s", topic.name, error)
+        except OSError as error:  # the catalog still has the plan, so the next startup retries
+            _logger.error(
+                "cannot remove the unfinished partitions of topic %s; the next startup retries: %s", topic.name, error
+            )
 
     def _undo_growth(self, topic: Topic, planned_count: int) -> None:
         self._take_files_away(topic.name, topic.topic_id, range(topic.partition_count, planned_count))
@@ -396,8 +408,8 @@ class TopicRegistry:
     def _remove_or_leave_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
         try:
             self._remove_files(name, topic_id, partition_count)
-        except OSError as error:  # the catalog says what is to become of them
-            _logger.error("files of topic %s stay until the next start: %s", name, error)
+        except OSError as error:  # the catalog still has the entry, so the next startup retries
+            _logger.error("cannot remove the files of topic %s; the next startup retries: %s", name, error)
 
     def _remove_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
         planned_count = self._catalog.partition_plans().get(topic_id, 0)
@@ -412,7 +424,7 @@ class TopicRegistry:
                 self._deleted.append((due_ms, directory))
 
     def sweep_deleted(self) -> None:
-        """Lets the files of deleted partitions go whose time has come, on a thread."""
+        """Remove, on a worker thread, the directories of deleted partitions whose delay has expired."""
         now_ms = self._clock.now_ms()
         due = [directory for due_ms, directory in self._deleted if due_ms <= now_ms]
         self._deleted = [(due_ms, directory) for due_ms, directory in self._deleted if due_ms > now_ms]
@@ -422,8 +434,8 @@ class TopicRegistry:
     def _remove_deleted(self, directory: str) -> None:
         try:
             self._store.remove_deleted(directory)
-        except OSError as error:  # it is no longer in anybody's way
-            _logger.error("files in %s stay until the next start: %s", directory, error)
+        except OSError as error:  # the directory was already moved away, so it blocks nothing
+            _logger.error("cannot remove %s; the next startup retries: %s", directory, error)
 
     def _enter(self, topic: Topic) -> None:
         self._by_name[topic.name] = topic
@@ -437,5 +449,5 @@ class TopicRegistry:
     def _config_of(self, name: str, overrides: Mapping[str, str]) -> TopicConfig:
         config = validate_topic_config(overrides, defaults=self._defaults)
         if isinstance(config, InvalidConfig):
-            raise DamageError(f"catalog: topic {name} has a configuration that is not valid: {config}")
+            raise DamageError(f"catalog: the stored configuration of topic {name} is invalid: {config}")
         return config

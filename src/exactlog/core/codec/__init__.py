@@ -1,1 +1,1 @@
-"""Turning values into wire bytes and back: the message schema compiler, varints, compression."""
+"""Wire encoding and decoding: the message schema compiler, varints and compression."""

@@ -1,19 +1,19 @@
-"""The five compression codecs of a record batch, by Kafka's numbers: bytes in, bytes out.
+"""The five compression codecs of a record batch.
 
-Formats are those that Kafka's Java client writes and reads:
+The formats are those that Kafka's Java client writes and reads:
 
 - gzip: one or more members.
-- snappy: the block stream of the xerial library. Raw snappy, which librdkafka and others may send, is read too.
-- lz4: a frame with independent blocks (Kafka cannot read linked ones, KIP-57).
+- snappy: the block stream of the xerial library. Raw snappy, which librdkafka and others may send, is also read.
+- lz4: a frame with independent blocks, because Kafka cannot read linked blocks (KIP-57).
 - zstd: one or more frames (KIP-110).
 
 Layout of the xerial stream (big-endian):
 
     offset  size  field
     0       8     magic                82 53 4e 41 50 50 59 00
-    8       4     version              1; not looked at: some producers write it little-endian
-    12      4     compatible version   1; not looked at
-    16            blocks to the end, each: int32 size, then so many bytes of raw snappy
+    8       4     version              1; ignored, because some producers write it little-endian
+    12      4     compatible version   1; ignored
+    16            blocks, each an int32 size followed by that many bytes of raw snappy
 """
 
 import struct
@@ -29,7 +29,7 @@ from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
 
 
 class Compression(IntEnum):
-    """A codec by its number in the attributes of a batch; the names in lower case are Kafka's in configurations."""
+    """A codec, numbered as in the batch attributes. Kafka's configuration uses the lower-case names."""
 
     NONE = 0
     GZIP = 1
@@ -46,7 +46,8 @@ _XERIAL_HEADER: Final = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK_BYTES: Final = 32 * 1024
 _SIZE: Final = struct.Struct(">i")
 
-# The most that one byte can open to: deflate's and lz4's longest matches, and zstd's 128 KiB block in four bytes.
+# The maximum expansion ratios. They follow from the longest match in deflate and lz4, and from zstd's encoding of a 128
+# KiB block in four bytes.
 _EXPANSION_MAX: Final = {Compression.GZIP: 1_032, Compression.LZ4: 255, Compression.ZSTD: 32 * 1024}
 _ROOM_BYTES_MIN: Final = 4 * 1024
 
@@ -60,7 +61,7 @@ def compression_of_attributes(attributes: int) -> Compression:
 
 
 def compress(codec: Compression, content: Buffer) -> bytes:
-    """Compress, at the level that Kafka's producer takes by default."""
+    """Compress at the default level of Kafka's producer."""
     match codec:
         case Compression.NONE:
             return bytes(content)
@@ -77,10 +78,10 @@ def compress(codec: Compression, content: Buffer) -> bytes:
 
 
 def decompress(codec: Compression, compressed: Buffer, *, bytes_max: int = RECORDS_DECOMPRESSED_BYTES_MAX) -> bytes:
-    """Decompress, to ``bytes_max`` bytes at most: a few bytes that open to gigabytes must not take the memory.
+    """Decompress to at most ``bytes_max`` bytes. The limit protects against decompression bombs.
 
     Raises:
-        DecodeError: malformed, cut short, or above ``bytes_max``.
+        DecodeError: the data is malformed or truncated, or expands to more than ``bytes_max``.
     """
     match codec:
         case Compression.NONE:
@@ -102,8 +103,8 @@ def _decompress_within(
     *,
     bytes_max: int,
 ) -> bytes:
-    # The size is not known beforehand, and the library tells "no room" and "malformed" apart only in prose: so more
-    # room is tried until no input of this length could need it.
+    # The output size is unknown, and cramjam raises the same exception for a short buffer as for malformed input. So
+    # retry with a larger buffer until it would be large enough for any valid input of this length.
     room_max = min(bytes_max, len(compressed) * _EXPANSION_MAX[codec])
     room = min(room_max, max(_ROOM_BYTES_MIN, 8 * len(compressed)))
     while True:
@@ -114,7 +115,7 @@ def _decompress_within(
             if room == room_max:
                 name = codec.name.lower()
                 raise DecodeError(
-                    f"{name} data is malformed, or opens to more than {room_max} bytes: {error}"
+                    f"{name} data is malformed, or decompresses to more than {room_max} bytes: {error}"
                 ) from error
             room = min(room_max, 8 * room)
         else:
@@ -135,17 +136,17 @@ def _decompress_snappy(compressed: Buffer, *, bytes_max: int) -> bytes:
     if bytes(view[: len(_XERIAL_MAGIC)]) != _XERIAL_MAGIC:
         return _decompress_raw_snappy(view, bytes_max=bytes_max)
     if len(view) < len(_XERIAL_HEADER):
-        raise DecodeError("snappy data ends inside the header of its stream")
+        raise DecodeError("snappy data is truncated in the stream header")
     blocks: list[bytes] = []
     position = len(_XERIAL_HEADER)
     while position < len(view):
         start = position + _SIZE.size
         if start > len(view):
-            raise DecodeError("snappy data ends inside the size of a block")
+            raise DecodeError("snappy data is truncated in a block size")
         (size,) = _SIZE.unpack_from(view, position)
         position = start + size
         if size < 0 or position > len(view):
-            raise DecodeError(f"a snappy block claims {size} bytes, {len(view) - start} are left")
+            raise DecodeError(f"a snappy block declares {size} bytes, but {len(view) - start} remain")
         blocks.append(_decompress_raw_snappy(view[start:position], bytes_max=bytes_max))
         bytes_max -= len(blocks[-1])
     return b"".join(blocks)
@@ -154,7 +155,7 @@ def _decompress_snappy(compressed: Buffer, *, bytes_max: int) -> bytes:
 def _decompress_raw_snappy(block: memoryview, *, bytes_max: int) -> bytes:
     try:
         if cramjam.snappy.decompress_raw_len(block) > bytes_max:
-            raise DecodeError("snappy data opens to more bytes than allowed")
+            raise DecodeError("snappy data exceeds the limit on decompressed size")
         return bytes(cramjam.snappy.decompress_raw(block))
     except cramjam.DecompressionError as error:
         raise DecodeError(f"snappy data is malformed: {error}") from error

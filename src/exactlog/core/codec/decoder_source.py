@@ -1,10 +1,11 @@
-"""Writes the decoder of one message in one version as Python source.
+"""Generates the Python source of the decoder for one version of one message.
 
-What it writes reads like a decoder written by hand for that version. Numbers that follow each other are unpacked in one
-call, together with the length or count behind them; structures are read in line. Every length is checked against the
-bytes that are left before anything is made of it. A varint of one byte or two, as nearly all are, is read in line too.
-How far the reading has come is known while the source is written, as a variable and a number of bytes behind it: the
-decoder adds up only where the ways through it meet, and in front of a loop.
+The output resembles a hand-written decoder. Consecutive fixed-size values are unpacked in one call, together with the
+length or count that follows them. Structures and varints of one or two bytes are decoded inline. Every length is
+checked against the remaining bytes before anything is allocated.
+
+The generator tracks the read position as a variable plus a constant. The generated code therefore updates `offset` only
+where branches merge and before a loop.
 """
 
 import struct
@@ -34,12 +35,12 @@ _RESERVED: Final = ("buffer", "offset", "limit", "view", "len", "range", "tuple"
 
 
 def write_decoder(message: type[Message], version: int, *, from_view: bool) -> tuple[str, dict[str, object]]:
-    """The source of `decode(buffer, offset) -> (message, end offset)`, and the globals it needs.
+    """Return the source of `decode(buffer, offset) -> (message, end offset)` and the globals that it needs.
 
     Args:
-        message: what to decode.
-        version: of the API.
-        from_view: whether the buffer is a memoryview, whose slices are texts only after a copy.
+        message: the message class.
+        version: the API version.
+        from_view: whether the buffer is a memoryview, whose slices must be copied before they are decoded as text.
     """
     writer = _DecoderWriter(message, version, from_view=from_view)
     writer.write(message)
@@ -47,17 +48,17 @@ def write_decoder(message: type[Message], version: int, *, from_view: bool) -> t
 
 
 def bad_size(where: str, size: int, left: int) -> DecodeError:
-    """The error for a length or count that cannot be true: null where it may not be, negative, or more than is left."""
+    """Build the error for a length or count that is null, negative or larger than the remaining bytes allow."""
     if size == -1:
         return DecodeError(f"{where} is null")
     if size < 0:
-        return DecodeError(f"{where} has the size {size}")
-    return DecodeError(f"{where} claims a size of {size}, with {left} bytes left")
+        return DecodeError(f"{where} has the invalid size {size}")
+    return DecodeError(f"{where} declares a size of {size}, but {left} bytes remain")
 
 
 @lru_cache(maxsize=UUIDS_CACHED_MAX)
 def decode_uuid(encoded: bytes) -> UUID:
-    """The UUID of 16 bytes. Making one takes longer than the rest of a message, and topic ids come again and again."""
+    """Decode a UUID. This is cached, because it costs more than the rest of a message and topic ids repeat."""
     return UUID(bytes=encoded)
 
 
@@ -65,9 +66,9 @@ class _DecoderWriter(SourceWriter):
     def __init__(self, message: type[Message], version: int, *, from_view: bool) -> None:
         super().__init__(message, version, reserved=_RESERVED)
         self._from_view = from_view
-        # Values of fixed size that follow each other: read together, as soon as one of them is needed.
+        # Consecutive fixed-size values. They are unpacked together when the first of them is needed.
         self._run: list[tuple[Fixed, str]] = []
-        # Where the next byte is: so many bytes behind the place that this variable holds.
+        # The read position is the value of the variable named by `_place`, plus `_ahead` bytes.
         self._place = "offset"
         self._ahead = 0
         self.constant("_DecodeError", DecodeError)
@@ -87,7 +88,7 @@ class _DecoderWriter(SourceWriter):
                 decoded = self._structure(message, "")
                 self.line(f"return {decoded}, {self._position}")
             with self.block("except (_StructError, IndexError) as error:"):
-                self._raise(" is cut short", cause="error")
+                self._raise(" is truncated", cause="error")
             with self.block("except OverflowError as error:"):
                 self._raise(" has a varint longer than 32 bits", cause="error")
             with self.block("except UnicodeDecodeError as error:"):
@@ -96,7 +97,7 @@ class _DecoderWriter(SourceWriter):
     # --- structures -------------------------------------------------------------------------------------------
 
     def _structure(self, structure: type[Structure], path: str) -> str:
-        """Read all fields; the answer is the expression that makes the structure of them."""
+        """Emit code that reads all fields, and return the expression that constructs the structure."""
         arguments = []
         tagged: dict[str, FieldSchema] = {}
         for field in fields_of(structure):
@@ -132,7 +133,8 @@ class _DecoderWriter(SourceWriter):
             else:
                 self.constant("_skip_tagged_fields", skip_tagged_fields)
                 self.line(f"offset = _skip_tagged_fields(buffer, {self._position}, {count})")
-            # As if nothing had been there: behind the count, the place is what most messages have.
+            # Adjust the variable so that the position expression is the same as in the common case without tagged
+            # fields.
             self._place, self._ahead = place, ahead
             self.line(f"offset -= {ahead}" if place == "offset" else f"{place} = offset - {ahead}")
 
@@ -188,7 +190,7 @@ class _DecoderWriter(SourceWriter):
                     self.line(f"{variable} = {self._structure(structure, f'{path}.')}")
 
     def _size(self, wire_type: Sized | ArrayOf, path: str) -> str:
-        """Read a length or count as it is written, which in flexible versions is one too many."""
+        """Emit code that reads a raw length or count. Flexible versions store the value plus one."""
         is_string = wire_type == Sized("string")
         name = "count" if isinstance(wire_type, ArrayOf) else "size"
         if not self.is_flexible:
@@ -207,7 +209,7 @@ class _DecoderWriter(SourceWriter):
     def _unless_null(
         self, size: str, variable: str, otherwise: str | None, path: str, *, is_nullable: bool
     ) -> Iterator[None]:
-        """What is put inside is done unless the size says null. Where it may, the line `otherwise` is done then."""
+        """Emit a null check around the enclosed code. For an allowed null, the statement `otherwise` runs instead."""
         if is_nullable:
             with self.block(f"if {size}:" if self.is_flexible else f"if {size} != -1:"):
                 yield
@@ -256,7 +258,7 @@ class _DecoderWriter(SourceWriter):
             return
         elements = self.variable(f"{variable}_list")
         self.line(f"{elements} = []")
-        # For the few elements that most arrays have, counting down is quicker than to make an iterator.
+        # Most arrays are short, so counting down is faster than creating an iterator.
         with self.block(f"while {count}:"):
             self.line(f"{count} -= 1")
             if isinstance(element, StructureOf):
@@ -279,12 +281,12 @@ class _DecoderWriter(SourceWriter):
             self.line(f"{variable} = {self._structure(structure, f'{path}.')}")
             self._settle()
         with self.block("else:"):
-            self._raise(f": {path} is neither there nor null, but {{{presence}}}")
+            self._raise(f": {path} has the invalid presence byte {{{presence}}}")
 
     # --- numbers ----------------------------------------------------------------------------------------------
 
     def _fixed(self, code: str, name: str) -> str:
-        """Put a number that is not a field into the run."""
+        """Queue a fixed-size value that is not a field, and return its variable."""
         variable = self.variable(name)
         self._run.append((Fixed(name, code), variable))
         return variable
@@ -301,7 +303,7 @@ class _DecoderWriter(SourceWriter):
 
     @contextmanager
     def _continuing_uvarint(self, variable: str) -> Iterator[None]:
-        """Read the rest of a varint of several bytes; what is put inside is done for those alone."""
+        """Emit code that reads the rest of a multi-byte varint. The enclosed code runs only for such varints."""
         with self.block(f"if {variable} > 127:"):
             second = self.variable("second")
             self.line(f"{second} = buffer[{self._position}]")
@@ -313,19 +315,19 @@ class _DecoderWriter(SourceWriter):
                 self.line(f"{self._place} += 1")
             yield
 
-    # --- where the next byte is -------------------------------------------------------------------------------
+    # --- read position ---
 
     @property
     def _position(self) -> str:
         return self._behind(0)
 
     def _behind(self, byte_count: int) -> str:
-        """The expression of the place so many bytes behind the next one."""
+        """Return the expression for the read position plus `byte_count`."""
         distance = self._ahead + byte_count
         return f"{self._place} + {distance}" if distance else self._place
 
     def _settle(self) -> None:
-        """Have `offset` itself be the place of the next byte."""
+        """Emit code that stores the read position in `offset`."""
         if self._place != "offset":
             self.line(f"offset = {self._position}")
         elif self._ahead:
@@ -333,7 +335,7 @@ class _DecoderWriter(SourceWriter):
         self._place, self._ahead = "offset", 0
 
     def _flush(self) -> None:
-        """Read the run."""
+        """Emit code that unpacks the queued fixed-size values."""
         run, self._run = self._run, []
         if not run:
             return
@@ -362,12 +364,12 @@ class _DecoderWriter(SourceWriter):
 
 @cache
 def _unpacker(codes: str) -> Callable[[Buffer, int], tuple[Any, ...]]:
-    """Reads values of these types that lie behind each other."""
+    """Return a function that unpacks consecutive values of these `struct` types."""
     return struct.Struct(">" + codes).unpack_from
 
 
 def _size_min(wire_type: WireType, version: int, *, is_flexible: bool) -> int:
-    """The fewest bytes a value can take: what a count is checked against."""
+    """Return the minimum encoded size of a value, which is used to validate array counts."""
     match wire_type:
         case Fixed():
             return wire_type.size

@@ -1,8 +1,7 @@
-"""Writes the encoder of one message in one version as Python source.
+"""Generates the Python source of the encoder for one version of one message.
 
-What it writes gathers pieces of bytes and joins them once. Numbers that follow each other are packed in one call; an
-empty section of tagged fields is a padding byte of that call. Records are handed on as they are, in a part of their
-own, unless they are so few that one more part costs more than a copy.
+The generated code collects byte strings and joins them once. Consecutive fixed-size values are packed in one call, in
+which an empty tagged-field section is a padding byte. Large record sets become separate parts and are not copied.
 """
 
 import struct
@@ -27,28 +26,28 @@ from exactlog.core.codec.wire_types import STRING_BYTES_MAX, Fixed, Sized
 from exactlog.core.model.errors import EncodeError, InvariantError
 
 RECORDS_COPIED_BYTES_MAX: Final = 4_096
-"""Records up to this size are copied into the part before them: sending a part of its own costs more."""
+"""Record sets up to this size are copied into the previous part, because a separate part costs more to send."""
 
 COMPACT_SIZES: Final = SINGLE_BYTES[1:]
-"""What stands in flexible versions before a string, bytes or an array of less than 127, by the length."""
+"""The compact length prefixes for lengths below 127, indexed by length."""
 
 _RESERVED: Final = ("message", "parts", "out", "len")
 
 
 def write_encoder(message: type[Message], version: int) -> tuple[str, dict[str, object]]:
-    """The source of `encode(message) -> parts`, and the globals it needs."""
+    """Return the source of `encode(message) -> parts` and the globals that it needs."""
     writer = _EncoderWriter(message, version)
     writer.write(message)
     return writer.source, writer.namespace
 
 
 def encode_compact_size(size: int) -> bytes:
-    """What stands before compact bytes, or an array, of that length."""
+    """Encode the length prefix of compact bytes or a compact array."""
     return encode_uvarint(size + 1)
 
 
 def encode_string_size(size: int) -> bytes:
-    """What stands before a compact string of that length.
+    """Encode the length prefix of a compact string.
 
     Raises:
         EncodeError: the string is longer than the protocol allows.
@@ -59,7 +58,7 @@ def encode_string_size(size: int) -> bytes:
 
 
 def encode_tagged_section(fields: tuple[bytes, ...]) -> bytes:
-    """A section of tagged fields, of which each comes as its tag, its size and its content."""
+    """Encode a tagged-field section. `fields` holds three items per field: tag, size and content."""
     return b"".join((SINGLE_BYTES[len(fields) // 3], *fields))
 
 
@@ -68,7 +67,7 @@ class _EncoderWriter(SourceWriter):
         super().__init__(message, version, reserved=_RESERVED)
         self._parts = "parts"
         self._has_parts = False
-        # Expressions of bytes that wait to be put into the parts, and values that wait to be packed into one of those.
+        # `_pieces` holds bytes expressions not yet added to the parts. `_run` holds values not yet packed into a piece.
         self._pieces: list[str] = []
         self._run: list[tuple[str, str | None]] = []
         self.constant("_EncodeError", EncodeError)
@@ -90,7 +89,7 @@ class _EncoderWriter(SourceWriter):
             with self.block("except _StructError as error:"):
                 self._raise(" has a number that is out of range", cause="error")
             with self.block("except UnicodeEncodeError as error:"):
-                self._raise(" has a text that is not Unicode", cause="error")
+                self._raise(" has a string that is not valid Unicode", cause="error")
 
     def _return_parts(self, *, has_records: bool) -> None:
         if has_records:
@@ -109,7 +108,7 @@ class _EncoderWriter(SourceWriter):
     # --- structures -------------------------------------------------------------------------------------------
 
     def _structure(self, structure: type[Structure], owner: str, path: str) -> None:
-        """Put all fields of the structure that the variable `owner` holds."""
+        """Emit code that encodes all fields of the structure in the variable `owner`."""
         tagged = []
         for field in fields_of(structure):
             if self.version not in field.versions:
@@ -245,7 +244,7 @@ class _EncoderWriter(SourceWriter):
             self._flush()
 
     def _size_piece(self, content: str, code: str, *, is_string: bool) -> str:
-        """The expression of a length or count, of what the variable `content` holds."""
+        """Return the expression for the length prefix of the variable `content`."""
         if not self.is_flexible:
             return f"{self._packer(code)}(len({content}))"
         size = self.variable("size")
@@ -258,7 +257,7 @@ class _EncoderWriter(SourceWriter):
 
     @contextmanager
     def _unless_null(self, value: str, null: bytes, *, is_nullable: bool) -> Iterator[None]:
-        """What is put inside is put only where `value` is not null."""
+        """Emit code that encodes null if `value` is None, and otherwise runs the enclosed code."""
         if not is_nullable:
             yield
             return
@@ -281,7 +280,7 @@ class _EncoderWriter(SourceWriter):
         self._pieces.append(expression)
 
     def _pack_run(self) -> None:
-        """Make one piece of the values that wait to be packed."""
+        """Turn the queued fixed-size values into one piece."""
         run, self._run = self._run, []
         if run:
             codes = "".join(code for code, _ in run)
@@ -289,7 +288,7 @@ class _EncoderWriter(SourceWriter):
             self._pieces.append(f"{self._packer(codes)}({values})" if values else repr(bytes(len(codes))))
 
     def _flush(self) -> None:
-        """Put all pieces that wait into the parts, which begin to be with the first call: it precedes every block."""
+        """Emit code that adds the queued pieces to the parts. The first call creates the list, outside any branch."""
         self._pack_run()
         pieces, self._pieces = self._pieces, []
         if self._parts == "parts" and not self._has_parts:
@@ -311,5 +310,5 @@ class _EncoderWriter(SourceWriter):
 
 @cache
 def _packer(codes: str) -> Callable[..., bytes]:
-    """Packs values of these types behind each other."""
+    """Return a function that packs consecutive values of these `struct` types."""
     return struct.Struct(">" + codes).pack

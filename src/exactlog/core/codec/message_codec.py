@@ -1,10 +1,10 @@
-"""Messages to bytes and back: one function for each message and version, compiled when it is first needed.
+"""Encodes and decodes messages, with one function per message and version that is compiled on first use.
 
     encode(EndTxnRequest(transactional_id="payments"), version=3)       -> [b"..."]
     decode(EndTxnRequest, version=3, buffer=frame, offset=body_offset)  -> EndTxnRequest(...)
 
-`encoder` and `decoder` give the compiled function itself, for callers that use it many times; the decoder also tells
-where the message ends. What stands behind the message is left alone, as Kafka does.
+`encoder` and `decoder` return the compiled function for callers that use it repeatedly. The compiled decoder also
+returns the end offset of the message. As in Kafka, trailing bytes are ignored.
 """
 
 from collections.abc import Callable
@@ -23,41 +23,41 @@ _encoders: dict[tuple[type[Message], int], Callable[[Any], list[Buffer]]] = {}
 
 
 def decode(message: type[M], version: int, buffer: Buffer, offset: int = 0) -> M:
-    """The message of that version that begins at `offset`.
+    """Decode the message that starts at `offset`.
 
-    Records are slices of `buffer`; everything else is a copy.
+    Record fields are slices of `buffer`. All other values are copies.
 
     Raises:
-        DecodeError: the bytes are not such a message, or there is no such version.
+        DecodeError: the bytes are malformed, or the version does not exist.
     """
     return decoder(message, version)(buffer, offset)[0]
 
 
 def encode(message: Message, version: int) -> list[Buffer]:
-    """The bytes of a message, as parts to be sent behind each other; the first one is `bytes`, which may be empty.
+    """Encode a message as parts to send in order. The first part is `bytes` and may be empty.
 
-    The list is the caller's. Large records are passed on without a copy.
+    The caller owns the list. Large record sets are not copied.
 
     Raises:
-        EncodeError: that version cannot carry the message, or there is no such version.
+        EncodeError: the version cannot represent the message, or does not exist.
     """
     return encoder(type(message), version)(message)
 
 
 def encode_bytes(message: Message, version: int) -> bytes:
-    """The bytes of a message in one piece.
+    """Encode a message as one byte string.
 
     Raises:
-        EncodeError: that version cannot carry the message, or there is no such version.
+        EncodeError: the version cannot represent the message, or does not exist.
     """
     return b"".join(encode(message, version))
 
 
 def decoder(message: type[M], version: int) -> Callable[[Buffer, int], tuple[M, int]]:
-    """The function that decodes that version: `(buffer, offset)` to the message and the offset behind it.
+    """Return the compiled decoder, which maps `(buffer, offset)` to the message and its end offset.
 
     Raises:
-        DecodeError: there is no such version. (The function itself raises it for malformed bytes.)
+        DecodeError: the version does not exist. The returned function raises it for malformed bytes.
     """
     try:
         return _decoders[message, version, False]
@@ -66,10 +66,10 @@ def decoder(message: type[M], version: int) -> Callable[[Buffer, int], tuple[M, 
 
 
 def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
-    """The function that encodes that version: a message to its parts.
+    """Return the compiled encoder, which maps a message to its parts.
 
     Raises:
-        EncodeError: there is no such version. (The function itself raises it for what the version cannot carry.)
+        EncodeError: the version does not exist. The returned function raises it for a message that it cannot encode.
     """
     try:
         return _encoders[message, version]
@@ -79,7 +79,7 @@ def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
 
 def _compile_decoder(message: type[M], version: int, *, from_view: bool) -> Callable[[Buffer, int], tuple[M, int]]:
     if version not in versions_of(message):
-        raise DecodeError(f"{message.__name__} has no version {version}, but {message.versions}")
+        raise DecodeError(f"{message.__name__} has no version {version}; its versions are {message.versions}")
     source, namespace = write_decoder(message, version, from_view=from_view)
 
     def decode_view(view: memoryview, offset: int) -> tuple[M, int]:
@@ -96,7 +96,7 @@ def _compile_decoder(message: type[M], version: int, *, from_view: bool) -> Call
 
 def _compile_encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
     if version not in versions_of(message):
-        raise EncodeError(f"{message.__name__} has no version {version}, but {message.versions}")
+        raise EncodeError(f"{message.__name__} has no version {version}; its versions are {message.versions}")
     source, namespace = write_encoder(message, version)
     compiled: Callable[[M], list[Buffer]] = _function(source, namespace, f"{message.__name__} v{version}", "encode")
     _encoders[message, version] = compiled
@@ -104,6 +104,6 @@ def _compile_encoder(message: type[M], version: int) -> Callable[[M], list[Buffe
 
 
 def _function(source: str, namespace: dict[str, Any], subject: str, name: str) -> Callable[..., Any]:
-    exec(compile(source, f"<{name} {subject}>", "exec"), namespace)  # noqa: S102  the text is our own, made from declarations
+    exec(compile(source, f"<{name} {subject}>", "exec"), namespace)  # noqa: S102  generated from our own declarations
     function: Callable[..., Any] = namespace[name]
     return function

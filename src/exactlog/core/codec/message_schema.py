@@ -1,4 +1,4 @@
-"""How a message of the Kafka protocol is declared: once, as a class whose fields say in which versions they exist.
+"""Declarations of Kafka protocol messages. One class covers all versions, and each field lists its own.
 
     class EndTxnResponse(Message):
         api_key = 26
@@ -10,10 +10,10 @@
         producer_id: Annotated[Int64, Field("5+", ignorable=True)] = -1
         producer_epoch: Annotated[Int16, Field("5+", ignorable=True)] = -1
 
-The order of the fields is their order on the wire, and the default of a field is the protocol's. Arrays are tuples
-(`tuple[Int32, ...]`), structures are classes of their own (`Structure`), `... | None` may be null.
+Fields are declared in wire order and with the protocol's defaults. Arrays are tuples (`tuple[Int32, ...]`), nested
+structures subclass `Structure`, and `... | None` marks a nullable field.
 
-Here the declarations are read. `message_codec` turns them into functions.
+This module parses the declarations. `message_codec` compiles them into functions.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ _PLAIN = Field()
 
 
 class _StructureMeta(msgspec.StructMeta):
-    """Makes every structure frozen and keyword-only, and spares it the garbage collector.
+    """Makes every structure frozen, keyword-only and untracked by the garbage collector.
 
-    A structure holds numbers, texts, buffers and tuples of structures: it cannot be part of a cycle.
+    A structure holds only numbers, strings, buffers and tuples of structures, so it cannot be part of a cycle.
     """
 
     def __new__(  # noqa: PYI034  Self cannot be used in a metaclass
@@ -87,17 +87,17 @@ WireType: TypeAlias = Fixed | Sized | ArrayOf | StructureOf
 
 
 class FieldSchema(msgspec.Struct, frozen=True):
-    """One field of a structure, its annotation read.
+    """The parsed declaration of one field.
 
     Attributes:
-        name: of the attribute: Kafka's name in snake case.
-        type: on the wire.
-        versions: that have the field.
-        nullable: versions, among those, in which it may be null.
-        tag: its number where it is a tagged field.
-        tagged: versions, among those, in which it is one.
-        ignorable: whether a value may be dropped silently where the field is lacking.
-        default: the value where the field is lacking or, tagged, not sent.
+        name: Kafka's field name in snake case.
+        type: the wire type.
+        versions: the versions that have the field.
+        nullable: the versions in which it may be null.
+        tag: its tag number, if it is a tagged field.
+        tagged: the versions in which it is a tagged field.
+        ignorable: whether its value may be dropped silently in a version without the field.
+        default: its value if the version lacks the field or the tag is absent.
     """
 
     name: str
@@ -112,7 +112,7 @@ class FieldSchema(msgspec.Struct, frozen=True):
 
 @cache
 def fields_of(structure: type[Structure]) -> tuple[FieldSchema, ...]:
-    """The fields of a structure, in the order of the wire."""
+    """Return the fields of a structure in wire order."""
     hints = get_type_hints(structure, include_extras=True)
     return tuple(
         _read_field(structure, field.name, hints[field.name], field.default)
@@ -121,17 +121,17 @@ def fields_of(structure: type[Structure]) -> tuple[FieldSchema, ...]:
 
 
 def versions_of(message: type[Message]) -> Versions:
-    """The versions of a message that are declared."""
+    """Return the declared versions of a message."""
     return parse_versions(message.versions)
 
 
 def is_flexible(message: type[Message], version: int) -> bool:
-    """Whether that version has compact types and tagged fields."""
+    """Return whether the version uses compact types and tagged fields."""
     return version in parse_versions(message.flexible)
 
 
 def holds_records(structure: type[Structure]) -> bool:
-    """Whether a structure, or one inside it, has a field of records."""
+    """Return whether the structure, or a nested one, has a records field."""
     return any(_is_records(field.type) for field in fields_of(structure))
 
 
@@ -165,7 +165,7 @@ def _read_field(structure: type[Structure], name: str, hint: object, default: ob
 
 
 def _split_annotation(hint: object) -> tuple[Any, Fixed | Sized | None, Field]:
-    """What stands inside an annotation, the type of the protocol it names, and its `Field`."""
+    """Split an annotation into its Python type, its wire type and its `Field`."""
     inner, *marks = get_args(hint) if get_origin(hint) is Annotated else (hint,)
     wire_type = next((mark for mark in marks if isinstance(mark, Fixed | Sized)), None)
     field = next((mark for mark in marks if isinstance(mark, Field)), _PLAIN)
@@ -173,7 +173,7 @@ def _split_annotation(hint: object) -> tuple[Any, Fixed | Sized | None, Field]:
 
 
 def _read_type(hint: object, where: str) -> tuple[WireType, bool]:
-    """The wire type of an annotation, and whether it may be null."""
+    """Return the wire type of an annotation, and whether it is nullable."""
     inner, wire_type, _ = _split_annotation(hint)
     if wire_type is not None:
         return wire_type, False
@@ -185,7 +185,7 @@ def _read_type(hint: object, where: str) -> tuple[WireType, bool]:
         case origin, (first, second) if origin in {Union, UnionType} and second is NoneType:
             return _read_type(first, where)[0], True
         case _:
-            raise InvariantError(f"{where} has no type of the protocol: {hint}")
+            raise InvariantError(f"{where} does not have a wire type: {hint}")
 
 
 def _read_nullable(field: Field, versions: Versions, *, is_optional: bool, where: str) -> Versions:

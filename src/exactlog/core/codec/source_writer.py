@@ -1,4 +1,4 @@
-"""Writes the source text of a function: lines, blocks, and names that do not clash."""
+"""A helper for generating a function's source: lines, indented blocks and unique names."""
 
 import struct
 from collections.abc import Iterator
@@ -14,18 +14,18 @@ _INDENT = "    "
 
 @lru_cache(maxsize=ARRAY_LAYOUTS_CACHED_MAX)
 def array_layout(code: str, count: int) -> struct.Struct:
-    """How `count` numbers of one type lie behind each other. The functions that are written call it."""
+    """Return the layout of `count` consecutive numbers of one type. Generated code calls this."""
     return struct.Struct(f">{count}{code}")
 
 
 class SourceWriter:
-    """A function being written, for one version of one message.
+    """Builds the source of one function for one version of a message.
 
     Attributes:
-        subject: what its errors are about: `ProduceRequest v9`.
-        version: of the message.
-        is_flexible: whether that version has compact types and tagged fields.
-        namespace: what the function refers to by a global name.
+        subject: the name used in error messages, such as `ProduceRequest v9`.
+        version: the message version.
+        is_flexible: whether the version uses compact types and tagged fields.
+        namespace: the globals of the generated function.
     """
 
     def __init__(self, message: type[Message], version: int, *, reserved: tuple[str, ...]) -> None:
@@ -38,25 +38,25 @@ class SourceWriter:
         self._taken = set(reserved)
 
     def is_tagged(self, field: FieldSchema) -> bool:
-        """Whether a field is a tagged one in that version."""
+        """Return whether the field is tagged in this version."""
         if self.version in field.tagged and not self.is_flexible:
             raise InvariantError(f"{self.subject}: {field.name} is tagged in a version that is not flexible")
         return self.version in field.tagged
 
     def line(self, text: str) -> None:
-        """Add one line at the present depth."""
+        """Add a line at the current indentation."""
         self._lines.append(_INDENT * self._depth + text)
 
     @contextmanager
     def block(self, header: str) -> Iterator[None]:
-        """Add a line that opens a block, and put what follows inside it."""
+        """Add a block header and indent the enclosed lines."""
         self.line(header)
         self._depth += 1
         yield
         self._depth -= 1
 
     def variable(self, wish: str) -> str:
-        """A name nobody has yet: the one wished for, or that with a number."""
+        """Reserve a unique variable name, adding a numeric suffix if necessary."""
         name, number = wish, 1
         while name in self._taken:
             number += 1
@@ -65,7 +65,7 @@ class SourceWriter:
         return name
 
     def constant(self, wish: str, value: object) -> str:
-        """Make `value` known to the function by a name, which begins with a capital or an underscore."""
+        """Add `value` to the function's globals and return its name, which must start with a capital or underscore."""
         name, number = wish, 1
         while self.namespace.get(name, value) is not value:
             number += 1
@@ -75,5 +75,5 @@ class SourceWriter:
 
     @property
     def source(self) -> str:
-        """All lines so far."""
+        """The source generated so far."""
         return "\n".join(self._lines) + "\n"

@@ -1,6 +1,7 @@
-"""Unsigned varints, as flexible versions write lengths, counts and tags (KIP-482).
+"""Unsigned varints, which flexible versions use for lengths, counts and tags (KIP-482).
 
-Seven bits a byte, the low ones first; the top bit says that more follows. At most five bytes and 32 bits.
+Each byte holds seven bits, least significant first, and its top bit is set if more bytes follow. A varint has at most
+five bytes and 32 bits.
 """
 
 from typing import Final
@@ -10,11 +11,11 @@ from exactlog.core.model.errors import DecodeError
 
 UVARINT_MAX: Final = 2**32 - 1
 SINGLE_BYTES: Final = tuple(bytes((value,)) for value in range(0x80))
-"""The varints of one byte, by value."""
+"""The one-byte varints, indexed by value."""
 
 
 def encode_uvarint(value: int) -> bytes:
-    """The varint of a value that is not negative; those of the protocol are at most 2^32 - 1."""
+    """Encode a non-negative value. The protocol uses values up to 2^32 - 1."""
     if value < 0x80:
         return SINGLE_BYTES[value]
     encoded = bytearray()
@@ -26,27 +27,27 @@ def encode_uvarint(value: int) -> bytes:
 
 
 def decode_uvarint(buffer: Buffer, offset: int) -> tuple[int, int]:
-    """The varint at `offset`, and the offset behind it.
+    """Return the varint at `offset` and the offset after it.
 
     Raises:
-        DecodeError: it is cut short, or longer than 32 bits.
+        DecodeError: the varint is truncated or longer than 32 bits.
     """
     try:
         return _read_uvarint(buffer, offset)
     except IndexError as error:
-        raise DecodeError("A varint is cut short") from error
+        raise DecodeError("A varint is truncated") from error
     except OverflowError as error:
         raise DecodeError("A varint is longer than 32 bits") from error
 
 
 def continue_uvarint(buffer: Buffer, offset: int, first: int) -> tuple[int, int]:
-    """The varint whose first byte, one of 0x80 and more, has been read, and the offset behind it.
+    """Finish decoding a varint whose first byte (0x80 or more) was already read. Return it and the next offset.
 
-    The decoders turn its errors into words of their own, which name the message.
+    The generated decoders convert these errors to a `DecodeError` that names the message.
 
     Raises:
-        IndexError: it is cut short.
-        OverflowError: it is longer than 32 bits.
+        IndexError: the varint is truncated.
+        OverflowError: the varint is longer than 32 bits.
     """
     value = first & 0x7F
     for shift in (7, 14, 21, 28):
@@ -61,11 +62,11 @@ def continue_uvarint(buffer: Buffer, offset: int, first: int) -> tuple[int, int]
 
 
 def skip_tagged_fields(buffer: Buffer, offset: int, count: int) -> int:
-    """The offset behind a section of tagged fields, none of which is known; `count` is its first byte, already read.
+    """Skip a tagged-field section and return the offset after it. `count` is its first byte, already read.
 
     Raises:
-        IndexError: it is cut short.
-        OverflowError: it has a varint longer than 32 bits.
+        IndexError: the section is truncated.
+        OverflowError: the section has a varint longer than 32 bits.
     """
     if count >= 0x80:
         count, offset = continue_uvarint(buffer, offset, count)

@@ -27,15 +27,15 @@ from uuid import UUID
 
 from msgspec import Struct
 
-API_VERSION_MAX: Final = 32_767  # versions travel as int16
-STRING_BYTES_MAX: Final = 32_767  # Kafka's bound, in compact strings too
+API_VERSION_MAX: Final = 32_767  # versions are sent as int16
+STRING_BYTES_MAX: Final = 32_767  # Kafka's limit, which also applies to compact strings
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
-"""Bytes to read from or to send; a memoryview must be one of bytes, in one piece."""
+"""Bytes to decode or send. A memoryview must be contiguous and have one-byte items."""
 
 
 class Versions(Struct, frozen=True):
-    """A range of versions, both ends inclusive; empty when the lowest is above the highest."""
+    """An inclusive range of versions. It is empty if `lowest` is above `highest`."""
 
     lowest: int
     highest: int
@@ -44,7 +44,7 @@ class Versions(Struct, frozen=True):
         return self.lowest <= version <= self.highest
 
     def within(self, other: Versions) -> Versions:
-        """The versions that are in both ranges."""
+        """Return the intersection of the two ranges."""
         return Versions(max(self.lowest, other.lowest), min(self.highest, other.highest))
 
 
@@ -52,7 +52,7 @@ NO_VERSIONS: Final = Versions(0, -1)
 
 
 def parse_versions(text: str) -> Versions:
-    """The range written as Kafka writes it: `"3"`, `"0-5"`, `"3+"` or `"none"`."""
+    """Parse a range in Kafka's notation: `"3"`, `"0-5"`, `"3+"` or `"none"`."""
     if text == "none":
         return NO_VERSIONS
     if text.endswith("+"):
@@ -62,11 +62,11 @@ def parse_versions(text: str) -> Versions:
 
 
 class Fixed(Struct, frozen=True):
-    """A type that always takes the same number of bytes.
+    """A fixed-size wire type.
 
     Attributes:
-        name: Kafka's name of the type.
-        code: how the `struct` module writes it.
+        name: Kafka's name for the type.
+        code: its format code in the `struct` module.
     """
 
     name: str
@@ -74,26 +74,26 @@ class Fixed(Struct, frozen=True):
 
     @property
     def size(self) -> int:
-        """The bytes it takes."""
+        """The encoded size in bytes."""
         return calcsize(">" + self.code)
 
 
 class Sized(Struct, frozen=True):
-    """A type written as its length in bytes, then the bytes: `string`, `bytes` or `records`."""
+    """A length-prefixed wire type: `string`, `bytes` or `records`."""
 
     name: str
 
 
 class Field(Struct, frozen=True):
-    """What one field of a message adds to its type; a field without one is there in all versions, and plain.
+    """The options of a message field. A field without options exists in all versions and is not tagged.
 
     Attributes:
-        versions: the versions of the message that have the field.
-        nullable: the versions in which a field typed `... | None` may be null; all of its versions when left out.
-        tag: the number of a tagged field.
-        tagged: the versions in which it is a tagged field; all of its versions when left out.
-        ignorable: whether a value is left out silently in a version that lacks the field. Where it is not, only the
-            default can be encoded there.
+        versions: the versions that have the field.
+        nullable: the versions in which a `... | None` field may be null. The default is all of its versions.
+        tag: the tag number of a tagged field.
+        tagged: the versions in which the field is tagged. The default is all of its versions.
+        ignorable: whether the value is dropped silently in a version without the field. If false, such a version
+            can only encode the default value.
     """
 
     versions: str = "0+"

@@ -1,14 +1,14 @@
-"""Signed variable-length integers, as records write their lengths and deltas (protocol guide, KIP-98).
+"""Signed variable-length integers, which records use for lengths and deltas (protocol guide, KIP-98).
 
     varint    int32    lengths, offset deltas
     varlong   int64    timestamp deltas
 
-Zigzag interleaves the signs (0, -1, 1, -2 become 0, 1, 2, 3), so that small negative numbers stay short; the result is
-written seven bits a byte, the low ones first, with the top bit set where more follows.
+Zigzag encoding maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers stay short. The result is written as an
+unsigned varint.
 
-Decoders take a buffer and a position and return the value with the position behind it. Where the buffer ends too early
-they let ``IndexError`` out: a reader of many fields pays for one ``try`` only, and says what was cut short. One and two
-bytes, which is what records are made of, take a short cut; the encoders have those of small numbers in a table.
+Decoders return the value and the position after it. They raise ``IndexError`` on truncated input, so that a caller that
+reads many fields needs only one ``try`` and can report what was truncated. One- and two-byte values, the common case,
+have a fast path. Encoders look small values up in a table.
 """
 
 from collections.abc import Callable
@@ -17,16 +17,16 @@ from typing import Final
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
 
-_NULL: Final = -1  # where a length stands
+_NULL: Final = -1  # the length of a null value
 _KNOWN_END: Final = 1_024
 
 
 def decode_varint(buffer: Buffer, position: int = 0) -> tuple[int, int]:
-    """Return an int32 and the position behind it.
+    """Return an int32 and the position after it.
 
     Raises:
-        DecodeError: it is longer than 32 bits.
-        IndexError: it is cut short.
+        DecodeError: the value is longer than 32 bits.
+        IndexError: the value is truncated.
     """
     raw = buffer[position]
     if raw < 0x80:
@@ -39,11 +39,11 @@ def decode_varint(buffer: Buffer, position: int = 0) -> tuple[int, int]:
 
 
 def decode_varlong(buffer: Buffer, position: int = 0) -> tuple[int, int]:
-    """Return an int64 and the position behind it.
+    """Return an int64 and the position after it.
 
     Raises:
-        DecodeError: it is longer than 64 bits.
-        IndexError: it is cut short.
+        DecodeError: the value is longer than 64 bits.
+        IndexError: the value is truncated.
     """
     raw = buffer[position]
     if raw < 0x80:
@@ -81,7 +81,7 @@ def _decode(buffer: Buffer, position: int, *, bits: int) -> tuple[int, int]:
 
 
 class _Encoded(dict[int, bytes]):
-    """What small numbers are encoded to; others are encoded when they are asked for."""
+    """Precomputed encodings of small numbers. Other numbers are encoded on lookup."""
 
     def __init__(self, *, bits: int) -> None:
         super().__init__((value, _encode(value, bits=bits)) for value in (_NULL, *range(_KNOWN_END)))
@@ -92,7 +92,7 @@ class _Encoded(dict[int, bytes]):
 
 
 encode_varint: Final[Callable[[int], bytes]] = _Encoded(bits=32).__getitem__
-"""Encode an int32; ``ValueError`` if it is not one."""
+"""Encode an int32. Raises ``ValueError`` if the value is out of range."""
 
 encode_varlong: Final[Callable[[int], bytes]] = _Encoded(bits=64).__getitem__
-"""Encode an int64; ``ValueError`` if it is not one."""
+"""Encode an int64. Raises ``ValueError`` if the value is out of range."""

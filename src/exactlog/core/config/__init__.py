@@ -1,1 +1,1 @@
-"""Configuration as definitions: every key with its type, default, valid values and meaning. No file is read here."""
+"""Configuration keys with their types, defaults, valid values and descriptions. This package reads no files."""

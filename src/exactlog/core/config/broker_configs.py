@@ -1,4 +1,4 @@
-"""The configuration a broker runs with: typed, validated and described."""
+"""Validation and description of the broker's configuration."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -31,10 +31,10 @@ _KEYS_BY_NAME: Final = index_config_keys(BROKER_CONFIG_KEYS)
 
 
 class BrokerConfig(Struct, frozen=True, kw_only=True):
-    """What a broker runs with; one attribute a key, see `docs/configuration.md` for their meaning.
+    """The broker's configuration, with one attribute per key. See `docs/configuration.md`.
 
     Attributes:
-        data_dir: the data directory; None: everything in memory.
+        data_dir: the data directory, or None to keep everything in memory.
     """
 
     node_id: int = 1
@@ -86,12 +86,12 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
 
     @property
     def advertised_address(self) -> tuple[str, int] | None:
-        """The host and port clients are told; None: the ones listened at."""
+        """The host and port advertised to clients, or None to advertise the listening address."""
         return parse_host_port(self.advertised)
 
     @property
     def topic_defaults(self) -> TopicConfig:
-        """What a topic runs with that has nothing set on it."""
+        """The configuration of a topic that has no overrides."""
         return replace(
             KAFKA_TOPIC_DEFAULTS,
             max_message_bytes=self.message_max_bytes,
@@ -103,7 +103,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
 
 
 def parse_host_port(text: str) -> tuple[str, int] | None:
-    """Host and port of `HOST:PORT` or `[IPV6]:PORT`, or None if `text` is neither."""
+    """Parse `HOST:PORT` or `[IPV6]:PORT`. Return None if `text` has neither form."""
     host, _, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -114,19 +114,19 @@ def parse_host_port(text: str) -> tuple[str, int] | None:
 
 
 class UnknownConfig(Struct, frozen=True):
-    """A name that is no key of a broker; `hint` names the nearest one."""
+    """A name that is not a broker configuration key. `hint` says what to use instead, if anything."""
 
     name: str
     hint: str
 
 
 def find_broker_config_key(name: str) -> ConfigKey | UnknownConfig:
-    """The key that goes by `name`."""
+    """Look up a key by its name or an alias."""
     return _KEYS_BY_NAME.get(name) or UnknownConfig(name, nearest_name_hint(name, _KEYS_BY_NAME))
 
 
 def validate_broker_config(texts: Mapping[str, str]) -> BrokerConfig | InvalidConfig:
-    """The configuration with `texts` set, by the keys' own names, and defaults for the rest, or why it is refused."""
+    """Build a configuration from `texts` and the defaults, or return why it is invalid. Aliases must be resolved."""
     values: dict[str, ConfigValue] = {key.attribute: key.default for key in BROKER_CONFIG_KEYS}
     for name, text in texts.items():
         parsed = parse_config_value(_KEYS_BY_NAME[name], text)
@@ -139,12 +139,12 @@ def validate_broker_config(texts: Mapping[str, str]) -> BrokerConfig | InvalidCo
 
 
 class LayeredBrokerConfig(Struct, frozen=True, kw_only=True):
-    """What a broker was started with, and what clients have set over it since (KIP-226).
+    """The startup configuration and the dynamic overrides that clients have set (KIP-226).
 
     Attributes:
-        started_with: from flags, the environment and the file.
-        cluster: what was set for every broker of the cluster, by the keys' own names, as given.
-        node: what was set for this broker alone; it hides the rest.
+        started_with: the configuration from flags, the environment and the file.
+        cluster: cluster-wide overrides as unparsed text, by canonical key name.
+        node: overrides for this broker. They take precedence over the other two.
     """
 
     started_with: BrokerConfig
@@ -152,7 +152,7 @@ class LayeredBrokerConfig(Struct, frozen=True, kw_only=True):
     node: Mapping[str, str] = {}
 
     def in_force(self) -> BrokerConfig | InvalidConfig:
-        """What the broker runs with, or why it cannot."""
+        """Return the effective configuration, or the reason why it is invalid."""
         values: dict[str, ConfigValue] = {}
         for name, text in {**self.cluster, **self.node}.items():
             key = find_broker_config_key(name)
@@ -167,12 +167,12 @@ class LayeredBrokerConfig(Struct, frozen=True, kw_only=True):
 
 
 def describe_broker_config(layers: LayeredBrokerConfig) -> tuple[ConfigEntry, ...]:
-    """The rows of a DescribeConfigs answer for the broker: read-only but those that can be changed while it runs."""
+    """Return the DescribeConfigs entries of this broker. Only dynamic keys are writable."""
     return tuple(_describe(key, layers) for key in BROKER_CONFIG_KEYS)
 
 
 def describe_cluster_config(layers: LayeredBrokerConfig) -> tuple[ConfigEntry, ...]:
-    """The rows of a DescribeConfigs answer for all brokers of the cluster: what was set for them, and nothing else."""
+    """Return the DescribeConfigs entries of the cluster default, which are only its dynamic overrides."""
     entries = []
     for key in BROKER_CONFIG_KEYS:
         if key.name in layers.cluster:
@@ -186,7 +186,7 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
         return InvalidConfig(
             f"Invalid value {config.advertised} for configuration advertised: Not of the form HOST:PORT",
             ("advertised",),
-            "Write for example localhost:9092",
+            "Use a value such as localhost:9092",
         )
     if config.min_timeout_ms > config.transaction_max_timeout_ms:
         return InvalidConfig(

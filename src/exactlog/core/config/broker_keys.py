@@ -1,7 +1,7 @@
-"""The configuration keys of a broker.
+"""The broker's configuration keys.
 
-Keys keep Kafka's property names where Kafka has one; a key that gives topics their default is named as the topic's key
-and also answers to Kafka's `log.` name. The keys with underscores are those of the check for timed-out transactions.
+A key has Kafka's property name if Kafka has one. A key that supplies a topic default is named after the topic key and
+has Kafka's `log.` name as an alias. The keys with underscores configure transaction timeouts.
 """
 
 from typing import Final
@@ -14,20 +14,20 @@ TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000
 PORT_MAX: Final = 65_535
 
 BROKER_CONFIG_KEYS: Final = (
-    # --- where it is ------------------------------------------------------------------------------------------
+    # --- identity and location ---
     ConfigKey(
         name="node.id",
         type=ConfigType.INT,
         default=1,
         valid=Between(0),
-        documentation="The number of this broker. A data directory keeps the one it was created with.",
+        documentation="The broker id. A data directory keeps the id that it was created with.",
         acts=True,
     ),
     ConfigKey(
         name="host",
         type=ConfigType.STRING,
         default="127.0.0.1",
-        documentation="The address to listen at.",
+        documentation="The address to listen on.",
         acts=True,
     ),
     ConfigKey(
@@ -35,28 +35,28 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=9092,
         valid=Between(0, PORT_MAX),
-        documentation="The port to listen at; 0 takes a free one.",
+        documentation="The port to listen on. 0 picks a free port.",
         acts=True,
     ),
     ConfigKey(
         name="advertised",
         type=ConfigType.STRING,
         default="",
-        documentation="HOST:PORT that clients are told to connect to; empty: the address listened at.",
+        documentation="The HOST:PORT that clients should connect to. If empty, the listening address.",
         acts=True,
     ),
     ConfigKey(
         name="data.dir",
         type=ConfigType.STRING,
         default="exactlog-data",
-        documentation="The directory that holds everything; created when missing.",
+        documentation="The data directory. It is created if missing.",
         acts=True,
     ),
     ConfigKey(
         name="in.memory",
         type=ConfigType.BOOLEAN,
         default=False,
-        documentation="Keep everything in memory and nothing on disk; data.dir is not used then.",
+        documentation="Keep all data in memory and ignore data.dir.",
         acts=True,
     ),
     # --- durability -------------------------------------------------------------------------------------------
@@ -65,8 +65,8 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="commit",
         valid=OneOf(("commit", "interval", "none")),
-        documentation="`commit`: nothing is answered before it is synced to disk. `interval`: synced every "
-        "flush.interval.ms. `none`: the operating system decides, as in Kafka.",
+        documentation="When to fsync. `commit`: before acknowledging a write. `interval`: every flush.interval.ms. "
+        "`none`: left to the operating system, as in Kafka.",
         acts=True,
     ),
     ConfigKey(
@@ -74,7 +74,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=1_000,
         valid=Between(1),
-        documentation="How often to sync to disk in flush mode `interval`.",
+        documentation="The time between fsyncs in flush mode `interval`.",
         acts=True,
     ),
     ConfigKey(
@@ -82,9 +82,9 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="journal",
         valid=OneOf(("files", "journal")),
-        documentation="How a group of appends becomes durable in flush mode `commit`: `journal`: through one commit "
-        "journal, which costs one sync for all partitions together, and delta versions follow within 100 ms. `files`: "
-        "by the partitions' own files, several syncs for each of them, and every group is a version at once.",
+        documentation="How a group commit becomes durable in flush mode `commit`. `journal`: one fsync of a shared "
+        "commit journal; delta versions follow within 100 ms. `files`: several fsyncs per partition; the version is "
+        "published immediately.",
         acts=True,
     ),
     # --- topics -----------------------------------------------------------------------------------------------
@@ -93,14 +93,14 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1,
         valid=Between(1, limits.PARTITIONS_PER_TOPIC_MAX),
-        documentation="How many partitions a topic gets when its creator does not say.",
+        documentation="The default number of partitions of a new topic.",
         acts=True,
     ),
     ConfigKey(
         name="auto.create.topics.enable",
         type=ConfigType.BOOLEAN,
         default=True,
-        documentation="Whether naming an unknown topic creates it, where the client allows that.",
+        documentation="Create an unknown topic on first use, if the client allows it.",
         acts=True,
     ),
     ConfigKey(
@@ -108,7 +108,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.RECORD_BATCH_BYTES_MAX,
         valid=Between(0),
-        documentation="The default of topics' max.message.bytes: the largest record batch.",
+        documentation="The default max.message.bytes of topics.",
         acts=True,
         is_dynamic=True,
     ),
@@ -117,7 +117,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.SEGMENT_BYTES_MAX,
         valid=Between(SEGMENT_BYTES_LEAST),
-        documentation="The default of topics' segment.bytes: the size at which the next segment starts.",
+        documentation="The default segment.bytes of topics.",
         acts=True,
         is_dynamic=True,
         aliases=("log.segment.bytes",),
@@ -127,7 +127,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=7 * DAY_MS,
         valid=Between(-1),
-        documentation="The default of topics' retention.ms: the age at which segments are dropped; -1: never.",
+        documentation="The default retention.ms of topics.",
         acts=True,
         is_dynamic=True,
         aliases=("log.retention.ms",),
@@ -136,7 +136,7 @@ BROKER_CONFIG_KEYS: Final = (
         name="retention.bytes",
         type=ConfigType.LONG,
         default=-1,
-        documentation="The default of topics' retention.bytes: the size at which segments are dropped; -1: never.",
+        documentation="The default retention.bytes of topics.",
         acts=True,
         is_dynamic=True,
         aliases=("log.retention.bytes",),
@@ -146,7 +146,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=300_000,
         valid=Between(1),
-        documentation="How often segments are looked at for retention.",
+        documentation="The time between retention checks.",
         acts=True,
         aliases=("log.retention.check.interval.ms",),
     ),
@@ -155,7 +155,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=60_000,
         valid=Between(0),
-        documentation="The default of topics' file.delete.delay.ms: how long a removed file stays on disk.",
+        documentation="The default file.delete.delay.ms of topics.",
         acts=True,
         is_dynamic=True,
         aliases=("log.segment.delete.delay.ms",),
@@ -166,7 +166,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10,
         valid=Between(1),
-        documentation="A delta checkpoint is due at every version that this number divides.",
+        documentation="A delta checkpoint is due every this many versions.",
         acts=True,
     ),
     ConfigKey(
@@ -174,8 +174,8 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=1_000,
         valid=Between(0),
-        documentation="A due delta checkpoint is skipped while the last one is younger than this, or while the "
-        "commits since are smaller than it; 0: every due one is written.",
+        documentation="Skip a due checkpoint if the last one is newer than this, or larger than the commits since. 0 "
+        "writes every due checkpoint.",
         acts=True,
     ),
     ConfigKey(
@@ -183,7 +183,8 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1_000,
         valid=Between(1),
-        documentation="How many of the newest versions keep a file of their own; older ones are packed.",
+        documentation="The number of recent versions that keep their own commit file. Older versions are packed "
+        "together.",
         acts=True,
     ),
     # --- transactions and producers ---------------------------------------------------------------------------
@@ -191,7 +192,7 @@ BROKER_CONFIG_KEYS: Final = (
         name="transactions.enabled",
         type=ConfigType.BOOLEAN,
         default=True,
-        documentation="Whether this broker coordinates transactions; if not, clients get COORDINATOR_NOT_AVAILABLE.",
+        documentation="Run the transaction coordinator. If false, clients get COORDINATOR_NOT_AVAILABLE.",
         acts=True,
     ),
     ConfigKey(
@@ -199,7 +200,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=2,
         valid=Between(1, 2),
-        documentation="The transaction protocol that clients are offered: 2 is KIP-890's, 1 the one before.",
+        documentation="The transaction protocol offered to clients: 2 (KIP-890) or 1.",
         acts=True,
     ),
     ConfigKey(
@@ -207,7 +208,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=TRANSACTION_TIMEOUT_MS_MAX,
         valid=Between(1),
-        documentation="The longest time-out a transaction may ask for.",
+        documentation="The maximum transaction timeout.",
         acts=True,
         aliases=("max_timeout_ms",),
     ),
@@ -216,7 +217,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1_000,
         valid=Between(0),
-        documentation="The shortest time-out of a transaction; a shorter one asked for is raised to it.",
+        documentation="The minimum transaction timeout. Shorter timeouts are raised to it.",
         acts=True,
     ),
     ConfigKey(
@@ -224,7 +225,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="kafka",
         valid=OneOf(("kafka", "clamp")),
-        documentation="A time-out above the maximum is refused (`kafka`) or lowered to it (`clamp`).",
+        documentation="A timeout above the maximum is rejected (`kafka`) or lowered to it (`clamp`).",
         acts=True,
     ),
     ConfigKey(
@@ -232,21 +233,21 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10_000,
         valid=Between(1),
-        documentation="How often transactions are checked for having timed out.",
+        documentation="The time between checks for timed-out transactions.",
         acts=True,
     ),
     ConfigKey(
         name="write_abort_markers",
         type=ConfigType.BOOLEAN,
         default=True,
-        documentation="Whether a transaction that timed out is aborted with markers in its partitions.",
+        documentation="Write abort markers for a transaction that timed out.",
         acts=True,
     ),
     ConfigKey(
         name="fence_on_timeout",
         type=ConfigType.BOOLEAN,
         default=True,
-        documentation="Whether the producer of a transaction that timed out is fenced by a higher epoch.",
+        documentation="Fence the producer of a timed-out transaction by raising its epoch.",
         acts=True,
     ),
     ConfigKey(
@@ -254,7 +255,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10_000,
         valid=Between(1),
-        documentation="How many partitions one transaction may write to.",
+        documentation="The maximum number of partitions in one transaction.",
         acts=True,
     ),
     ConfigKey(
@@ -262,7 +263,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1,
         valid=Between(1),
-        documentation="The partitions of __transaction_state; fixed when it is first created.",
+        documentation="The partition count that `__transaction_state` is created with.",
         acts=True,
     ),
     ConfigKey(
@@ -270,7 +271,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=7 * DAY_MS,
         valid=Between(1),
-        documentation="How long the coordinator remembers a transactional id that is not used.",
+        documentation="How long the coordinator keeps an unused transactional id.",
         acts=True,
     ),
     ConfigKey(
@@ -278,7 +279,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=DAY_MS,
         valid=Between(1),
-        documentation="How long a partition remembers a producer that does not write.",
+        documentation="How long a partition keeps the state of an idle producer.",
         acts=True,
         is_dynamic=True,
     ),
@@ -296,7 +297,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=6_000,
         valid=Between(1),
-        documentation="The shortest session time-out a group member may ask for.",
+        documentation="The minimum session timeout of a group member.",
         acts=True,
     ),
     ConfigKey(
@@ -304,7 +305,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1_800_000,
         valid=Between(1),
-        documentation="The longest session time-out a group member may ask for.",
+        documentation="The maximum session timeout of a group member.",
         acts=True,
     ),
     ConfigKey(
@@ -312,7 +313,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.GROUP_MEMBERS_MAX,
         valid=Between(1),
-        documentation="How many members a group may have; more are refused with GROUP_MAX_SIZE_REACHED.",
+        documentation="The maximum number of members in a group. Further members get GROUP_MAX_SIZE_REACHED.",
         acts=True,
     ),
     ConfigKey(
@@ -320,7 +321,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=4_096,
         valid=Between(0),
-        documentation="The longest text that may be committed with an offset.",
+        documentation="The maximum size of the metadata committed with an offset.",
         acts=True,
     ),
     ConfigKey(
@@ -328,7 +329,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1,
         valid=Between(1),
-        documentation="The partitions of __consumer_offsets; fixed when it is first created.",
+        documentation="The partition count that `__consumer_offsets` is created with.",
         acts=True,
     ),
     ConfigKey(
@@ -336,7 +337,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10_080,
         valid=Between(1),
-        documentation="How long the offsets of an empty group are kept, in minutes.",
+        documentation="How long the offsets of an empty group are kept.",
         acts=True,
     ),
     ConfigKey(
@@ -344,7 +345,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=600_000,
         valid=Between(1),
-        documentation="How often it is looked for offsets that have been kept long enough.",
+        documentation="The time between checks for expired offsets.",
         acts=True,
     ),
     ConfigKey(
@@ -352,7 +353,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.COORDINATOR_SEGMENT_BYTES,
         valid=Between(SEGMENT_BYTES_LEAST),
-        documentation="The segment.bytes that __consumer_offsets is created with.",
+        documentation="The segment.bytes that `__consumer_offsets` is created with.",
         acts=True,
     ),
     # --- reading ----------------------------------------------------------------------------------------------
@@ -361,7 +362,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.FETCH_SESSIONS_MAX,
         valid=Between(0),
-        documentation="How many incremental fetch sessions are kept (KIP-227); who finds no place sends full requests.",
+        documentation="The maximum number of fetch sessions (KIP-227). Clients without one send full requests.",
         acts=True,
         aliases=("max.incremental.fetch.session.cache.slots",),
     ),
@@ -371,7 +372,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.CONNECTIONS_MAX,
         valid=Between(1),
-        documentation="How many clients may be connected; one more is turned away.",
+        documentation="The maximum number of connections. Further ones are closed.",
         acts=True,
     ),
     ConfigKey(
@@ -379,7 +380,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=limits.CONNECTION_IDLE_MS_MAX,
         valid=Between(1),
-        documentation="A connection without a request for this long is closed.",
+        documentation="Close a connection after this long without a request.",
         acts=True,
     ),
     ConfigKey(
@@ -387,7 +388,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.FRAME_BYTES_MAX,
         valid=Between(1),
-        documentation="The largest request; a larger one closes its connection.",
+        documentation="The maximum request size. A larger request closes its connection.",
         acts=True,
     ),
     ConfigKey(
@@ -395,7 +396,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=limits.FETCH_BYTES_IN_FLIGHT_MAX,
         valid=Between(1),
-        documentation="How many fetched bytes may wait for their readers' sockets, over all connections.",
+        documentation="The maximum size of fetched data not yet sent, across all connections.",
         acts=True,
     ),
     ConfigKey(
@@ -403,7 +404,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.OPEN_FILES_MAX,
         valid=Between(16),
-        documentation="How many segment files are kept open at once.",
+        documentation="The maximum number of open segment files.",
         acts=True,
     ),
 )

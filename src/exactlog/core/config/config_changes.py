@@ -1,6 +1,7 @@
-"""Changes that clients ask for in the configuration of a topic or a broker (AlterConfigs; KIP-339).
+"""Applies AlterConfigs and IncrementalAlterConfigs (KIP-339) changes to a topic or broker configuration.
 
-Wording and order of the refusals are those of Apache Kafka 4.4 (`ConfigAdminManager`, `ConfigurationControlManager`).
+The error messages and the order of checks follow Apache Kafka 4.4 (`ConfigAdminManager`,
+`ConfigurationControlManager`).
 """
 
 from collections import Counter
@@ -17,7 +18,7 @@ from exactlog.core.model.errors import KafkaError
 
 
 class ConfigOperation(IntEnum):
-    """What is done to one key, by its number in IncrementalAlterConfigs."""
+    """An operation in IncrementalAlterConfigs, with Kafka's numbering."""
 
     SET = 0
     DELETE = 1
@@ -26,11 +27,11 @@ class ConfigOperation(IntEnum):
 
 
 class ConfigChange(Struct, frozen=True):
-    """One change of one key.
+    """A change to one key.
 
     Attributes:
-        operation: a `ConfigOperation`, or a number that is none.
-        value: None where the client gave null.
+        operation: the number that the client sent, which may not be a valid `ConfigOperation`.
+        value: None if the client sent null.
     """
 
     name: str
@@ -39,15 +40,15 @@ class ConfigChange(Struct, frozen=True):
 
 
 def replacing(settings: Sequence[tuple[str, str | None]]) -> tuple[ConfigChange, ...]:
-    """The changes by which AlterConfigs sets keys; what it does not name is to be dropped first."""
+    """Convert AlterConfigs settings to SET changes. The caller must first drop the existing overrides."""
     return tuple(ConfigChange(name, ConfigOperation.SET, value) for name, value in settings)
 
 
 def check_changes(changes: Sequence[ConfigChange]) -> None:
-    """Refuses what can be of no key.
+    """Run the checks that do not depend on the key's definition.
 
     Raises:
-        KafkaError: INVALID_REQUEST for a key named twice, an unknown operation, a null where a value is needed.
+        KafkaError: INVALID_REQUEST for a duplicate key, an unknown operation or a missing value.
     """
     if any(count > 1 for count in Counter(change.name for change in changes).values()):
         raise KafkaError(ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
@@ -62,14 +63,14 @@ def check_changes(changes: Sequence[ConfigChange]) -> None:
 def change_topic_config(
     set_before: Mapping[str, str], changes: Sequence[ConfigChange], *, defaults: TopicConfig
 ) -> dict[str, str]:
-    """What is set on a topic after the changes; still to be validated as a whole.
+    """Return the topic's overrides after the changes. The caller must still validate them together.
 
     Args:
-        set_before: what is set on it now.
-        defaults: what the broker gives a topic: a list that is not set is appended to from there.
+        set_before: the topic's current overrides.
+        defaults: the broker's topic defaults. APPEND and SUBTRACT start from these if the list has no override.
 
     Raises:
-        KafkaError: INVALID_CONFIG for an append to something that is no list.
+        KafkaError: INVALID_CONFIG for APPEND or SUBTRACT on a key that is not a list.
     """
 
     def list_now(key: ConfigKey) -> str:
@@ -81,11 +82,10 @@ def change_topic_config(
 def change_broker_config(
     set_before: Mapping[str, str], changes: Sequence[ConfigChange], *, is_replacing: bool = False
 ) -> dict[str, str]:
-    """What is set on a broker while it runs after the changes; by the keys' own names, whichever were used.
+    """Return the broker's dynamic overrides after the changes, with aliases resolved to canonical names.
 
     Raises:
-        KafkaError: INVALID_REQUEST for a key that can only be changed by a restart, INVALID_CONFIG for one there is
-            not.
+        KafkaError: INVALID_REQUEST for a key that needs a restart, or INVALID_CONFIG for an unknown key.
     """
     fixed = []
     for change in changes:

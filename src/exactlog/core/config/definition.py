@@ -1,8 +1,8 @@
-"""What a configuration key is: a type, a default, the values that are valid, a sentence of documentation.
+"""The definition of a configuration key, and the parsing of its values.
 
-Values arrive as text (from a client, a file, the environment, the command line) and are parsed here into typed ones.
-Types and sources carry the numbers of Kafka's DescribeConfigs answer; faults are worded as Kafka words them, so that
-what people find on the web about a message still applies.
+Values arrive as text from a client, a file, the environment or the command line. Types and sources use the numbers of
+Kafka's DescribeConfigs response. Errors use Kafka's wording, so that a web search for a message finds advice that
+applies.
 """
 
 import difflib
@@ -18,7 +18,7 @@ ConfigValue = bool | int | float | str | tuple[str, ...]
 INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
 
-# Narrower than int() and float(), which take underscores, other scripts' digits, NaN and infinities.
+# These are stricter than int() and float(), which accept underscores, non-ASCII digits, NaN and infinities.
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}")
 _DOUBLE: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,3})?")
 
@@ -39,7 +39,7 @@ class ConfigType(IntEnum):
 
 
 class ConfigResourceType(IntEnum):
-    """What has a configuration in Kafka, by its number in requests about configurations."""
+    """A kind of resource that has a configuration, with Kafka's numbering."""
 
     TOPIC = 2
     BROKER = 4
@@ -61,7 +61,7 @@ class ConfigSource(IntEnum):
 
 
 class Between(Struct, frozen=True):
-    """A number from `least` to `most`, both included; `most` None: as large as the type allows."""
+    """An inclusive numeric range. If `most` is None, only the type limits the value."""
 
     least: float
     most: float | None = None
@@ -71,7 +71,7 @@ class Between(Struct, frozen=True):
 
 
 class OneOf(Struct, frozen=True):
-    """One of the listed texts; of a list, each of its members."""
+    """A set of allowed strings. For a list value, every element must be in the set."""
 
     choices: tuple[str, ...]
 
@@ -86,10 +86,10 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
     """The definition of one configuration key.
 
     Attributes:
-        acts: whether this version acts on it. A key that does not act yet is validated, kept and shown.
-        aliases: other names it may be given by.
-        broker_key: of a topic's key, the broker key that supplies its default, if there is one.
-        is_dynamic: of a broker's key, whether clients may change it while the broker runs (KIP-226).
+        acts: whether the key has an effect. If not, it is only validated, stored and reported.
+        aliases: other accepted names.
+        broker_key: for a topic key, the broker key that supplies its default, if any.
+        is_dynamic: for a broker key, whether clients may change it at runtime (KIP-226).
     """
 
     name: str
@@ -104,17 +104,17 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
 
     @property
     def attribute(self) -> str:
-        """The name as an attribute of the typed configuration."""
+        """The name of the matching attribute of `BrokerConfig` or `TopicConfig`."""
         return self.name.replace(".", "_")
 
     @property
     def explanation(self) -> str:
-        """The documentation, with a word about it where the key does not act yet."""
-        return self.documentation if self.acts else f"{self.documentation} (Kept and shown; does not act yet.)"
+        """The documentation, with a note if the key has no effect."""
+        return self.documentation if self.acts else f"{self.documentation} (Accepted, but has no effect.)"
 
 
 class InvalidConfig(Struct, frozen=True):
-    """Why a configuration is refused: the reason names the `keys` at fault, `hint` says what to write instead."""
+    """A configuration error. `reason` names the invalid `keys`, and `hint` says how to correct them."""
 
     reason: str
     keys: tuple[str, ...]
@@ -125,13 +125,13 @@ class InvalidConfig(Struct, frozen=True):
 
 
 class Parsed(Struct, frozen=True):
-    """A valid value, typed."""
+    """A valid, typed value."""
 
     value: ConfigValue
 
 
 class ConfigSynonym(Struct, frozen=True):
-    """One of the places a value is looked up in, the first one wins (DescribeConfigs, `include_synonyms`)."""
+    """One source of a value, for `include_synonyms` in DescribeConfigs. The first synonym takes precedence."""
 
     name: str
     value: str
@@ -139,7 +139,7 @@ class ConfigSynonym(Struct, frozen=True):
 
 
 class ConfigEntry(Struct, frozen=True, kw_only=True):
-    """One row of a DescribeConfigs answer."""
+    """One entry of a DescribeConfigs response."""
 
     name: str
     value: str
@@ -152,7 +152,7 @@ class ConfigEntry(Struct, frozen=True, kw_only=True):
 
 
 def parse_config_value(key: ConfigKey, text: str) -> Parsed | InvalidConfig:
-    """The typed value that `text` stands for, or why it is not one that `key` takes."""
+    """Parse `text` as a value of `key`, or return why it is invalid."""
     value = _parse_typed(key.type, text.strip())
     fault = value.fault if isinstance(value, _NotOfType) else _find_fault(key.valid, value)
     if fault is None and not isinstance(value, _NotOfType):
@@ -161,7 +161,7 @@ def parse_config_value(key: ConfigKey, text: str) -> Parsed | InvalidConfig:
 
 
 def format_config_value(value: ConfigValue) -> str:
-    """The value as text, such that parsing it gives the value again."""
+    """Format a value as text that parses back to the same value."""
     match value:
         case bool():
             return "true" if value else "false"
@@ -172,18 +172,18 @@ def format_config_value(value: ConfigValue) -> str:
 
 
 def nearest_name(name: str, known: Iterable[str]) -> str | None:
-    """The known name most like `name`, or None when none is near."""
+    """Return the known name most similar to `name`, or None if none is close."""
     return next(iter(difflib.get_close_matches(name, list(known), n=1, cutoff=0.6)), None)
 
 
 def nearest_name_hint(name: str, known: Iterable[str]) -> str:
-    """`Did you mean x?` for a name that is not known, or nothing when none is near."""
+    """Return `Did you mean x?` for an unknown name, or an empty string if no known name is close."""
     nearest = nearest_name(name, known)
     return f"Did you mean {nearest}?" if nearest else ""
 
 
 def index_config_keys(keys: Iterable[ConfigKey]) -> Mapping[str, ConfigKey]:
-    """Every key by each of its names."""
+    """Map each name and alias to its key."""
     return {name: key for key in keys for name in (key.name, *key.aliases)}
 
 

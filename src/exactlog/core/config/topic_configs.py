@@ -1,7 +1,7 @@
-"""The configuration of a topic: every key Kafka clients set or ask for, typed, validated and described.
+"""Topic configuration keys, with their validation and description.
 
-Names, types, defaults and ranges are those of Apache Kafka 4.4 (its documentation, "Topic Configs"), with one
-exception: `segment.bytes` may go down to 14, as in Kafka 3.9, so that a test can make a topic roll its segments.
+Names, types, defaults and ranges follow "Topic Configs" in the documentation of Apache Kafka 4.4. The exception is
+`segment.bytes`, which may be as low as 14, as in Kafka 3.9, so that tests can roll segments quickly.
 """
 
 from collections.abc import Iterable, Mapping
@@ -39,8 +39,8 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LIST,
         default=("delete",),
         valid=OneOf(("compact", "delete")),
-        documentation="What happens to old segments: `delete` drops them by retention, `compact` keeps the newest "
-        "record of every key, when `exactlog log compact` is run; a record without a key is refused.",
+        documentation="`delete` removes old segments by retention. `compact` requires keys, and keeps the newest "
+        "record per key when `exactlog log compact` runs.",
         acts=True,
     ),
     ConfigKey(
@@ -48,7 +48,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="producer",
         valid=OneOf(("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")),
-        documentation="The compression of what is stored; `producer` keeps what the producer chose.",
+        documentation="The codec of stored batches. `producer` keeps the producer's codec.",
         acts=False,
     ),
     ConfigKey(
@@ -56,7 +56,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=DAY_MS,
         valid=Between(0),
-        documentation="How long a compacted topic keeps tombstones, so that a reader from the start sees them.",
+        documentation="How long a compacted topic keeps tombstones.",
         acts=True,
     ),
     ConfigKey(
@@ -73,7 +73,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=LONG_MAX,
         valid=Between(1),
-        documentation="After how many records a sync to disk is forced. The broker's flush.mode decides here.",
+        documentation="Records between fsyncs. Use the broker's flush.mode.",
         acts=False,
     ),
     ConfigKey(
@@ -81,7 +81,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=LONG_MAX,
         valid=Between(0),
-        documentation="After how long a sync to disk is forced. The broker's flush.mode decides here.",
+        documentation="Time between fsyncs. Use the broker's flush.mode.",
         acts=False,
     ),
     ConfigKey(
@@ -89,7 +89,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.INDEX_INTERVAL_BYTES,
         valid=Between(0),
-        documentation="One index entry for so many bytes of log.",
+        documentation="The bytes of log per index entry.",
         acts=True,
     ),
     ConfigKey(
@@ -97,7 +97,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=LONG_MAX,
         valid=Between(1),
-        documentation="The longest a record of a compacted topic may wait for compaction.",
+        documentation="The maximum time that a record stays uncompacted.",
         acts=False,
     ),
     ConfigKey(
@@ -105,7 +105,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.RECORD_BATCH_BYTES_MAX,
         valid=Between(0),
-        documentation="The largest record batch, as it arrives; larger ones are refused with MESSAGE_TOO_LARGE.",
+        documentation="The maximum size of a batch as sent. Larger batches get MESSAGE_TOO_LARGE.",
         acts=True,
         broker_key="message.max.bytes",
     ),
@@ -114,7 +114,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=3_600_000,
         valid=Between(0),
-        documentation="How far ahead of the broker's clock a record's CreateTime may be.",
+        documentation="How far a CreateTime may be ahead of the broker's clock.",
         acts=True,
     ),
     ConfigKey(
@@ -122,7 +122,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=LONG_MAX,
         valid=Between(0),
-        documentation="How far behind the broker's clock a record's CreateTime may be.",
+        documentation="How far a CreateTime may be behind the broker's clock.",
         acts=True,
     ),
     ConfigKey(
@@ -130,7 +130,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="CreateTime",
         valid=OneOf(("CreateTime", "LogAppendTime")),
-        documentation="Whether a record bears the time its producer gave it or the time of the append.",
+        documentation="Whether records carry the producer's timestamp or the append time.",
         acts=True,
     ),
     ConfigKey(
@@ -138,7 +138,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.DOUBLE,
         default=0.5,
         valid=Between(0, 1),
-        documentation="The part of a compacted log that must be uncompacted before it is compacted again.",
+        documentation="The uncompacted fraction of a log that triggers compaction.",
         acts=False,
     ),
     ConfigKey(
@@ -146,7 +146,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=0,
         valid=Between(0),
-        documentation="The least time a record of a compacted topic stays uncompacted.",
+        documentation="The minimum time that a record stays uncompacted.",
         acts=True,
     ),
     ConfigKey(
@@ -154,22 +154,22 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=1,
         valid=Between(1),
-        documentation="How many replicas must have a batch before acks=all is answered; with fewer in sync the "
-        "answer is NOT_ENOUGH_REPLICAS. One broker has one replica.",
+        documentation="The replicas required for acks=all. There is only one, so a higher value gives "
+        "NOT_ENOUGH_REPLICAS.",
         acts=True,
     ),
     ConfigKey(
         name="preallocate",
         type=ConfigType.BOOLEAN,
         default=False,
-        documentation="Whether a new segment reserves its size on disk.",
+        documentation="Preallocate new segment files.",
         acts=False,
     ),
     ConfigKey(
         name="retention.bytes",
         type=ConfigType.LONG,
         default=-1,
-        documentation="The size at which a partition drops its oldest segments; -1: no such bound.",
+        documentation="Delete the oldest segments when the partition exceeds this size. -1 means no limit.",
         acts=True,
         broker_key="retention.bytes",
     ),
@@ -178,7 +178,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=7 * DAY_MS,
         valid=Between(-1),
-        documentation="The age at which a partition drops its oldest segments; -1: no such bound.",
+        documentation="Delete segments older than this. -1 means no limit.",
         acts=True,
         broker_key="retention.ms",
     ),
@@ -187,7 +187,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=limits.SEGMENT_BYTES_MAX,
         valid=Between(SEGMENT_BYTES_LEAST),
-        documentation="The size at which a segment is full and the next one starts.",
+        documentation="Start a new segment at this size.",
         acts=True,
         broker_key="segment.bytes",
     ),
@@ -196,7 +196,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10 * 1024 * 1024,
         valid=Between(4),
-        documentation="The size of an index file at which its segment counts as full.",
+        documentation="Start a new segment at this index size.",
         acts=False,
     ),
     ConfigKey(
@@ -204,7 +204,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=0,
         valid=Between(0),
-        documentation="A random part taken off segment.ms, so that not all topics roll at once.",
+        documentation="The maximum random time subtracted from segment.ms.",
         acts=False,
     ),
     ConfigKey(
@@ -212,15 +212,14 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=7 * DAY_MS,
         valid=Between(1),
-        documentation="A segment is full, even if it is small, when a batch comes that is so much younger than the "
-        "first one in it.",
+        documentation="Start a new segment when a batch is this much newer than the segment's first batch.",
         acts=True,
     ),
     ConfigKey(
         name="unclean.leader.election.enable",
         type=ConfigType.BOOLEAN,
         default=False,
-        documentation="Whether a replica that is behind may become leader, losing records.",
+        documentation="Allow an out-of-sync replica to become leader.",
         acts=False,
     ),
 )
@@ -229,10 +228,10 @@ _KEYS_BY_NAME: Final = index_config_keys(TOPIC_CONFIG_KEYS)
 
 
 class TopicConfig(Struct, frozen=True, kw_only=True):
-    """The configuration a topic runs with: what was set on it, and for the rest the broker's defaults.
+    """A topic's effective configuration: its overrides on top of the broker's defaults.
 
     Attributes:
-        overrides: what was set on the topic itself, as it was given; the only part that is stored.
+        overrides: the values set on the topic, as unparsed text. Only these are stored.
     """
 
     overrides: Mapping[str, str] = {}
@@ -267,9 +266,9 @@ KAFKA_TOPIC_DEFAULTS: Final = TopicConfig()
 def validate_topic_config(
     overrides: Mapping[str, str], *, defaults: TopicConfig = KAFKA_TOPIC_DEFAULTS
 ) -> TopicConfig | InvalidConfig:
-    """The configuration of a topic with `overrides` set on it, or why they are refused.
+    """Apply `overrides` to the broker's `defaults`, or return why they are invalid.
 
-    An unknown name is refused with the nearest known one. `defaults` is what the broker gives a topic without any.
+    The error for an unknown name suggests the closest known name.
     """
     values: dict[str, ConfigValue] = {}
     for name, text in overrides.items():
@@ -291,12 +290,11 @@ def validate_topic_config(
 
 
 def find_topic_config_key(name: str) -> ConfigKey | None:
-    """The key of that name, if there is one."""
     return _KEYS_BY_NAME.get(name)
 
 
 def describe_topic_config(config: TopicConfig, *, broker: Iterable[ConfigEntry] = ()) -> tuple[ConfigEntry, ...]:
-    """The rows of a DescribeConfigs answer for a topic, by name. `broker` are those of its broker."""
+    """Return a topic's DescribeConfigs entries, sorted by name. `broker` holds the broker's entries."""
     broker_entries = {entry.name: entry for entry in broker}
     return tuple(_describe(key, config, broker_entries) for key in TOPIC_CONFIG_KEYS)
 

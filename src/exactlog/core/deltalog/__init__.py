@@ -1,14 +1,16 @@
-"""The rules of the delta log: names, commits, checkpoints and their replay.
+"""The pure logic of the delta log, which records each version of a partition's table.
 
-- `log_path`: what the files of a partition are called
-- `timestamps`: RFC 3339, in and out
-- `canonical_json`: the one spelling of a document, and the checksum over it
-- `commit_format`: one version of the table, `N.json`
-- `checkpoint_format`: the whole table as of a version, `N.checkpoint.json`
-- `compacted_format`: old versions in one file, `M.N.compacted.json`
-- `table_state`: what replaying delta commits gives
-- `checkpoint_policy`: when a delta checkpoint is written
-- `version_ranges`: which versions there are
-- `version_cleanup`: which old versions are packed, and which may expire
-- `as_of`: which version a reader of the past gets
+- `log_path`: file and directory names
+- `timestamps`: RFC 3339 formatting and parsing
+- `canonical_json`: the canonical JSON encoding and its checksum
+- `commit_format`: the commit file of one version, `N.json`
+- `checkpoint_format`: the full table state at one version, `N.checkpoint.json`
+- `compacted_format`: a pack of old commits, `M.N.compacted.json`
+- `commit_journal_format`: the files of the commit journal
+- `table_state`, `table_segments`, `leader_epochs`: the state that replaying commits produces
+- `append_conditions`: conditional and idempotent appends
+- `checkpoint_policy`, `checkpoint_comparison`: when to write a checkpoint, and how to verify one
+- `version_ranges`: sets of versions
+- `version_cleanup`: plans for packing and vacuum
+- `as_of`: time travel
 """

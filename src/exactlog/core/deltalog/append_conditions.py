@@ -1,14 +1,14 @@
-"""Appends on terms: which ones hold, which were carried out before, which conflict.
+"""Evaluates conditional appends, and detects retries of earlier appends.
 
-An append may name what it rests on and who it is, so that a writer can tell its own retry from another's append:
+An append may carry conditions and an idempotency key:
 
-    expected_version      holds while nothing became a version, or is about to, since the one it names (seed 000 §6)
-    expected_origin_seq   the narrower fence: holds while this origin has added nothing since
-    txn_id                an id of the client's own: the same id again gets the first result (within the last 10,000)
-    origin_id, origin_seq a numbered writer: no number is ever added twice, a lower one never at all
+    expected_version       holds if no later version exists or is being formed
+    expected_origin_seq    a narrower fence: holds if this origin has appended nothing since
+    txn_id                 a client-chosen key; repeating one of the last 10,000 returns the original result
+    origin_id, origin_seq  a writer and its counter; a sequence that is not above the last is never appended
 
-`DecidedIds` judges by what is decided, published or not; it never changes a table. Order of judgement: who comes again
-gets the first result, whatever else the terms say; then the fences.
+`DecidedIds` evaluates these against all accepted appends, published or not, and never modifies the table. Retries are
+detected first, so a retry gets its original result even if its conditions no longer hold.
 """
 
 from msgspec import UNSET, Struct, UnsetType
@@ -19,19 +19,19 @@ from exactlog.core.model.ids import DeltaVersion, Offset
 from exactlog.core.model.limits import ORIGINS_PER_PARTITION_MAX, TXN_ID_LENGTH_MAX
 
 NO_ORIGIN_SEQ = 0
-"""The last sequence of an origin that has added nothing."""
+"""The last sequence of an origin that has not appended yet."""
 
 
 class AppendTerms(Struct, frozen=True, kw_only=True):
-    """What an append rests on, and who it is; None where the writer says nothing.
+    """The conditions and idempotency keys of an append. Each is optional.
 
     Attributes:
-        expected_version: the newest delta version, as the writer knows it.
-        txn_id: the client's own id of this append.
-        payload_crc: CRC-32C of what the client sent, eight hex digits; goes with `txn_id` and with `origin_seq`.
-        origin_id: the writer, where it numbers its appends; not the id of a node.
-        origin_seq: the number of this append; the next one by default.
-        expected_origin_seq: the last number this origin has added, as the writer knows it; 0 for none.
+        expected_version: the delta version that the writer expects to be the newest.
+        txn_id: the client's idempotency key.
+        payload_crc: the payload's CRC-32C as eight hex digits. Required with `txn_id` or `origin_seq`.
+        origin_id: identifies a writer that numbers its appends. It must differ from the node id.
+        origin_seq: the sequence of this append. The default is the origin's next one.
+        expected_origin_seq: the sequence that the writer expects to be the origin's last, or 0 for none.
     """
 
     expected_version: int | None = None
@@ -43,7 +43,7 @@ class AppendTerms(Struct, frozen=True, kw_only=True):
 
 
 class Committed(Struct, frozen=True):
-    """The append is in place, now or since an earlier try; `offset_end` is its last offset, inclusive."""
+    """The append is committed, by this attempt or an earlier one. `offset_end` is inclusive."""
 
     version: int
     offset_start: int
@@ -51,10 +51,10 @@ class Committed(Struct, frozen=True):
 
 
 class Conflicted(Struct, frozen=True):
-    """Something came first: nothing was appended.
+    """A condition failed because another append came first. Nothing was appended.
 
-    Both numbers are delta versions, or sequences of the origin where the term was `expected_origin_seq`. The actual
-    one may be expected next.
+    Both numbers are delta versions, or origin sequences if the condition was `expected_origin_seq`. A retry may use
+    `actual` as its expected value.
     """
 
     expected: int
@@ -62,7 +62,7 @@ class Conflicted(Struct, frozen=True):
 
 
 class Superseded(Struct, frozen=True):
-    """The origin has gone on since: this sequence was appended before, its result is no longer known."""
+    """The origin has already appended a later sequence, so the result of this one is no longer known."""
 
     origin_id: int
     origin_seq: int
@@ -70,26 +70,26 @@ class Superseded(Struct, frozen=True):
 
 
 class PayloadDiffers(Struct, frozen=True):
-    """The same id or sequence came before with another payload, and became that version: nothing was appended."""
+    """The key was already used for a different payload, in `version`. Nothing was appended."""
 
     message: str
     version: int
 
 
 class Unavailable(Struct, frozen=True):
-    """The disk, or the broker, could not do it for now: nothing was appended that will ever be seen."""
+    """A temporary failure of the disk or the broker. The records will never become visible."""
 
     reason: str
 
 
 class TermsRefused(Struct, frozen=True):
-    """The terms themselves cannot be met, now or later."""
+    """The conditions are invalid, so a retry cannot succeed."""
 
     message: str
 
 
 class Accepted(Struct, frozen=True):
-    """The append may go on, under this sequence of its origin (None: the node's own)."""
+    """The append may proceed with this origin sequence. None means that it uses the node's own sequence."""
 
     origin_seq: int | None
 
@@ -98,7 +98,7 @@ Judgement = Accepted | Committed | Conflicted | Superseded | PayloadDiffers | Te
 
 
 class DecidedIds:
-    """The ids of clients and origins that are decided: those of a table, and of the versions that follow it."""
+    """The txn ids and origin sequences of all accepted appends, both in the table and in unpublished versions."""
 
     def __init__(self, table: TableState, *, node_id: int) -> None:
         self._table = table
@@ -107,11 +107,11 @@ class DecidedIds:
         self._origins: dict[int, OriginEntry] = {}
 
     def judge(self, terms: AppendTerms, *, closed_version: int, is_forming: bool) -> Judgement:
-        """What is to become of an append on these terms.
+        """Evaluate an append's conditions without changing any state.
 
         Args:
-            closed_version: the newest version that nothing can join any more.
-            is_forming: whether another one is open behind it; an expectation then conflicts with that one.
+            closed_version: the newest version that accepts no more appends.
+            is_forming: whether a later version is being formed. If so, any `expected_version` conflicts with it.
         """
         refusal = self._find_fault(terms)
         if refusal is not None:
@@ -129,7 +129,7 @@ class DecidedIds:
         return Accepted(last_seq + 1 if terms.origin_seq is None else terms.origin_seq)
 
     def decide(self, terms: AppendTerms, accepted: Accepted, committed: Committed) -> None:
-        """An accepted append has its place: it is judged by from now on."""
+        """Record an accepted append and its position, so that later appends are evaluated against it."""
         crc: str | UnsetType = UNSET if terms.payload_crc is None else terms.payload_crc
         version = DeltaVersion(committed.version)
         start, end = Offset(committed.offset_start), Offset(committed.offset_end)
@@ -148,31 +148,34 @@ class DecidedIds:
             )
 
     def forget_published(self) -> None:
-        """The table has caught up with some versions: what it knows itself need not be kept here."""
+        """Drop the entries of published versions, which the table now holds."""
         version = self._table.version
         self._txn_ids = {key: entry for key, entry in self._txn_ids.items() if entry.version > version}
         self._origins = {key: entry for key, entry in self._origins.items() if entry.version > version}
 
     def _find_fault(self, terms: AppendTerms) -> str | None:
         if terms.txn_id is not None and not 0 < len(terms.txn_id) <= TXN_ID_LENGTH_MAX:
-            return f"a txn_id has 1 to {TXN_ID_LENGTH_MAX} characters, this one {len(terms.txn_id)}"
+            return f"txn_id must have 1 to {TXN_ID_LENGTH_MAX} characters, not {len(terms.txn_id)}"
         if terms.payload_crc is None and (terms.txn_id is not None or terms.origin_seq is not None):
-            return "a txn_id or an origin_seq needs the checksum of its payload"
+            return "txn_id and origin_seq require a payload checksum"
         if terms.origin_id is None:
             if terms.origin_seq is not None or terms.expected_origin_seq is not None:
-                return "a sequence of an origin needs an origin_id"
+                return "origin_seq and expected_origin_seq require an origin_id"
             return None
         if terms.origin_id == self._node_id:
-            return f"origin_id {terms.origin_id} is the node's own: a writer needs another one"
+            return f"origin_id {terms.origin_id} is reserved for the node; choose another one"
         if terms.origin_seq is not None and terms.origin_seq <= NO_ORIGIN_SEQ:
-            return f"origin_seq {terms.origin_seq}: sequences begin at 1"
+            return f"origin_seq must be at least 1, not {terms.origin_seq}"
         is_known = terms.origin_id in self._origins or terms.origin_id in self._table.origins
         if not is_known and len(self._table.origins) + len(self._origins) >= ORIGINS_PER_PARTITION_MAX:
-            return f"the partition remembers {ORIGINS_PER_PARTITION_MAX} origins for ever and takes no more"
+            return (
+                f"the partition has reached its limit of {ORIGINS_PER_PARTITION_MAX} origins; reuse an existing "
+                "origin_id"
+            )
         return None
 
     def _first_result(self, terms: AppendTerms) -> Committed | Superseded | PayloadDiffers | None:
-        """What an earlier try of the same append came to."""
+        """Return the outcome of an earlier attempt with the same key, if there was one."""
         if terms.txn_id is not None:
             entry = self._txn_ids.get(terms.txn_id) or self._table.txn_ids.get(terms.txn_id)
             if entry is not None:
@@ -196,7 +199,7 @@ class DecidedIds:
 def _repeat(entry: TxnIdEntry | OriginEntry, terms: AppendTerms, what: str) -> Committed | PayloadDiffers:
     if entry.payload_crc is not UNSET and entry.payload_crc != terms.payload_crc:
         return PayloadDiffers(
-            f"{what} came before with another payload (CRC {entry.payload_crc}, now {terms.payload_crc}) and became "
+            f"{what} was already used for a different payload (CRC {entry.payload_crc}, now {terms.payload_crc}) in "
             f"version {entry.version}, offsets {entry.offset_start} to {entry.offset_end}",
             entry.version,
         )

@@ -1,7 +1,7 @@
-"""Which version a reader of the past gets: by number, or by time.
+"""Resolves a time-travel read to a version, by number or by timestamp.
 
-A version that can be read lies between the oldest one kept and the newest one committed. What lies outside is an
-answer of its own, never the nearest version instead.
+Readable versions range from the oldest retained one to the newest committed one. A version number outside that range,
+or a time before it, gives an explicit result and is never rounded to the nearest version.
 """
 
 from collections.abc import Callable
@@ -18,13 +18,13 @@ class VersionFound(msgspec.Struct, frozen=True):
 
 
 class VersionExpired(msgspec.Struct, frozen=True):
-    """What was asked for lies before the oldest version that can be read: vacuumed, or before the table was made."""
+    """The request predates the oldest readable version, because of vacuum or because the table did not exist yet."""
 
     oldest: DeltaVersion
 
 
 class VersionUnknown(msgspec.Struct, frozen=True):
-    """The version asked for does not exist yet."""
+    """The requested version does not exist yet."""
 
     newest: DeltaVersion
 
@@ -33,13 +33,7 @@ AsOf = VersionFound | VersionExpired | VersionUnknown
 
 
 def find_version(version: DeltaVersion, *, oldest: DeltaVersion, newest: DeltaVersion) -> AsOf:
-    """Whether a version can be read.
-
-    Args:
-        version: the one asked for.
-        oldest: the oldest one that can be read.
-        newest: the newest one committed.
-    """
+    """Check that `version` is between the oldest readable and the newest committed version."""
     if version < oldest:
         return VersionExpired(oldest=oldest)
     if version > newest:
@@ -54,16 +48,15 @@ def find_version_at(
     newest: DeltaVersion,
     timestamp_of: Callable[[DeltaVersion], TimestampMs],
 ) -> VersionFound | VersionExpired:
-    """The version that was the newest one at a time: the greatest whose timestamp is not later.
+    """Find the highest version whose timestamp is at or before `timestamp_ms`.
 
-    Timestamps never go back from one version to the next; of several versions with the same one, it is the highest.
-    A time after the newest version finds the newest.
+    Version timestamps never decrease, so this is a binary search. A time after the newest version selects the newest.
 
     Args:
-        timestamp_ms: the time asked for, in milliseconds since 1970.
-        oldest: the oldest version that can be read.
-        newest: the newest one committed.
-        timestamp_of: the timestamp of a version between those two; asked for about log2 of their number of times.
+        timestamp_ms: milliseconds since 1970.
+        oldest: the oldest readable version.
+        newest: the newest committed version.
+        timestamp_of: returns the timestamp of a version in that range.
     """
     later = find_first_version(oldest=oldest, newest=newest, holds=lambda version: timestamp_of(version) > timestamp_ms)
     if later == oldest:
@@ -74,17 +67,13 @@ def find_version_at(
 def find_first_version(
     *, oldest: DeltaVersion, newest: DeltaVersion, holds: Callable[[DeltaVersion], bool]
 ) -> DeltaVersion | None:
-    """The first version of which something holds; None where it holds of none.
+    """Find the first version in `[oldest, newest]` that satisfies `holds`, or return None.
 
-    Args:
-        oldest: where to begin.
-        newest: where to end, inclusive.
-        holds: what is to hold; where it holds of a version, it must hold of all later ones. Asked about log2 of their
-            number of times.
+    This is a binary search: if `holds` is true for a version, it must be true for all later ones.
     """
     if oldest > newest:
         return None
-    # Invariant: it holds of nothing below `low`; it holds of `high`, or `high` is behind the newest.
+    # Invariant: `holds` is false below `low`. It is true at `high`, unless `high` is past `newest`.
     low, high = oldest, DeltaVersion(newest + 1)
     while low < high:
         middle = DeltaVersion((low + high) // 2)

@@ -1,14 +1,13 @@
-"""The one spelling of a document of the delta log, and the checksum over it.
+"""The canonical JSON encoding of commit and checkpoint files, and its checksum.
 
-A document is a JSON object in UTF-8 that ends with a newline and carries `crc`, the CRC-32C of its canonical form with
-`crc` absent. The canonical form: known keys in the order of their format's page, unknown ones after them in the order
-of the file, no spaces, integers as digits, strings escaped only where JSON asks for it, one trailing newline (which the
-CRC counts). It is what we write. A document written by hand may differ from it in spacing and in the order of its known
-keys, and in nothing else.
+Each file ("document") is a UTF-8 JSON object followed by a newline. Its `crc` key holds the CRC-32C of the canonical
+form without `crc`. The canonical form has the known keys in the order of the format's specification, then the unknown
+keys in file order. It has no spaces, writes integers as plain digits, escapes only what JSON requires, and ends with
+one newline, which the CRC covers. exactlog always writes this form. A hand-edited file may differ from it only in
+whitespace and in the order of known keys.
 
-An object of a document is a `JsonObject`: its fields are the known keys, `unknown` holds the others, so that what a
-newer version wrote survives in what an older one writes. Most documents have no unknown key; they are encoded and
-decoded without ever becoming a dict.
+A `JsonObject` holds known keys as fields and all others in `unknown`, so that keys from a newer release survive a
+rewrite by an older one. Files without unknown keys, the common case, are encoded and decoded without building a dict.
 """
 
 import re
@@ -21,7 +20,7 @@ from msgspec import UNSET, UnsetType
 
 from exactlog.core.model.errors import DamageError
 
-# A key that stands for "the unknown ones" while a Struct is on its way to its canonical form; never on disk.
+# A placeholder key that holds the unknown keys during encoding and decoding. It is never written to disk.
 _UNKNOWN_KEY: Final = "*unknown*"
 _UNKNOWN_MARK: Final = b'"*unknown*":'
 _TOKEN: Final = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[\]{}:,]|[^\s"\[\]{}:,]+')
@@ -29,7 +28,7 @@ _TOKEN: Final = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[\]{}:,]|[^\s"\[\]{}:,]+')
 Crc = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
 """A CRC-32C as text: 8 lower-case hexadecimal digits."""
 NO_CRC: Final = "00000000"
-"""The CRC-32C of nothing."""
+"""The CRC-32C of zero bytes."""
 
 
 class JsonObject(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -49,22 +48,22 @@ _decode_untyped: Final = msgspec.json.Decoder().decode
 
 
 def print_crc(crc: int) -> str:
-    """A CRC-32C as the delta log writes it: 8 lower-case hexadecimal digits."""
+    """Format a CRC-32C as 8 lower-case hexadecimal digits."""
     return f"{crc:08x}"
 
 
 def compute_crc(value: JsonObject) -> int:
-    """The CRC-32C of an object's canonical form, its trailing newline included."""
+    """Compute the CRC-32C of an object's canonical form, including the trailing newline."""
     return _crc_of_line(_encode_body(value))
 
 
 def encode_document(value: JsonObject) -> bytes:
-    """The canonical document of an object, `crc` included."""
+    """Encode an object in canonical form, including `crc`."""
     body = _encode_body(value)
     crc = _crc_of_line(body)
     if value.unknown is UNSET:
         return b'%s,"crc":"%08x"}\n' % (body[:-1], crc)
-    # The document's own unknown keys stand behind `crc`.
+    # Top-level unknown keys follow `crc`.
     flat = _inline_unknown(msgspec.to_builtins(value), type(value), crc=print_crc(crc))
     return _encode(flat) + b"\n"
 
@@ -72,23 +71,23 @@ def encode_document(value: JsonObject) -> bytes:
 def decode_document(
     document: bytes, decoder: msgspec.json.Decoder[_Document], layout: type[_Document], *, path_hint: str
 ) -> _Document:
-    """The object that a document holds, its checksum verified.
+    """Decode a document and verify its checksum.
 
     Args:
         document: the whole file.
-        decoder: a typed decoder of `layout`, made once by the format.
-        layout: the type of the document.
-        path_hint: what to call the document in an error.
+        decoder: a reusable typed decoder for `layout`.
+        layout: the type to decode.
+        path_hint: the name to use in error messages.
 
     Raises:
-        DamageError: the document is empty, torn, not JSON, of wrong types, or not what its `crc` was computed over.
+        DamageError: the document is empty, truncated or not JSON, has wrong types, or does not match its `crc`.
     """
     try:
         value = decoder.decode(document)
         if encode_document(value) == document:
             return value
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        pass  # the slow way says what is wrong
+        pass  # the slow path reports the error
     try:
         return _decode_freely_spelled(document, layout, path_hint=path_hint)
     except RecursionError as error:
@@ -101,13 +100,13 @@ def _decode_freely_spelled(document: bytes, layout: type[_Document], *, path_hin
     try:
         found = _decode_untyped(document)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DamageError(f"{path_hint}: not a JSON document ({error})") from error
+        raise DamageError(f"{path_hint}: not valid JSON ({error})") from error
     if not isinstance(found, dict):
         raise DamageError(f"{path_hint}: not a JSON object")
     if not document.endswith(b"\n"):
-        raise DamageError(f"{path_hint}: cut short, the newline at the end is missing")
+        raise DamageError(f"{path_hint}: truncated, the final newline is missing")
     if "crc" not in found:
-        raise DamageError(f"{path_hint}: no crc")
+        raise DamageError(f"{path_hint}: the crc key is missing")
     stated_crc = found.pop("crc")
     try:
         value = msgspec.convert(_set_unknown_apart(found, layout), layout)
@@ -115,15 +114,15 @@ def _decode_freely_spelled(document: bytes, layout: type[_Document], *, path_hin
         raise DamageError(f"{path_hint}: {error}") from error
     crc = print_crc(compute_crc(value))
     if stated_crc != crc:
-        raise DamageError(f"{path_hint}: the document says crc {stated_crc!r}, its content has {crc!r}")
+        raise DamageError(f"{path_hint}: the stored crc is {stated_crc!r}, but the content has crc {crc!r}")
     if sorted(_TOKEN.findall(document)) != sorted(_TOKEN.findall(encode_document(value))):
-        raise DamageError(f"{path_hint}: a key stands twice, or a value is not spelled as in the canonical form")
+        raise DamageError(f"{path_hint}: a key is duplicated, or a value is not in canonical form")
     return value
 
 
 def _encode_body(value: JsonObject) -> bytes:
     body = _encode(value)
-    # A text that happens to hold the mark only costs time: the slow way is right for every object.
+    # A string that happens to contain the placeholder only costs time, because the slow path is always correct.
     return _encode(_inline_unknown(msgspec.to_builtins(value), type(value))) if _UNKNOWN_MARK in body else body
 
 
@@ -132,7 +131,7 @@ def _crc_of_line(body: bytes) -> int:
 
 
 def _inline_unknown(found: object, layout: type[JsonObject], *, crc: str | None = None) -> object:
-    """Puts unknown keys where they belong: behind the known ones of their object, and behind `crc`."""
+    """Move unknown keys out of the placeholder, to after the object's known keys and `crc`."""
     if isinstance(found, list | tuple):
         return [_inline_unknown(item, layout) for item in found]
     assert isinstance(found, dict)
@@ -148,7 +147,7 @@ def _inline_unknown(found: object, layout: type[JsonObject], *, crc: str | None 
 
 
 def _set_unknown_apart(found: object, layout: type[JsonObject]) -> object:
-    """The inverse: moves what the layout does not know under one key, at every level. What has a wrong type, stays."""
+    """Move unknown keys into the placeholder, recursively. Values of the wrong type are left for validation."""
     if isinstance(found, list):
         return [_set_unknown_apart(item, layout) for item in found]
     if not isinstance(found, dict):

@@ -1,10 +1,10 @@
-"""The whole table as of one version: the delta checkpoint `_delta_log/{version:020d}.checkpoint.json`.
+"""The checkpoint file `_delta_log/{version:020d}.checkpoint.json`, which holds the table state at one version.
 
-Opening a partition reads the newest checkpoint and the delta commits after it, nothing before. So it holds all that
-replaying the delta log from version 0 would give, and all that reading the segments from their beginning would: what
-producers have written, which transactions are open, how many rows of the indexes are good.
+Opening a partition reads only the newest checkpoint and the commits after it. A checkpoint must therefore hold
+everything that a replay from version 0 and a scan of all segments would produce, including producer state, open
+transactions and the number of valid index rows.
 
-Layout: docs/formats/checkpoint_format.md; seed 000 §2.3 (`Checkpoint`).
+See docs/formats/checkpoint_format.md.
 """
 
 from collections.abc import Mapping
@@ -40,18 +40,18 @@ _SequenceField = Annotated[int, msgspec.Meta(ge=-1, le=2**31 - 1)]
 
 
 class SegmentEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """A segment, and how much of its files counts.
+    """A segment, and how much of each of its files is committed at this version.
 
     Attributes:
-        name: of its `.log` file.
-        base: the first offset of the segment.
-        next_offset: the offset after its last one, exclusive end.
-        size: how many bytes of the file count, from its beginning.
-        max_timestamp: the greatest record timestamp in it, in milliseconds since 1970; -1 where no record has one.
-        index_entries: how many rows of its `.index` are good at this version.
-        time_index_entries: how many rows of its `.timeindex` are good at this version.
-        aborted_entries: how many rows of its `.txnindex` are good at this version; without it there are none.
-        aborted_crc: CRC-32C of those rows.
+        name: the name of its `.log` file.
+        base: its first offset.
+        next_offset: its exclusive end offset.
+        size: the committed length of the file in bytes.
+        max_timestamp: its largest record timestamp in milliseconds since 1970, or -1 if no record has one.
+        index_entries: the number of valid rows in its `.index`.
+        time_index_entries: the number of valid rows in its `.timeindex`.
+        aborted_entries: the number of valid rows in its `.txnindex`. Absent means none.
+        aborted_crc: the CRC-32C of those rows.
     """
 
     name: str
@@ -66,15 +66,14 @@ class SegmentEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class OriginEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """The last add of one origin: remembered for ever, so that no sequence of it is ever added twice.
+    """An origin's last append. It never expires, so that no sequence of the origin is appended twice.
 
     Attributes:
-        origin_id: the origin.
-        last_seq: the greatest `origin_seq` it has added.
-        payload_crc: of that add, where it had one.
-        version: which version added it.
-        offset_start: the first offset of that add.
-        offset_end: the last offset of that add, inclusive.
+        last_seq: the origin's highest `origin_seq`.
+        payload_crc: the append's payload checksum, if it had one.
+        version: the version that contains the append.
+        offset_start: its first offset.
+        offset_end: its last offset, inclusive.
     """
 
     origin_id: Count
@@ -86,14 +85,14 @@ class OriginEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class TxnIdEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """One client's append under an id of its own, and where it went: the answer to a retry.
+    """The result of an append that had an idempotency key. A retry receives this result.
 
     Attributes:
-        txn_id: the id the client gave.
-        payload_crc: of what it sent, where the commit has it.
-        version: which version added it.
-        offset_start: the first offset of that add.
-        offset_end: the last offset of that add, inclusive.
+        txn_id: the client's idempotency key.
+        payload_crc: the append's payload checksum, if the commit has one.
+        version: the version that contains the append.
+        offset_start: its first offset.
+        offset_end: its last offset, inclusive.
     """
 
     txn_id: str
@@ -111,7 +110,7 @@ class LeaderEpochEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class ProducerBatchEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """One of the last batches of a producer: its sequences and offsets, both ends inclusive, and its time in ms."""
+    """One of a producer's recent batches, with inclusive sequence and offset ranges and a timestamp in ms."""
 
     first_sequence: _SequenceField
     last_sequence: _SequenceField
@@ -121,15 +120,14 @@ class ProducerBatchEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class ProducerEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """What a partition knows of an idempotent or transactional producer (KIP-98).
+    """The stored state of an idempotent or transactional producer (KIP-98).
 
     Attributes:
-        producer_id: the producer.
-        producer_epoch: the greatest epoch seen of it.
-        coordinator_epoch: of the coordinator that wrote its last transaction marker; -1 without one.
-        last_timestamp: when it last wrote here, in milliseconds since 1970.
-        batches: its last batches, oldest first, five at most.
-        txn_start_offset: the first offset of its open transaction; None without one.
+        producer_epoch: the highest epoch seen.
+        coordinator_epoch: the coordinator epoch of its last transaction marker, or -1.
+        last_timestamp: the time of its last write, in milliseconds since 1970.
+        batches: up to five recent batches, oldest first.
+        txn_start_offset: the first offset of its open transaction, or None.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"batches": ProducerBatchEntry}
@@ -143,7 +141,7 @@ class ProducerEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class OpenTransactionEntry(JsonObject, frozen=True, kw_only=True, gc=False):
-    """A transaction that is undecided at this version, by its producer and its first offset."""
+    """A transaction that is open at this version."""
 
     producer_id: _ProducerIdField
     producer_epoch: _ProducerEpochField
@@ -151,24 +149,21 @@ class OpenTransactionEntry(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
-    """The content of a checkpoint document, `crc` apart.
+    """The content of a checkpoint file, without `crc`.
 
     Attributes:
-        version: the version whose table this is.
-        timestamp: when that version was committed.
-        last_offset: the table's last offset, `next_offset - 1`; -1 before the first record.
-        segments: in the order of offsets, without gaps.
-        origins: the last add of each origin.
-        next_offset: the offset the next record gets.
-        log_start_offset: the first offset that can still be read.
-        last_stable_offset: below it every transaction is decided.
+        version: the version that the checkpoint describes.
+        timestamp: the commit time of that version.
+        last_offset: `next_offset - 1`, which is -1 before the first record.
+        segments: contiguous segments in offset order.
+        origins: the last append of each origin.
+        next_offset: the offset of the next record.
+        log_start_offset: the first readable offset.
+        last_stable_offset: the offset below which no transaction is open.
         leader_epoch: the epoch of the leader that committed the version.
-        producers: what the partition knows of producers.
-        open_transactions: those undecided at this version.
-        leader_epochs: in rising order.
-        txn_ids: the clients' own ids that are remembered, oldest first.
-        metadata: what the table is.
-        chain_crc: what the `prev_crc` of the next version must be.
+        leader_epochs: the epoch history in ascending order.
+        txn_ids: the retained idempotency keys, oldest first.
+        chain_crc: the `prev_crc` that the next version must have.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {
@@ -199,27 +194,27 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """The canonical document of a checkpoint. Pure and slow for large ones: meant for a thread of its own."""
+    """Encode a checkpoint. This is pure and can be slow, so callers should run it on a worker thread."""
     return encode_document(checkpoint)
 
 
 def decode_checkpoint(document: bytes, *, path_hint: str) -> Checkpoint:
-    """The checkpoint that a document holds.
+    """Decode and validate a checkpoint file.
 
     Args:
         document: the whole file.
-        path_hint: where it was read, for errors. If its last part is the name of a checkpoint, the document must be
-            of that version.
+        path_hint: the path for error messages. If it ends in a checkpoint file name, the version must match.
 
     Raises:
-        DamageError: the document is empty, torn, not JSON, of wrong types, of another version than its name says, not
-            what its `crc` was computed over, or its segments and offsets contradict each other. A reader then takes
-            an older checkpoint, or replays everything.
+        DamageError: the file is malformed, does not match its `crc` or its name, or has inconsistent segments and
+            offsets. The caller can then use an older checkpoint or replay all commits.
     """
     checkpoint = decode_document(document, _decoder, Checkpoint, path_hint=path_hint)
     name = parse_delta_log_name(path_hint.rpartition("/")[2])
     if isinstance(name, CheckpointName) and name.version != checkpoint.version:
-        raise DamageError(f"{path_hint}: the document is of version {checkpoint.version}, its name of {name.version}")
+        raise DamageError(
+            f"{path_hint}: the file contains version {checkpoint.version}, but its name says {name.version}"
+        )
     check_timestamp(checkpoint.timestamp, path_hint=path_hint)
     check_metadata(checkpoint.metadata, path_hint=path_hint)
     contradiction = _find_contradiction(checkpoint)
@@ -233,19 +228,19 @@ def _find_contradiction(checkpoint: Checkpoint) -> str | None:
     if checkpoint.last_offset != next_offset - 1:
         return f"last_offset {checkpoint.last_offset} is not one below next_offset {next_offset}"
     if not checkpoint.log_start_offset <= next_offset or not checkpoint.last_stable_offset <= next_offset:
-        return f"log_start_offset or last_stable_offset lies above next_offset {next_offset}"
+        return f"log_start_offset or last_stable_offset is above next_offset {next_offset}"
     expected_base = checkpoint.segments[0].base if checkpoint.segments else next_offset
     if checkpoint.log_start_offset < expected_base:
-        return f"log_start_offset {checkpoint.log_start_offset} lies below the first segment, {expected_base}"
+        return f"log_start_offset {checkpoint.log_start_offset} is below the first segment, {expected_base}"
     for segment in checkpoint.segments:
         name = parse_segment_file_name(segment.name)
         if name is None or name.kind is not SegmentFileKind.LOG or name.base != segment.base:
-            return f"segment {segment.name!r} is not the name of one with base {segment.base}"
+            return f"{segment.name!r} is not a valid name for a segment with base offset {segment.base}"
         if segment.base != expected_base or segment.next_offset <= segment.base:
             return f"segment {segment.name} does not begin at {expected_base}, or is empty"
         expected_base = segment.next_offset
     if expected_base != next_offset:
-        return f"the segments end at {expected_base}, the table at {next_offset}"
+        return f"the segments end at {expected_base}, but the table ends at {next_offset}"
     return None
 
 

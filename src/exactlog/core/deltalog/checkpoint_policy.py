@@ -1,8 +1,8 @@
-"""When a delta checkpoint is written.
+"""Decides when to write a checkpoint.
 
-A checkpoint saves the next start from replaying the commits before it, and costs a document as large as the table's
-state. So one is due every few versions (seed 000 §2.3: `version % 10 == 0`), and a due one is left out while it would
-buy little: the last one is young, or holds more bytes than the commits it would spare.
+A checkpoint shortens replay at the next startup, but costs a file as large as the table state. One is due every few
+versions (10 by default). A due checkpoint is skipped if it would save little: the previous one is recent, or is larger
+than the commits written since.
 """
 
 import msgspec
@@ -11,18 +11,16 @@ from exactlog.core.model.ids import DeltaVersion, TimestampMs
 
 
 class LastCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """The newest checkpoint of a partition: when it was written and how many bytes it has."""
+    """The write time and size of a partition's newest checkpoint."""
 
     written_ms: TimestampMs
     size_bytes: int
 
 
 def is_checkpoint_due(version: DeltaVersion, *, interval: int) -> bool:
-    """Whether a checkpoint is due at a version; the commit's `checkpoint_hint` says so.
+    """Return whether a checkpoint is due, which the commit records as `checkpoint_hint`.
 
-    Args:
-        version: of the commit.
-        interval: `delta.checkpoint.interval`, in versions, 1 or more.
+    `interval` is `delta.checkpoint.interval` and must be at least 1.
     """
     return version % interval == 0
 
@@ -36,15 +34,13 @@ def decide_checkpoint(
     commit_bytes_since: int,
     now_ms: TimestampMs,
 ) -> bool:
-    """Whether a checkpoint of this version is to be written.
+    """Return whether to write a checkpoint of the version just committed.
 
     Args:
-        version: the version just committed.
         interval: `delta.checkpoint.interval`, in versions.
-        min_interval_ms: `delta.checkpoint.min.interval.ms`; at 0 every due checkpoint is written.
-        last: the newest checkpoint; None where there is none yet.
-        commit_bytes_since: the size of all commit documents after the last checkpoint, this version's included.
-        now_ms: the time.
+        min_interval_ms: `delta.checkpoint.min.interval.ms`. If it is 0, every due checkpoint is written.
+        last: the newest checkpoint, if any.
+        commit_bytes_since: the total size of the commit files since the last checkpoint, including this version.
     """
     if not is_checkpoint_due(version, interval=interval):
         return False

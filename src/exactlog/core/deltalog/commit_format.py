@@ -1,11 +1,12 @@
-"""One version of the table: the delta commit `_delta_log/{version:020d}.json`.
+"""The commit file `_delta_log/{version:020d}.json`, which defines one version of the table.
 
-A version is a group of appends (or a removal, or a change of settings) that became committed together. Its document
-says which bytes of which segments count from now on; what producers and transactions these bytes mean stands in the
-batches themselves. Documents are chained: `prev_crc` is the checksum of the previous version's logical fields, those
-that a replica, whose segments are cut elsewhere, has in common.
+A version is a set of appends, removals or configuration changes that were committed together. Its file lists the
+segment byte ranges that it adds or removes. Producer and transaction data is stored only in the batches.
 
-Layout: docs/formats/commit_format.md; seed 000 §2.2 (`CommitLogEntry`).
+Commits form a hash chain: `prev_crc` is the checksum of the previous version's logical fields. These exclude segment
+names and positions, which may differ on a replica.
+
+See docs/formats/commit_format.md.
 """
 
 from collections.abc import Mapping
@@ -39,20 +40,19 @@ SizeField = Annotated[int, msgspec.Meta(ge=1, le=_NUMBER_MAX)]
 
 
 class Operation(JsonObject, frozen=True, kw_only=True, gc=False):
-    """A contiguous range of offsets that a version adds to the table, or takes from it.
+    """A contiguous offset range that a version adds to the table or removes from it.
 
     Attributes:
-        type: `add` or `remove`.
-        origin_id: who supplied `origin_seq`: the writer, else the node.
-        origin_seq: grows by one with each add of this origin in this partition.
+        origin_id: the source of `origin_seq`: the writer if it supplied an id, otherwise the node.
+        origin_seq: increases with each add from this origin in this partition.
         offset_start: the first offset of the range.
         offset_end: the last offset of the range, inclusive.
         segment: the name of the segment file that holds the bytes.
-        position: where in that file they begin, in bytes.
-        size: how many bytes they are.
-        txn_id: the client's own id of this append, for retries without duplicates; absent where it gave none.
-        payload_crc: CRC-32C of what the client sent, to tell a retry from another append under the same id or
-            sequence; absent where neither was given.
+        position: their byte position in that file.
+        size: their length.
+        txn_id: the client's idempotency key, if it supplied one.
+        payload_crc: the CRC-32C of the payload, which distinguishes a retry from a reused key or sequence. Absent if
+            the client supplied neither.
     """
 
     type: Literal["add", "remove"]
@@ -68,15 +68,14 @@ class Operation(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class TableMetadata(JsonObject, frozen=True, kw_only=True, gc=False):
-    """What the table is: in version 0, in every version that changes a setting, in every checkpoint.
+    """The table's identity and configuration, stored in version 0, configuration changes and checkpoints.
 
     Attributes:
-        topic: its name, which the directory's name may only hold as a hash.
-        partition: its number within the topic.
-        topic_id: the id that tells this topic from an earlier one of the same name.
-        created: when the topic was made, as a timestamp.
-        format_version: which version of these formats the directory is written in.
-        config: the settings that were given for the topic, by Kafka's names; defaults are not listed.
+        topic: the full topic name. The directory name may hold only a hash of it.
+        topic_id: distinguishes this topic from an earlier one with the same name.
+        created: the topic's creation timestamp.
+        format_version: the format version of the directory.
+        config: the topic's overrides under Kafka's key names. Defaults are omitted.
     """
 
     topic: str
@@ -88,21 +87,21 @@ class TableMetadata(JsonObject, frozen=True, kw_only=True, gc=False):
 
 
 class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
-    """The content of a commit document, `crc` apart: that belongs to the bytes.
+    """The content of a commit file, without `crc`.
 
     Attributes:
-        version: the number of the version; they follow each other from 0 without gaps.
-        timestamp: when it was committed, never earlier than the version before it.
-        txn_id: the id of the round that committed it, `broker-{id}:{ms}:{seq}`.
-        operations: what it adds and removes, in the order of offsets.
+        version: the version number. Versions are consecutive from 0.
+        timestamp: the commit time, which is never earlier than that of the previous version.
+        txn_id: the id of the group commit, `broker-{id}:{ms}:{seq}`.
+        operations: the adds and removes, in offset order.
         checkpoint_hint: whether a checkpoint is due at this version.
-        end_offset: the table's next offset after this version, exclusive end of what it can serve.
-        last_stable_offset: below it every transaction is decided, as of this version.
-        log_start_offset: the first offset that can still be read, as of this version.
-        leader_epoch: the epoch of the leader that committed it.
-        data_crc: CRC-32C of the bytes of all its adds, in order; `00000000` where it adds none.
-        prev_crc: checksum of the previous version's logical fields; `00000000` in version 0.
-        metadata: what the table is, where this version says it anew.
+        end_offset: the table's exclusive end offset at this version.
+        last_stable_offset: the offset below which no transaction is open at this version.
+        log_start_offset: the first readable offset at this version.
+        leader_epoch: the epoch of the leader that committed the version.
+        data_crc: the CRC-32C of all added bytes in order, or `00000000` if there are none.
+        prev_crc: the checksum of the previous version's logical fields, or `00000000` in version 0.
+        metadata: the table metadata, if this version sets it.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"operations": Operation, "metadata": TableMetadata}
@@ -122,7 +121,7 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_rewriting(self) -> bool:
-        """Whether its adds put other segments in the place of those it removes, instead of adding at the end."""
+        """Whether the commit replaces segments, as compaction does, instead of appending."""
         removed = [operation for operation in self.operations if operation.type == "remove"]
         added = [operation for operation in self.operations if operation.type == "add"]
         if not removed or not added:
@@ -136,47 +135,45 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
 
     @property
     def appends(self) -> tuple[Operation, ...]:
-        """What it adds at the end of the table."""
+        """The operations that append to the end of the table."""
         if self.is_rewriting:
             return ()
         return tuple(operation for operation in self.operations if operation.type == "add")
 
 
 class EncodedCommit(msgspec.Struct, frozen=True):
-    """A commit as bytes: the whole document, and what the next version's `prev_crc` must be."""
+    """An encoded commit file, and the `prev_crc` that the next version must have."""
 
     document: bytes
     chain_crc: str
 
 
 class DecodedCommit(msgspec.Struct, frozen=True):
-    """A commit as read, and what the next version's `prev_crc` must be."""
+    """A decoded commit, and the `prev_crc` that the next version must have."""
 
     commit: DeltaCommit
     chain_crc: str
 
 
 def encode_commit(commit: DeltaCommit) -> EncodedCommit:
-    """The canonical document of a commit."""
+    """Encode a commit in canonical form and compute its chain checksum."""
     return EncodedCommit(document=encode_document(commit), chain_crc=compute_chain_crc(commit))
 
 
 def decode_commit(document: bytes, *, path_hint: str) -> DecodedCommit:
-    """The commit that a document holds, alone: whether it follows from the version before it is for the replay.
+    """Decode and validate one commit. `TableState.replay` checks it against the previous version.
 
     Args:
-        document: the whole file, or one line of a compacted one.
-        path_hint: where it was read, for errors. If its last part is the name of a delta commit, the document must
-            be of that version.
+        document: the whole file, or one line of a pack.
+        path_hint: the path for error messages. If it ends in a commit file name, the version must match.
 
     Raises:
-        DamageError: the document is empty, torn, not JSON, of wrong types, of another version than its name says, or
-            not what its `crc` was computed over.
+        DamageError: the commit is malformed, or does not match its `crc` or its file name.
     """
     commit = decode_document(document, _decoder, DeltaCommit, path_hint=path_hint)
     name = parse_delta_log_name(path_hint.rpartition("/")[2])
     if isinstance(name, CommitName) and name.version != commit.version:
-        raise DamageError(f"{path_hint}: the document is of version {commit.version}, its name says {name.version}")
+        raise DamageError(f"{path_hint}: the file contains version {commit.version}, but its name says {name.version}")
     check_timestamp(commit.timestamp, path_hint=path_hint)
     if commit.metadata is not UNSET:
         check_metadata(commit.metadata, path_hint=path_hint)
@@ -184,7 +181,7 @@ def decode_commit(document: bytes, *, path_hint: str) -> DecodedCommit:
 
 
 def compute_chain_crc(commit: DeltaCommit) -> str:
-    """The checksum of a commit's logical fields: all but `crc`, `checkpoint_hint`, and where the bytes lie."""
+    """Compute the checksum of all fields except `crc`, `checkpoint_hint`, and segment names and positions."""
     operations = [
         _LogicalOperation(
             operation.type,
@@ -217,12 +214,12 @@ def compute_chain_crc(commit: DeltaCommit) -> str:
 
 
 def print_round_txn_id(*, node_id: BrokerId, now_ms: TimestampMs, sequence: int) -> str:
-    """The `txn_id` of a commit: which node closed it, when, and a number that tells it from others of that moment."""
+    """Format a commit's `txn_id` from the node, the time, and a sequence that makes it unique."""
     return f"broker-{node_id}:{now_ms}:{sequence}"
 
 
 def check_timestamp(text: str, *, path_hint: str) -> None:
-    """Raises DamageError for a text that is no timestamp of the delta log."""
+    """Raise `DamageError` if `text` is not a valid delta log timestamp."""
     try:
         parse_timestamp(text)
     except DecodeError as error:
@@ -230,12 +227,12 @@ def check_timestamp(text: str, *, path_hint: str) -> None:
 
 
 def check_metadata(metadata: TableMetadata, *, path_hint: str) -> None:
-    """Raises DamageError for metadata that this version cannot read."""
+    """Raise `DamageError` if this release cannot read the metadata."""
     check_timestamp(metadata.created, path_hint=path_hint)
     if metadata.format_version > FORMAT_VERSION:
         raise DamageError(
-            f"{path_hint}: the directory is in format version {metadata.format_version}, "
-            f"this exactlog reads versions up to {FORMAT_VERSION}",
+            f"{path_hint}: the directory has format version {metadata.format_version}, but this release reads "
+            f"versions up to {FORMAT_VERSION}",
             hint="open it with the newer exactlog that wrote it",
         )
 

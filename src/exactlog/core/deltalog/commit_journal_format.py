@@ -1,26 +1,26 @@
-"""A file of the commit journal: what rounds have made durable and other files do not hold durably yet.
+"""The file format of the commit journal, which makes group commits durable before partition files are synced.
 
     file header, 32 bytes, big-endian
     0   4  magic "exlj"
     4   2  format version: 1
     6   2  0
-    8   8  number of the file, as in its name
+    8   8  file number, as in the file name
     16  8  sequence of the first record
-    24  4  salt: any number that is not known outside
-    28  4  CRC-32C of the 28 bytes before
+    24  4  salt: a number that clients cannot know
+    28  4  CRC-32C of the preceding 28 bytes
 
-    then records, each from a multiple of 32 bytes on
-    0   4  size of the payload
-    4   4  CRC-32C of the 4 bytes of the salt, the 8 bytes of the sequence and the payload
-    8   8  sequence: one more than that of the record before, also from file to file
-    16  4  size of the head
-    20     head: a MessagePack array, as `JournaledRound` says
-           content: the bytes and documents that the head lists, in its order
-           zeros up to the next multiple of 32
+    then records, each aligned to 32 bytes
+    0   4  payload size
+    4   4  CRC-32C of the salt (4 bytes), the sequence (8 bytes) and the payload
+    8   8  sequence: consecutive, also across files
+    16  4  size of the descriptor
+    20     descriptor: a `JournaledRound` as a MessagePack array
+           content: the segment bytes and commit files that the descriptor lists, in order
+           zero padding to a multiple of 32
 
-One record is one round, whole or absent: of all partitions that it touches. A file ends with its last whole record;
-what stands behind it are zeros for the next ones, or was torn by a crash. The salt keeps bytes that a client sent from
-passing for a record of a file in which they stand. Layout: docs/formats/commit_journal_format.md.
+One record holds one group commit ("round") for all of its partitions, so the group commit is atomic. The bytes after
+the last complete record are preallocated zeros or a write torn by a crash. The salt prevents client data from being
+mistaken for a record. See docs/formats/commit_journal_format.md.
 """
 
 import struct
@@ -51,16 +51,16 @@ _NUMBER_MAX: Final = 2**63 - 1
 
 
 ReadBytes = Callable[[int, int], memoryview]
-"""So many bytes from a position on."""
+"""Reads from the file, given `(size, position)`."""
 
 
 class FileHeader(msgspec.Struct, frozen=True):
-    """What the first bytes of a file say.
+    """The header of a commit journal file.
 
     Attributes:
-        number: of the file, as in its name.
-        first_sequence: the sequence of its first record.
-        salt: 32 bits that go into the checksum of each of its records.
+        number: the file number, as in the file name.
+        first_sequence: the sequence of the first record.
+        salt: 32 bits that are mixed into each record's checksum.
     """
 
     number: int
@@ -69,15 +69,15 @@ class FileHeader(msgspec.Struct, frozen=True):
 
 
 class JournaledBytes(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Bytes for one segment.
+    """A byte range that a group commit wrote to one segment.
 
     Attributes:
-        segment: the name of its file.
-        position: where they go in it.
-        size: how many there are.
-        is_new: whether the segment begins with them.
-        crc: their CRC-32C where they stand in the segment, durably, and not in the journal; None: they are in the
-            content.
+        segment: the segment's file name.
+        position: the start of the range in the segment.
+        size: the length of the range.
+        is_new: whether the range starts a new segment.
+        crc: the range's CRC-32C if it is already durable in the segment and is not stored in the commit journal. None
+            if the bytes are in the record's content.
     """
 
     segment: str
@@ -88,23 +88,23 @@ class JournaledBytes(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def stored_size(self) -> int:
-        """How many of them are in the content."""
+        """The number of bytes that the range occupies in the record's content."""
         return self.size if self.crc is None else 0
 
 
 class JournaledCommit(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A delta commit, whose document is in the content."""
+    """A delta commit whose encoded file is in the record's content."""
 
     version: int
     size: int
 
 
 class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a round brought to one partition; in the content stand first all bytes, then all documents.
+    """One partition's part of a group commit. Its content holds the segment bytes, then the commit files.
 
     Attributes:
-        directory: the name of its directory.
-        topic_id: of the topic that it belongs to: a later topic of the same name is another one.
+        directory: the name of the partition's directory.
+        topic_id: distinguishes the topic from a later one with the same name.
     """
 
     directory: str
@@ -114,13 +114,13 @@ class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class JournaledRound(msgspec.Struct, frozen=True, array_like=True):
-    """What one round made durable."""
+    """The descriptor of one group commit."""
 
     partitions: tuple[JournaledPartition, ...]
 
 
 class FoundRound(msgspec.Struct, frozen=True):
-    """A round in a file: its sequence, where its record begins and ends, what it says, and its content."""
+    """A record read from a commit journal file, with its byte range, descriptor and content."""
 
     sequence: int
     position: int
@@ -129,7 +129,7 @@ class FoundRound(msgspec.Struct, frozen=True):
     content: memoryview
 
     def parts(self) -> Iterator[tuple[JournaledPartition, memoryview]]:
-        """What it brought to each partition, with its part of the content."""
+        """Yield each partition with its slice of the content."""
         start = 0
         for partition in self.round.partitions:
             size = sum(piece.stored_size for piece in partition.bytes) + sum(each.size for each in partition.commits)
@@ -142,12 +142,12 @@ _decode_head = msgspec.msgpack.Decoder(JournaledRound).decode
 
 
 def print_journal_name(number: int) -> str:
-    """The name of a file of the journal."""
+    """Format the name of a commit journal file."""
     return f"{number:0{_NUMBER_DIGITS}d}{_SUFFIX}"
 
 
 def parse_journal_name(name: str) -> int | None:
-    """The number of a file of the journal; None for a foreign name."""
+    """Return the number in a commit journal file name, or None for any other name."""
     digits = name.removesuffix(_SUFFIX)
     if not (len(digits) == _NUMBER_DIGITS and digits.isascii() and digits.isdecimal()):
         return None
@@ -156,35 +156,34 @@ def parse_journal_name(name: str) -> int | None:
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """The first bytes of a file."""
     encoded = _HEADER.pack(_MAGIC, _FORMAT_VERSION, 0, header.number, header.first_sequence, header.salt)
     return encoded + _CRC.pack(crc32c.crc32c(encoded))
 
 
 def decode_file_header(content: Buffer, *, number: int) -> FileHeader:
-    """What the first bytes of a file say.
+    """Decode a file header.
 
     Raises:
-        DecodeError: these are not the first bytes of the file with that number.
+        DecodeError: the header is invalid or has a different file number.
     """
     if len(content) < HEADER_BYTES:
-        raise DecodeError(f"the header takes {HEADER_BYTES} bytes, {len(content)} are there")
+        raise DecodeError(f"the header needs {HEADER_BYTES} bytes, but the file has {len(content)}")
     magic, version, _, found, first_sequence, salt = _HEADER.unpack_from(content)
     if magic != _MAGIC or _CRC.unpack_from(content, _HEADER.size)[0] != crc32c.crc32c(content[: _HEADER.size]):
-        raise DecodeError("it does not begin with the header of a journal")
+        raise DecodeError("it does not start with a valid commit journal header")
     if version != _FORMAT_VERSION:
-        raise DecodeError(f"it has format version {version}; only {_FORMAT_VERSION} is known")
+        raise DecodeError(f"it has format version {version}, but this release reads only version {_FORMAT_VERSION}")
     if found != number:
-        raise DecodeError(f"it says that it is file {found}")
+        raise DecodeError(f"its header has file number {found}")
     return FileHeader(found, first_sequence, salt)
 
 
 def encode_round(sequence: int, journaled: JournaledRound, content: Sequence[Buffer], *, salt: int) -> list[Buffer]:
-    """The bytes of a record, in parts; together a multiple of the alignment.
+    """Encode a record as parts whose total length is aligned.
 
     Args:
-        content: the bytes and documents that the round lists, in its order.
-        salt: of the file.
+        content: the segment bytes and commit files that `journaled` lists, in order.
+        salt: the salt in the file's header.
     """
     head = _encode_head(journaled)
     head = _HEAD_SIZE.pack(len(head)) + head
@@ -197,15 +196,15 @@ def encode_round(sequence: int, journaled: JournaledRound, content: Sequence[Buf
 
 
 def scan_rounds(read: ReadBytes, size_bytes: int, header: FileHeader) -> Iterator[FoundRound]:
-    """The rounds of a file, in order, up to the last one that is whole. No more than one is looked at at a time.
+    """Yield a file's records in order, up to the last complete one, reading one at a time.
 
     Args:
-        read: so many bytes of the file, from a position on; they do not change later.
-        size_bytes: of the file.
-        header: what the first bytes of it say.
+        read: reads from the file. The returned bytes must not change later.
+        size_bytes: the file size.
+        header: the file's decoded header.
 
     Raises:
-        DamageError: a record is damaged, and later ones are whole: no crash does that.
+        DamageError: a valid record follows an invalid one, which a crash cannot cause.
     """
     position, sequence = HEADER_BYTES, header.first_sequence
     while (found := _find_round(read, size_bytes, position, sequence, header.salt)) is not None:
@@ -213,17 +212,17 @@ def scan_rounds(read: ReadBytes, size_bytes: int, header: FileHeader) -> Iterato
         position, sequence = found.end, sequence + 1
     for behind in _find_bytes(read, position + ALIGNMENT, size_bytes - _RECORD.size + 1):
         later: int = _RECORD.unpack(read(_RECORD.size, behind))[2]
-        # A record takes the alignment at least: so many fit in between.
+        # Each record takes at least `ALIGNMENT` bytes, which bounds the sequence of a record at this position.
         is_possible = sequence < later <= sequence + (behind - position) // ALIGNMENT
         if is_possible and _find_round(read, size_bytes, behind, later, header.salt) is not None:
             raise DamageError(
-                f"record {sequence} at byte {position} is damaged, and record {later} at byte {behind} is whole",
-                hint="restore the file from a copy: rounds that were acknowledged are missing",
+                f"record {sequence} at byte {position} is corrupt, but record {later} at byte {behind} is intact",
+                hint="restore the file from a backup, because acknowledged writes are missing",
             )
 
 
 def _find_bytes(read: ReadBytes, start: int, end: int) -> Iterator[int]:
-    """The places where a record may begin that are not in the middle of many zeros."""
+    """Yield the aligned positions at which a record could start, skipping blocks of zeros."""
     for block in range(start, end, _BLOCK_BYTES):
         block_end = min(block + _BLOCK_BYTES, end)
         if bytes(read(block_end - block + _RECORD.size - 1, block)).strip(b"\0"):
@@ -231,12 +230,12 @@ def _find_bytes(read: ReadBytes, start: int, end: int) -> Iterator[int]:
 
 
 def _seed(salt: int, sequence: int) -> int:
-    """Where the checksum of a record begins."""
+    """Return the initial value of a record's checksum."""
     return crc32c.crc32c(_SEED.pack(salt, sequence))
 
 
 def _find_round(read: ReadBytes, size_bytes: int, position: int, sequence: int, salt: int) -> FoundRound | None:
-    """The round at a position; None where there is none, or not a whole one."""
+    """Read the record at `position`, or return None if there is no complete, valid record."""
     if position + _RECORD.size + _HEAD_SIZE.size > size_bytes:
         return None
     size, crc, found = _RECORD.unpack(read(_RECORD.size, position))
@@ -250,6 +249,8 @@ def _find_round(read: ReadBytes, size_bytes: int, position: int, sequence: int, 
     try:
         journaled = _decode_head(payload[_HEAD_SIZE.size : head_end])
     except msgspec.MsgspecError as error:
-        raise DamageError(f"the record {sequence} at byte {position} has its checksum and no head: {error}") from error
+        raise DamageError(
+            f"record {sequence} at byte {position} has a valid checksum but an invalid descriptor: {error}"
+        ) from error
     end = start + size
     return FoundRound(sequence, position, end + -end % ALIGNMENT, journaled, payload[head_end:])

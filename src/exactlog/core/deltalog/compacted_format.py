@@ -1,13 +1,13 @@
-r"""Old delta commits in one file, a pack: `_delta_log/{first:020d}.{last:020d}.compacted.json`.
+r"""A pack of old delta commits: `_delta_log/{first:020d}.{last:020d}.compacted.json`.
 
-    {"version":0,…,"crc":"ffee3884"}\n      line 1: the delta commit of version `first`
-    {"version":1,…,"crc":"57271c06"}\n      line 2: of the version after it
-    …                                       the last line: of version `last`
+    {"version":0,…,"crc":"ffee3884"}\n      line 1: the commit of version `first`
+    {"version":1,…,"crc":"57271c06"}\n      line 2: the next version
+    …                                       last line: the commit of version `last`
 
-Each line is a whole delta commit in its canonical form: what its own file was, byte for byte, unless somebody had
-spelled that by hand. So each has its own checksum, and damage to a line is damage to one version.
+Each line is a complete commit in canonical form, identical to its original file unless that was edited by hand. Each
+line has its own checksum, so a corrupt line affects only one version.
 
-Layout: docs/formats/compacted_format.md.
+See docs/formats/compacted_format.md.
 """
 
 from array import array
@@ -22,26 +22,26 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 
 ReadAt = Callable[[int, int], bytes]
-"""Reads bytes of a file: how many, and from where; fewer only at its end."""
+"""Reads from a file, given `(size, position)`. It returns fewer bytes only at the end of the file."""
 
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
 def encode_line(commit: DeltaCommit) -> bytes:
-    """A commit as a line of a pack, its newline included."""
+    """Encode a commit as one line of a pack, including the newline."""
     return encode_document(commit)
 
 
 class Pack:
-    """A pack that is read document by document.
+    """Reads single commits from a pack.
 
-    To find where its lines are, it is read through once; eight bytes of memory stay for each. Where lines have been
-    lost or torn apart, those that are whole are known by the version they state.
+    The constructor scans the file once and keeps eight bytes per line. If lines are missing or split, the intact ones
+    are located by the version that they contain.
 
     Args:
-        name: of the file: which versions it should hold.
+        name: the parsed file name, which gives the expected versions.
         read_at: reads the file.
-        path_hint: what to call it in errors.
+        path_hint: the name to use in error messages.
     """
 
     def __init__(self, name: CompactedName, read_at: ReadAt, *, path_hint: str) -> None:
@@ -52,18 +52,18 @@ class Pack:
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has as many lines as its name says, whatever is in them."""
+        """Whether the number of lines matches the file name. Their content is not checked."""
         return len(self._ends) == self.name.last_version - self.name.first_version + 1
 
     def read(self, version: DeltaVersion) -> tuple[DecodedCommit, int]:
-        """The delta commit of a version, and the size of its document in bytes.
+        """Return the commit of a version and its encoded size in bytes.
 
         Raises:
-            DamageError: it is damaged, or not there.
+            DamageError: the commit is corrupt or missing.
         """
         damage = DamageError(
-            f"{self._path_hint}: delta version {version} is damaged or missing in it",
-            hint="restore the file from a copy",
+            f"{self._path_hint}: delta version {version} is corrupt or missing",
+            hint="restore the file from a backup",
         )
         if self.is_complete:
             try:
@@ -80,13 +80,13 @@ class Pack:
 
     @cached_property
     def _lines(self) -> dict[DeltaVersion, int]:
-        """The lines that are whole, by the version they state; for a pack whose lines are not where they should be."""
+        """The line number of each intact commit, by version. It is used when lines are out of position."""
         lines: dict[DeltaVersion, int] = {}
         for line in range(len(self._ends)):
             try:
                 decoded, _ = self._read_line(line, expected=None)
             except DamageError:
-                continue  # told when its version is asked for
+                continue  # reported when that version is read
             lines.setdefault(decoded.commit.version, line)
         return lines
 
@@ -98,7 +98,7 @@ class Pack:
 
 
 def _find_line_ends(read_at: ReadAt) -> "array[int]":
-    """Where each line ends, its newline included; the last one may lack it."""
+    """Return the end position of each line, including its newline. The last line may have none."""
     ends = array("Q")
     position = 0
     while chunk := read_at(_CHUNK_BYTES, position):

@@ -1,8 +1,7 @@
-"""Leader epochs: from which offset on each leader wrote, and where an epoch ends (KIP-101, KIP-279).
+"""The leader epoch history: the first offset of each epoch (KIP-101, KIP-279).
 
-Entries rise in epoch and in offset; the last one is that of the newest epoch. They are kept as Kafka's epoch cache
-keeps its own: an epoch that wrote nothing leaves no entry, and of what lies below the log start only the epoch stays
-that holds it.
+Entries ascend in both epoch and offset. As in Kafka's epoch cache, an older epoch that wrote nothing has no entry, and
+epochs that end before the log start offset are dropped.
 """
 
 from bisect import bisect_right
@@ -14,25 +13,25 @@ from exactlog.core.model.ids import LeaderEpoch, Offset
 
 
 class EpochEnd(NamedTuple):
-    """Where an epoch ends: the greatest known epoch up to the one that was asked for, and its end, exclusive."""
+    """The highest known epoch at or below the requested one, and its exclusive end offset."""
 
     epoch: int
     end_offset: int
 
 
 UNKNOWN_EPOCH_END: Final = EpochEnd(-1, -1)
-"""Of an epoch nothing is known of: it is newer than all that are."""
+"""The result for an epoch that is newer than all known epochs."""
 
 
 def begin_epoch(entries: list[LeaderEpochEntry], epoch: LeaderEpoch, *, start_offset: Offset) -> None:
-    """A newer epoch begins at the end of the log; those that wrote nothing before it go."""
+    """Start a new epoch at the log end, dropping preceding epochs that wrote nothing."""
     while entries and entries[-1].start_offset >= start_offset:
         entries.pop()
     entries.append(LeaderEpochEntry(epoch=epoch, start_offset=start_offset))
 
 
 def trim_epochs(entries: list[LeaderEpochEntry], *, log_start_offset: Offset) -> None:
-    """The log starts later; the epoch that holds the new start is the first one left, and begins there."""
+    """Drop the epochs before the new log start offset, and make the first remaining one start there."""
     while len(entries) > 1 and entries[1].start_offset <= log_start_offset:
         del entries[0]
     if entries and entries[0].start_offset < log_start_offset:
@@ -40,9 +39,10 @@ def trim_epochs(entries: list[LeaderEpochEntry], *, log_start_offset: Offset) ->
 
 
 def find_epoch_end(entries: Sequence[LeaderEpochEntry], epoch: int, *, log_end_offset: int) -> EpochEnd:
-    """Where an epoch ends: where the next one that is known begins, or at the end of the log for the newest.
+    """Find the end of an epoch: the start of the next known epoch, or the log end for the newest.
 
-    An epoch older than all that are known ends where those begin; one newer than all is unknown, as -1 is.
+    An epoch older than all known ones ends where the first one starts. Epoch -1 and epochs newer than all known ones
+    return `UNKNOWN_EPOCH_END`.
     """
     newer = bisect_right(entries, epoch, key=_epoch_of)
     if epoch == UNKNOWN_EPOCH_END.epoch or not entries or epoch > entries[-1].epoch:

@@ -1,14 +1,14 @@
-"""The names of a partition's files and directories: printed here, parsed here, nowhere else.
+"""Formats and parses the names of a partition's files and directories.
 
     topic=orders-part=0/                          a partition
-      00000000000000000400.log                    a segment, by its base offset (.index .timeindex .txnindex beside it)
+      00000000000000000400.log                    a segment, by base offset (also .index, .timeindex, .txnindex)
       00000000000000000400.g2.log                 the same segment, rewritten twice
       _delta_log/00000000000000000011.json        the delta commit of version 11
       _delta_log/00000000000000000010.checkpoint.json
       _delta_log/00000000000000000000.00000000000000000099.compacted.json
 
-Parsing gives None for a foreign name: such a file is not ours to judge. Exactly the names that printing gives are
-parsed, so that no two names mean the same file. Layout: docs/formats/directory_layout.md; seed 000 §2.1.
+The parsers accept exactly the names that the formatters produce, so no two names denote the same file. They return None
+for other names, which exactlog does not manage. See docs/formats/directory_layout.md.
 """
 
 import hashlib
@@ -22,12 +22,12 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import DeltaVersion, Offset
 
 DELTA_LOG_DIRECTORY: Final = "_delta_log"
-CREATING_DIRECTORY: Final = ".creating"  # beside the partitions: one that is being made; renamed when whole
-DELETED_DIRECTORY: Final = ".deleted"  # beside the partitions: one that is being taken away
+CREATING_DIRECTORY: Final = ".creating"  # holds partitions that are being created, until they are renamed
+DELETED_DIRECTORY: Final = ".deleted"  # holds partitions that are being deleted
 
-TOPIC_LENGTH_IN_PATH_MAX: Final = 200  # file systems end a name at 255 bytes, and ours has a prefix and a suffix
+TOPIC_LENGTH_IN_PATH_MAX: Final = 200  # leaves room for the prefix and suffix in a 255-byte file name
 _HASHED_TOPIC_PREFIX_LENGTH: Final = 100
-_HASH_DIGITS: Final = 32  # 128 bits of SHA-256: no two topics of one broker meet
+_HASH_DIGITS: Final = 32  # 128 bits of SHA-256, so collisions are negligible
 
 _NUMBER_MAX: Final = 2**63 - 1
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]+")
@@ -65,7 +65,7 @@ DeltaLogName = CommitName | CheckpointName | CompactedName
 
 
 class SegmentFileKind(StrEnum):
-    """What a file beside a segment holds; the value is the end of its name."""
+    """The kind of a segment file. The value is its file extension."""
 
     LOG = "log"
     INDEX = "index"
@@ -74,7 +74,7 @@ class SegmentFileKind(StrEnum):
 
 
 class SegmentFileName(msgspec.Struct, frozen=True):
-    """A segment's file: the offset it begins at, how often it was rewritten (0: never), and what it holds."""
+    """A parsed segment file name. `generation` is the number of times that the segment was rewritten."""
 
     base: Offset
     generation: int
@@ -82,29 +82,27 @@ class SegmentFileName(msgspec.Struct, frozen=True):
 
 
 class PartitionDirectoryName(msgspec.Struct, frozen=True):
-    """A partition's directory. `topic` is None where the name holds a hash: version 0's metadata has it then."""
+    """A parsed directory name. `topic` is None if the name is hashed; the table metadata has the full name."""
 
     topic: str | None
     partition: int
 
 
 def print_commit_name(version: DeltaVersion) -> str:
-    """The name of a version's delta commit."""
     return f"{version:020d}.json"
 
 
 def print_checkpoint_name(version: DeltaVersion) -> str:
-    """The name of the delta checkpoint at a version."""
     return f"{version:020d}.checkpoint.json"
 
 
 def print_compacted_name(*, first_version: DeltaVersion, last_version: DeltaVersion) -> str:
-    """The name of the file that packs the delta commits of a range of versions, both ends inclusive."""
+    """Format the name of a pack. Both versions are inclusive."""
     return f"{first_version:020d}.{last_version:020d}.compacted.json"
 
 
 def parse_delta_log_name(name: str) -> DeltaLogName | None:
-    """What a file in `_delta_log` is, by its name; None for a foreign one, temporary files among them."""
+    """Parse a file name in `_delta_log`. Return None for unrecognized names, including temporary files."""
     match = _DELTA_LOG_FILE.fullmatch(name)
     if match is None:
         return None
@@ -120,12 +118,12 @@ def parse_delta_log_name(name: str) -> DeltaLogName | None:
 
 
 def print_segment_file_name(base: Offset, *, generation: int = 0, kind: SegmentFileKind = SegmentFileKind.LOG) -> str:
-    """The name of one of a segment's files; `generation` counts its rewrites."""
+    """Format the name of a segment file. `generation` is the number of rewrites."""
     return f"{base:020d}.g{generation}.{kind}" if generation else f"{base:020d}.{kind}"
 
 
 def parse_segment_file_name(name: str) -> SegmentFileName | None:
-    """Which segment a file belongs to and what it holds; None for a foreign name."""
+    """Parse a segment file name, or return None if it is not one."""
     match = _SEGMENT_FILE.fullmatch(name)
     if match is None or (base := int(match["base"])) > _NUMBER_MAX:
         return None
@@ -135,22 +133,22 @@ def parse_segment_file_name(name: str) -> SegmentFileName | None:
 
 
 def print_partition_directory_name(topic: str, partition: int) -> str:
-    """The name of a partition's directory. A topic longer than 200 characters is cut and hashed.
+    """Format a partition's directory name. A topic name over 200 characters is shortened and hashed.
 
     Raises:
-        InvariantError: for a topic that holds anything but letters, digits, dot, underscore and hyphen; such a name
-            was to be refused when the topic was made, and could lead out of the data directory.
+        InvariantError: the topic name has an illegal character, which could escape the data directory. Topic
+            creation should have rejected it.
     """
     if not _TOPIC.fullmatch(topic) or partition < 0:
-        raise InvariantError(f"no directory can be named after topic {topic!r}, partition {partition}")
+        raise InvariantError(f"cannot form a directory name for topic {topic!r}, partition {partition}")
     if len(topic) > TOPIC_LENGTH_IN_PATH_MAX:
         digest = hashlib.sha256(topic.encode("ascii")).hexdigest()[:_HASH_DIGITS]
-        topic = f"{topic[:_HASHED_TOPIC_PREFIX_LENGTH]}~{digest}"  # no topic's name may hold a tilde
+        topic = f"{topic[:_HASHED_TOPIC_PREFIX_LENGTH]}~{digest}"  # a topic name cannot contain a tilde
     return f"topic={topic}-part={partition}"
 
 
 def parse_partition_directory_name(name: str) -> PartitionDirectoryName | None:
-    """Which partition a directory holds; None for a foreign name."""
+    """Parse a partition's directory name, or return None if it is not one."""
     match = _PARTITION_DIRECTORY.fullmatch(name)
     if match is None:
         return None
@@ -158,10 +156,10 @@ def parse_partition_directory_name(name: str) -> PartitionDirectoryName | None:
 
 
 def print_temporary_name(name: str) -> str:
-    """What a file is called until it is whole. One left behind by a crash is removed at the next start."""
+    """Format the name that a file has until it is complete. Startup removes any that a crash left."""
     return f".{name}.tmp"
 
 
 def is_temporary_name(name: str) -> bool:
-    """Whether a file is one that never got its name: not part of the table, whatever it holds."""
+    """Return whether the file was never published. Such a file is not part of the table."""
     return name.startswith(".")

@@ -1,8 +1,8 @@
-"""The segments of a table, and what a rewriting version makes of them.
+"""A table's segments, and the effect of a version that rewrites some of them.
 
-Compaction puts segments with fewer records in the place of sealed ones: `remove` and `add` operations of one version,
-over the same offsets. Offsets do not change, so nothing else of the table does; the last segment, which may still grow,
-stays.
+Compaction replaces sealed segments with smaller ones through `remove` and `add` operations that cover the same offsets
+in one version. Offsets do not change, so the rest of the table state is unaffected. The active segment is never
+rewritten.
 """
 
 from collections.abc import Sequence
@@ -16,13 +16,13 @@ from exactlog.core.model.ids import Offset
 
 
 class TableSegment(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A segment as the delta log knows it: the bytes of the file `name` from 0 to `size` count.
+    """A segment as the delta log records it.
 
     Attributes:
-        name: of its `.log` file.
+        name: the name of its `.log` file.
         base: its first offset.
-        next_offset: the offset after its last one, exclusive end.
-        size: how many bytes of the file count.
+        next_offset: its exclusive end offset.
+        size: the committed length of the file in bytes.
     """
 
     name: str
@@ -32,16 +32,16 @@ class TableSegment(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 def is_rewritten(segment_name: str) -> bool:
-    """Whether the name of a segment says that compaction has made it: then there may be gaps between its batches."""
+    """Return whether compaction produced the segment, in which case its offsets may have gaps."""
     parsed = parse_segment_file_name(segment_name)
     return parsed is not None and parsed.generation > 0
 
 
 def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Operation]) -> list[TableSegment]:
-    """The segments of a table after a rewriting version.
+    """Return the table's segments after a rewriting version.
 
     Raises:
-        DamageError: what it adds is not what can stand in the place of what it removes; says why.
+        DamageError: the added segments are not a valid replacement for the removed ones.
     """
     by_name = {segment.name: segment for segment in segments}
     active = segments[-1].name if segments else ""
@@ -56,25 +56,21 @@ def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Oper
     added = [_added_by(operation) for operation in operations if operation.type == "add"]
     for segment in added:
         if by_name.setdefault(segment.name, segment) is not segment:
-            raise DamageError(f"it adds {segment.name}, which is in the table")
+            raise DamageError(f"it adds {segment.name}, which is already in the table")
     rewritten = sorted(by_name.values(), key=_base_of)
     next_offset = segments[0].base
     for segment in rewritten:
         if segment.base != next_offset:
-            raise DamageError(f"with it {segment.name} is to follow offset {next_offset - 1}")
+            raise DamageError(f"it leaves a gap or overlap: {segment.name} would follow offset {next_offset - 1}")
         next_offset = segment.next_offset
     return rewritten
 
 
 def check_is_whole(operation: Operation, segment: TableSegment) -> None:
-    """Whether an operation removes the whole of a segment.
-
-    Raises:
-        DamageError: it does not.
-    """
+    """Raise `DamageError` unless the operation removes the entire segment."""
     told = operation.offset_start, operation.offset_end + 1, operation.position, operation.size
     if told != (segment.base, segment.next_offset, 0, segment.size):
-        raise DamageError(f"it removes a part of {segment.name}; segments go whole")
+        raise DamageError(f"it removes only part of {segment.name}")
 
 
 def _added_by(operation: Operation) -> TableSegment:
@@ -82,7 +78,7 @@ def _added_by(operation: Operation) -> TableSegment:
     if name is None or name.kind is not SegmentFileKind.LOG or not name.generation:
         raise DamageError(f"{operation.segment!r} is not the name of a rewritten segment")
     if operation.position != 0 or name.base != operation.offset_start or operation.offset_end < operation.offset_start:
-        raise DamageError(f"a rewritten segment begins at byte 0 and is named after its first offset, {name.base}")
+        raise DamageError(f"a rewritten segment must start at byte 0 and be named after its first offset, {name.base}")
     next_offset = Offset(operation.offset_end + 1)
     return TableSegment(
         name=operation.segment, base=operation.offset_start, next_offset=next_offset, size=operation.size

@@ -1,10 +1,10 @@
-"""The table of one partition: what replaying its delta commits gives.
+"""The state of a partition's table, built by replaying its delta commits.
 
-`replay` is the only thing that changes a `TableState`: live, once a version is committed, and in recovery alike. So a
-checkpoint at any version, and the commits after it replayed, give what replaying all of them gives.
+Only `replay` changes a `TableState`, both at runtime and in recovery. A checkpoint plus the later commits therefore
+gives the same state as a full replay.
 
-It is also the judge of the chain: each commit must follow from the one before it. What does not follow is damage, and
-is named with its version; the state that met it is not to be used any more.
+`replay` also verifies that each commit follows from the previous one. If not, it raises `DamageError` with the version,
+and the state must be discarded.
 """
 
 from collections import OrderedDict
@@ -39,7 +39,7 @@ NO_VERSION: Final = DeltaVersion(-1)
 
 
 class SegmentDetails(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What a checkpoint says of a segment and the delta log does not know: see `SegmentEntry`."""
+    """The fields of a checkpoint's `SegmentEntry` that delta commits do not record."""
 
     max_timestamp: TimestampMs
     index_entries: int
@@ -49,22 +49,7 @@ class SegmentDetails(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """The table as of one version; it never changes.
-
-    Attributes:
-        version: the version it is the table of.
-        timestamp: when that version was committed.
-        next_offset: the offset after the last one that is committed.
-        log_start_offset: the first offset that can still be read.
-        last_stable_offset: below it every transaction is decided.
-        leader_epoch: the epoch of the leader that committed the version.
-        segments: in the order of offsets.
-        origins: the last add of each origin.
-        txn_ids: the clients' own ids that are remembered, oldest first.
-        leader_epochs: in rising order.
-        metadata: what the table is.
-        chain_crc: what the `prev_crc` of the next version must be.
-    """
+    """An immutable copy of the table state at one version. `TableState` describes the attributes."""
 
     version: DeltaVersion
     timestamp: str
@@ -91,12 +76,12 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
         producers: Sequence[ProducerEntry] = (),
         open_transactions: Sequence[OpenTransactionEntry] = (),
     ) -> Checkpoint:
-        """This table as a checkpoint.
+        """Build a checkpoint of this version. All arguments must describe the same version.
 
         Args:
-            segment_details: for each segment, by its name, as of the same version.
-            producers: what the partition knows of producers, as of the same version.
-            open_transactions: those undecided at this version.
+            segment_details: the details of each segment, by name.
+            producers: the partition's producer state.
+            open_transactions: the transactions that are open.
         """
         return Checkpoint(
             version=self.version,
@@ -118,22 +103,22 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TableState:
-    """The table of one partition at its newest replayed version. Read its attributes freely; only `replay` sets them.
+    """A partition's table at the newest replayed version. Attributes may be read, but only `replay` sets them.
 
     Attributes:
-        table: what to call the table in an error.
-        version: the last version replayed; -1 before version 0.
-        timestamp: when that version was committed; empty before version 0.
-        next_offset: the offset after the last one that is committed.
-        log_start_offset: the first offset that can still be read.
-        last_stable_offset: below it every transaction is decided.
-        leader_epoch: the epoch of the leader that committed the version; -1 before version 0.
-        segments: in the order of offsets; the last one is the active one.
-        origins: the last add of each origin, by its id.
-        txn_ids: the last `TXN_IDS_REMEMBERED` ids that clients gave, by id, oldest first.
-        leader_epochs: in rising order.
-        metadata: what the table is; None before version 0.
-        chain_crc: what the `prev_crc` of the next version must be.
+        table: the name to use in error messages.
+        version: the last replayed version, or -1 before version 0.
+        timestamp: the commit time of that version, or empty before version 0.
+        next_offset: the offset after the last committed record.
+        log_start_offset: the first readable offset.
+        last_stable_offset: the offset below which no transaction is open.
+        leader_epoch: the epoch of the leader that committed the version, or -1 before version 0.
+        segments: the segments in offset order. The last one is active.
+        origins: the last append of each origin, by origin id.
+        txn_ids: the last `TXN_IDS_REMEMBERED` idempotency keys, oldest first.
+        leader_epochs: the epoch history in ascending order.
+        metadata: the table's identity and configuration, or None before version 0.
+        chain_crc: the `prev_crc` that the next version must have.
     """
 
     __slots__ = (
@@ -169,7 +154,7 @@ class TableState:
 
     @classmethod
     def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> "TableState":
-        """The table as of a checkpoint, ready for the commit after it."""
+        """Restore the state from a checkpoint, ready to replay the next commit."""
         state = cls(table=table)
         state.version = checkpoint.version
         state.timestamp = checkpoint.timestamp
@@ -189,10 +174,10 @@ class TableState:
         return state
 
     def freeze(self) -> TableSnapshot:
-        """An immutable copy: for readers, and for encoding a checkpoint while commits go on.
+        """Return an immutable copy, for readers and for encoding a checkpoint while commits continue.
 
         Raises:
-            InvariantError: before version 0 there is no table.
+            InvariantError: version 0 has not been replayed.
         """
         if self.metadata is None:
             raise InvariantError(f"{self.table}: there is no table before version 0")
@@ -212,10 +197,10 @@ class TableState:
         )
 
     def replay(self, decoded: DecodedCommit) -> None:
-        """Makes this the table of the next version. Costs as much as the commit has operations.
+        """Apply the next commit, in time proportional to its number of operations.
 
         Raises:
-            DamageError: the commit does not follow from the version this state is at; names its version and why.
+            DamageError: the commit does not follow from the current version.
         """
         commit = decoded.commit
         self.check_follows(commit)
@@ -241,13 +226,13 @@ class TableState:
     def end_offset_for_epoch(
         self, epoch: int, *, leader_epoch: LeaderEpoch | None = None, log_end_offset: Offset | None = None
     ) -> EpochEnd:
-        """Where a leader epoch ends (OffsetForLeaderEpoch: KIP-101, KIP-279); -1 and -1 where it is not known.
+        """Find the end of a leader epoch (OffsetForLeaderEpoch; KIP-101, KIP-279), or (-1, -1) if it is unknown.
 
         Args:
-            epoch: the one asked for.
-            leader_epoch: that of the leader who is asked, if no version need be of it yet: what has been committed
-                behind the newest version is.
-            log_end_offset: the end of what is committed, if no version need reach that far yet.
+            epoch: the requested epoch.
+            leader_epoch: the current leader's epoch, which may not have published a version yet. Records committed
+                after the newest version belong to it.
+            log_end_offset: the committed end offset, which may be ahead of the newest version.
         """
         entries = self.leader_epochs
         if leader_epoch is not None and leader_epoch > self.leader_epoch:
@@ -258,24 +243,28 @@ class TableState:
         )
 
     def check_follows(self, commit: DeltaCommit) -> None:
-        """Whether a commit is the next one of this history, whatever it adds and removes; changes nothing.
+        """Check a commit's version, chain checksum, timestamp, epoch and metadata, without changing the state.
 
         Raises:
-            DamageError: it is not; names its version and why.
+            DamageError: the commit is not the next one in this history.
         """
         if commit.version != self.version + 1:
-            raise self._damage(commit, f"version {self.version + 1} was to be next")
+            raise self._damage(commit, f"expected version {self.version + 1}")
         if commit.prev_crc != self.chain_crc:
             raise self._damage(
                 commit,
-                f"its prev_crc is {commit.prev_crc}, version {self.version} has {self.chain_crc}: "
-                "one of the two is not of this history",
+                f"its prev_crc is {commit.prev_crc}, but version {self.version} has {self.chain_crc}: they belong to "
+                "different histories",
             )
-        # One spelling, one width: the texts compare as the times do.
+        # Timestamps have one fixed-width format, so string order equals time order.
         if commit.timestamp < self.timestamp:
-            raise self._damage(commit, f"its timestamp {commit.timestamp} is earlier than {self.timestamp} before it")
+            raise self._damage(
+                commit, f"its timestamp {commit.timestamp} is earlier than the previous {self.timestamp}"
+            )
         if commit.leader_epoch < self.leader_epoch:
-            raise self._damage(commit, f"its leader epoch {commit.leader_epoch} is below {self.leader_epoch} before it")
+            raise self._damage(
+                commit, f"its leader epoch {commit.leader_epoch} is below the previous {self.leader_epoch}"
+            )
         if commit.metadata is UNSET:
             if self.metadata is None:
                 raise self._damage(commit, "version 0 must carry the metadata")
@@ -286,10 +275,10 @@ class TableState:
             or commit.metadata.topic != self.metadata.topic
             or commit.metadata.partition != self.metadata.partition
         ):
-            raise self._damage(commit, "its metadata is of another partition")
+            raise self._damage(commit, "its metadata belongs to another partition")
 
     def _rewrite(self, commit: DeltaCommit) -> None:
-        """Puts other segments in the place of some of the sealed ones, over the same offsets."""
+        """Replace sealed segments with new ones that cover the same offsets."""
         try:
             self.segments = rewrite_segments(self.segments, commit.operations)
         except DamageError as error:
@@ -332,8 +321,8 @@ class TableState:
         if operation.position != 0 or name.base != operation.offset_start:
             raise self._damage(
                 commit,
-                f"an add to {operation.segment}, which is not the active segment, must begin a new one: at byte 0 and "
-                f"named after its first offset {operation.offset_start}",
+                f"an add to the inactive segment {operation.segment} must start a new segment, at byte 0 and named "
+                f"after its first offset {operation.offset_start}",
             )
         segments.append(
             TableSegment(
@@ -372,7 +361,7 @@ class TableState:
             self.txn_ids.popitem(last=False)
 
     def _remove(self, operation: Operation, commit: DeltaCommit) -> None:
-        """Takes the oldest segment out of the table, whole."""
+        """Remove the oldest segment. Only whole segments can be removed."""
         oldest = self.segments[0] if self.segments else None
         if oldest is None or operation.segment != oldest.name:
             raise self._damage(commit, f"it removes {operation.segment}, which is not the oldest segment")
@@ -385,7 +374,7 @@ class TableState:
     def _check_bounds(self, commit: DeltaCommit) -> None:
         end_offset = commit.end_offset
         if end_offset != self.next_offset:
-            raise self._damage(commit, f"its end_offset is {end_offset}, its operations end at {self.next_offset}")
+            raise self._damage(commit, f"its end_offset is {end_offset}, but its operations end at {self.next_offset}")
         if not self.last_stable_offset <= commit.last_stable_offset <= end_offset:
             raise self._damage(
                 commit,
@@ -401,11 +390,13 @@ class TableState:
         first_kept = self.segments[0].base if self.segments else self.next_offset
         if commit.log_start_offset < first_kept:
             raise self._damage(
-                commit, f"its log_start_offset {commit.log_start_offset} lies below the first segment, {first_kept}"
+                commit, f"its log_start_offset {commit.log_start_offset} is below the first segment, {first_kept}"
             )
 
     def _damage(self, commit: DeltaCommit, reason: str) -> DamageError:
-        return DamageError(f"{self.table}: delta version {commit.version} does not follow: {reason}")
+        return DamageError(
+            f"{self.table}: delta version {commit.version} does not follow from the previous version: {reason}"
+        )
 
 
 def _to_entry(segment: TableSegment, details: SegmentDetails) -> SegmentEntry:

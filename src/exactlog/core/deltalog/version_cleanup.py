@@ -1,8 +1,8 @@
-"""Which old delta commits are packed, and which versions vacuum may expire: plans, made of names alone.
+"""Plans the packing of old delta commits and the expiry of versions by vacuum, from file names alone.
 
-Packing moves old commits together and loses nothing; only vacuum expires versions, when an operator asks for it. A
-version that stays can be rebuilt, so what vacuum keeps begins with a checkpoint; and the newest two checkpoints stay,
-with all that is behind the older one: should the newer one be damaged, a start begins from that.
+Packing merges old commit files and loses nothing. Only vacuum, which an operator runs, expires versions. Every retained
+version must be rebuildable, so the retained range starts at a checkpoint. The newest two checkpoints and all commits
+after the older one are always kept, so that startup can fall back if the newer one is corrupt.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,18 +16,21 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import DeltaVersion
 
 PACK_VERSIONS: Final = 1_000
-"""How many versions a pack holds. A thousand files become one of half a megabyte, with usual commits: small enough to
-be read through for one of them, and a million versions make no more packs than the newest ones make files."""
+"""The number of versions per pack.
+
+A typical pack is half a megabyte, which is small enough to scan for one commit. A million versions then need no more
+packs than the recent versions need files.
+"""
 
 CHECKPOINTS_KEPT: Final = 2
-"""The newest checkpoints that stay whatever happens: should one be damaged, the other is there."""
+"""The number of newest checkpoints that are always kept, so that one can replace a corrupt other."""
 
 
 # --- packing -----------------------------------------------------------------------------------------------------
 
 
 class PackPlan(Struct, frozen=True, kw_only=True):
-    """A range of versions whose commits go into one pack, both ends inclusive."""
+    """The inclusive range of versions to merge into one pack."""
 
     first_version: DeltaVersion
     last_version: DeltaVersion
@@ -40,15 +43,13 @@ def find_first_unpacked(
     newest_version: DeltaVersion,
     pack_versions: int = PACK_VERSIONS,
 ) -> DeltaVersion:
-    """The first version of the range that is packed next: that of the oldest version with a file of its own.
+    """Return the start of the next range to pack, which contains the oldest version that has its own file.
 
-    A packing that did not come to its end has left such files: its range is found again.
+    An interrupted packing leaves such files, so its range is selected again.
 
     Args:
-        loose_versions: those with a file of their own.
-        oldest_version: the oldest one from which on all commits are there; vacuum may have left files below it.
-        newest_version: the newest one.
-        pack_versions: how many versions a pack holds.
+        loose_versions: the versions that have their own file.
+        oldest_version: the start of the gap-free history. Vacuum may have left files below it.
     """
     oldest_loose = min(
         (version for version in loose_versions if version >= oldest_version), default=DeltaVersion(newest_version + 1)
@@ -64,16 +65,14 @@ def plan_pack(
     versions_keep: int,
     pack_versions: int = PACK_VERSIONS,
 ) -> PackPlan | None:
-    """The next range to pack; None while it is not old enough, or no checkpoint lies at or behind its end.
+    """Plan the next pack. Return None if its range is too recent or no checkpoint is at or after its end.
 
-    Ranges end where the next multiple of `pack_versions` is next. All begin at one, but the first that vacuum has left.
+    Ranges are aligned to multiples of `pack_versions`, except that the first range after a vacuum may start later.
 
     Args:
-        first_version: the first version that is not packed; see `find_first_unpacked`.
-        newest_version: the newest one.
-        checkpoint_version: of the newest durable checkpoint; None where there is none.
-        versions_keep: how many of the newest versions keep a file of their own (`delta.versions.keep`).
-        pack_versions: how many versions a pack holds.
+        first_version: the first unpacked version (see `find_first_unpacked`).
+        checkpoint_version: the version of the newest durable checkpoint, if any.
+        versions_keep: the number of recent versions that keep their own file (`delta.versions.keep`).
     """
     last_version = DeltaVersion(first_version - first_version % pack_versions + pack_versions - 1)
     if checkpoint_version is None or checkpoint_version < last_version:
@@ -86,15 +85,15 @@ def plan_pack(
 def find_superfluous_checkpoints(
     plan: PackPlan, checkpoints: Iterable[DeltaVersion], *, kept_from: DeltaVersion
 ) -> list[DeltaVersion]:
-    """The checkpoints that go when a range is packed: all within it but the first.
+    """Return the checkpoints to delete when a range is packed: all in the range except the first.
 
-    No start needs them any more. The first one stays for the versions behind it, so that they can be rebuilt when what
-    is before it expires.
+    Startup no longer needs them. The first is kept so that later versions can still be rebuilt after earlier ones
+    expire.
 
     Args:
-        plan: the range.
-        checkpoints: the versions that have one.
-        kept_from: the older one of the newest two that are good; from there on all stay.
+        plan: the packed range.
+        checkpoints: the versions that have a checkpoint.
+        kept_from: the older of the two newest valid checkpoints. It and all later ones are kept.
     """
     within = sorted(version for version in checkpoints if plan.first_version <= version <= plan.last_version)
     return [version for version in within[1:] if version < kept_from]
@@ -104,13 +103,13 @@ def find_superfluous_checkpoints(
 
 
 class VacuumPlan(Struct, frozen=True, kw_only=True):
-    """What expires.
+    """The files that vacuum deletes.
 
     Attributes:
-        oldest_version: the oldest version that stays.
-        commits: the versions whose own files go.
-        packs: the packs that go.
-        checkpoints: the versions whose checkpoints go.
+        oldest_version: the oldest version that is kept.
+        commits: the versions whose commit files are deleted.
+        packs: the packs that are deleted.
+        checkpoints: the versions whose checkpoints are deleted.
     """
 
     oldest_version: DeltaVersion
@@ -120,16 +119,16 @@ class VacuumPlan(Struct, frozen=True, kw_only=True):
 
 
 class NothingToExpire(Struct, frozen=True):
-    """Every version stays, and why."""
+    """The reason why vacuum deletes nothing."""
 
     reason: str
 
 
 def find_cutoff(newest_version: DeltaVersion, *, versions_keep: int) -> DeltaVersion:
-    """The oldest version that must stay where the newest `versions_keep` are kept.
+    """Return the oldest of the newest `versions_keep` versions.
 
     Raises:
-        InvariantError: not even the newest version is kept.
+        InvariantError: `versions_keep` is less than 1.
     """
     if versions_keep < 1:
         raise InvariantError(f"vacuum keeps at least one version, not {versions_keep}")
@@ -145,27 +144,26 @@ def plan_vacuum(
     base_checkpoint: DeltaVersion | None,
     newest_checkpoints: Sequence[DeltaVersion],
 ) -> VacuumPlan | NothingToExpire:
-    """What expires where the versions from `cutoff` on are kept.
+    """Plan a vacuum that keeps the versions from `cutoff` on.
 
-    They begin with a checkpoint, at or below the cutoff; it stays, and all commits from its own on. So do the newest
-    two checkpoints and the commits behind the older one. A pack goes whole or stays whole.
+    It also keeps a checkpoint at or below the cutoff, the newest two checkpoints, and all commits from the oldest of
+    these on. A pack is deleted only as a whole.
 
     Args:
         cutoff: see `find_cutoff`.
-        commits: the versions with a file of their own.
-        packs: the packs.
-        checkpoints: the versions that have a checkpoint, damaged ones included.
-        base_checkpoint: the newest one at or below the cutoff that is not damaged; None where there is none.
-        newest_checkpoints: the newest two that a start could begin from; fewer where there are not so many.
+        commits: the versions that have their own file.
+        checkpoints: the versions that have a checkpoint, including corrupt ones.
+        base_checkpoint: the newest valid checkpoint at or below the cutoff, if any.
+        newest_checkpoints: the newest two checkpoints that startup could use, or fewer if there are not two.
     """
     if not any(version < cutoff for version in commits) and not any(pack.first_version < cutoff for pack in packs):
         return NothingToExpire("there are no older versions")
     if base_checkpoint is None:
         return NothingToExpire(
-            f"no good checkpoint lies at or below version {cutoff}: what is kept must begin with one"
+            f"there is no valid checkpoint at or below version {cutoff}, and the kept versions must start with one"
         )
     if len(newest_checkpoints) < CHECKPOINTS_KEPT:
-        return NothingToExpire(f"there are fewer than {CHECKPOINTS_KEPT} good checkpoints to start from")
+        return NothingToExpire(f"there are fewer than {CHECKPOINTS_KEPT} valid checkpoints")
     floor = min(base_checkpoint, *newest_checkpoints)
     kept_packs = [pack for pack in packs if pack.last_version >= floor]
     oldest = min([floor, *(pack.first_version for pack in kept_packs)])
@@ -176,12 +174,12 @@ def plan_vacuum(
         checkpoints=tuple(sorted(version for version in checkpoints if version < oldest)),
     )
     if not plan.commits and not plan.packs:
-        return NothingToExpire(f"what is kept begins with version {oldest}, the oldest one there is")
+        return NothingToExpire(f"the kept versions must start at version {oldest}, which is already the oldest")
     return plan
 
 
 def count_expired(plan: VacuumPlan, *, commits: Sequence[DeltaVersion], packs: Sequence[CompactedName]) -> int:
-    """How many versions are gone when a plan is carried out."""
+    """Return the number of versions that executing the plan would delete."""
     gone, gone_packs = set(plan.commits), set(plan.packs)
     left = VersionRanges(
         (version for version in commits if version not in gone), (pack for pack in packs if pack not in gone_packs)

@@ -1,7 +1,7 @@
-"""A set of versions, kept as the runs without a gap that they form.
+"""A set of versions, stored as runs of consecutive numbers.
 
-A directory names a hundred thousand versions by a thousand files and some packs; whether one of them is there, and
-where the run it is in begins, is answered by a binary search over the runs: one, where nothing is missing.
+A delta log may hold 100,000 versions in commit files and packs. Membership is a binary search over the runs, and an
+intact log has only one run.
 """
 
 from bisect import bisect_right
@@ -14,17 +14,17 @@ from exactlog.core.model.ids import DeltaVersion
 
 
 class VersionRun(Struct, frozen=True):
-    """Versions that follow each other, both ends inclusive."""
+    """An inclusive range of consecutive versions."""
 
     first_version: DeltaVersion
     last_version: DeltaVersion
 
 
 class VersionRanges:
-    """The versions of some single names and of some packs.
+    """The versions in a set of commit files and packs.
 
     Attributes:
-        runs: in rising order, with a gap between one and the next.
+        runs: the runs in ascending order, separated by gaps.
     """
 
     __slots__ = ("runs",)
@@ -50,14 +50,14 @@ class VersionRanges:
         return bool(self.runs)
 
     def run_of(self, version: DeltaVersion) -> VersionRun | None:
-        """The run that a version is in; None where it is not there."""
+        """Return the run that contains the version, or None."""
         index = bisect_right(self.runs, version, key=_first_version) - 1
         if index < 0 or self.runs[index].last_version < version:
             return None
         return self.runs[index]
 
     def add_newest(self, version: DeltaVersion) -> None:
-        """Takes in one more version, not below any that is there."""
+        """Add a version, which must not be below any version in the set."""
         self._add(version, version)
 
     def _add(self, first_version: DeltaVersion, last_version: DeltaVersion) -> None:

@@ -1,1 +1,1 @@
-"""Consumer groups as pure rules: who is a member, what is assigned, which offsets are committed."""
+"""The pure state machine of the group coordinator: membership, assignments and committed offsets."""

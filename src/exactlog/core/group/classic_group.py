@@ -1,12 +1,12 @@
-"""One group of the classic protocol: its state, its members, who of them waits for what.
+"""One group of the classic protocol: its state, its members and their waiting requests.
 
-                 a member joins           all have joined, or time is up          the leader's assignment
-         Empty ────────────────► PreparingRebalance ────────────────► CompletingRebalance ──────────────► Stable
-           ▲                       │   ▲                                      │                             │
-           └──── nobody is left ───┘   └──────── a member comes, goes or changes its metadata ──────────────┘
+            a member joins          all have joined, or timeout             the leader's assignment
+      Empty ────────────────► PreparingRebalance ────────────────► CompletingRebalance ──────────────► Stable
+        ▲                       │   ▲                                      │                             │
+        └── no members remain ──┘   └──── a member joins, leaves or changes its metadata ────────────────┘
 
-What stands in the log are the groups that are Stable or Empty. All else is forgotten by a restart: the members then
-find the generation that was, and rebalance again. A group that is deleted is no longer known: Kafka calls it Dead.
+Only the Stable and Empty states are written to the log. After a restart, a group reverts to its last stored generation
+and its members rebalance again. A deleted group, which Kafka calls Dead, is simply removed.
 """
 
 from collections import Counter
@@ -31,7 +31,7 @@ NO_TIMESTAMP: Final = -1
 
 
 class GroupState(StrEnum):
-    """The states, by Kafka's names."""
+    """The group states, with Kafka's names."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
@@ -40,26 +40,24 @@ class GroupState(StrEnum):
 
 
 class ClassicGroup:
-    """A group. It is changed by the rules of joining, syncing and leaving, and by what is replayed.
+    """A group. It is modified by the join, sync and leave rules, and by replayed records.
 
     Attributes:
-        group_id: its name.
-        state: where it is in its life.
-        state_timestamp_ms: since when; -1 where the log does not say.
-        generation_id: counts the rebalances; what members hold of an earlier one is void.
-        protocol_type: what its members are to each other, such as "consumer"; None until one has joined.
-        protocol_name: what the members of this generation agreed on.
-        leader_id: the member that assigns.
-        members: by member id, the oldest first.
-        static_members: the member ids of those that have a group instance id.
-        pending: member ids that were given out and have not joined yet (KIP-394).
-        joins: who waits for the end of a JoinGroup, by member id.
-        syncs: who waits for the end of a SyncGroup.
-        newcomers: those that never were told a generation.
-        unsynced: those of this generation that have not asked for their assignment.
-        initial_wait_left_ms: by how much the first rebalance of an empty group can still be put off; None in any other.
-        has_more_members: whether somebody has joined since it was last put off.
-        size_bytes: how much its members say of themselves.
+        state_timestamp_ms: when the group entered its state, or -1 if the log does not record that.
+        generation_id: increases with each rebalance, which invalidates earlier assignments.
+        protocol_type: for example "consumer". None until a member has joined.
+        protocol_name: the protocol selected for this generation.
+        leader_id: the member that computes the assignment.
+        members: the members by id, oldest first.
+        static_members: maps each group instance id to its member id.
+        pending: member ids that were issued but have not joined yet (KIP-394).
+        joins: the waiting JoinGroup requests, by member id.
+        syncs: the waiting SyncGroup requests, by member id.
+        newcomers: members that have not received a generation yet.
+        unsynced: members of this generation that have not sent SyncGroup yet.
+        initial_wait_left_ms: how much longer the first rebalance of an empty group may be delayed, otherwise None.
+        has_more_members: whether a member has joined since the last such delay.
+        size_bytes: the total size of the members' metadata.
     """
 
     def __init__(self, group_id: str) -> None:
@@ -85,7 +83,7 @@ class ClassicGroup:
     # --- members ------------------------------------------------------------------------------------------------
 
     def add(self, member: Member) -> None:
-        """Takes a member in."""
+        """Add a member. It becomes the leader if there is none."""
         self.members[member.member_id] = member
         self._count(member)
         self.pending.discard(member.member_id)
@@ -95,13 +93,13 @@ class ClassicGroup:
             self.leader_id = member.member_id
 
     def update(self, member: Member) -> None:
-        """Takes what a member says of itself now."""
+        """Replace the stored state of an existing member."""
         self._discount(self.members[member.member_id])
         self._count(member)
         self.members[member.member_id] = member
 
     def remove(self, member_id: str) -> None:
-        """Lets a member go, or one that has only been given its id. The oldest one left leads if it did."""
+        """Remove a member or a pending member id. If it was the leader, the oldest remaining member takes over."""
         self.pending.discard(member_id)
         self.unsynced.discard(member_id)
         self.newcomers.discard(member_id)
@@ -115,7 +113,7 @@ class ClassicGroup:
             self.leader_id = next(iter(self.members), None)
 
     def replace_static_member(self, old_member_id: str, new: Member) -> None:
-        """Puts the same instance under its new member id, at the head of the group if the old one led it."""
+        """Give a static member a new member id. It remains the leader if it was the leader."""
         is_leader = self.leader_id == old_member_id
         self.remove(old_member_id)
         self.add(new)
@@ -123,7 +121,7 @@ class ClassicGroup:
             self.leader_id = new.member_id
 
     def check_member(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
-        """Whether a request comes from a member, and from the one that bears that group instance id now."""
+        """Check that the member exists and, if it is static, still holds its group instance id."""
         if group_instance_id is not None:
             holder = self.static_members.get(group_instance_id)
             if holder is not None and holder != member_id:
@@ -133,7 +131,7 @@ class ClassicGroup:
         return ErrorCode.NONE if member_id in self.members else ErrorCode.UNKNOWN_MEMBER_ID
 
     def elect_joined_leader(self) -> bool:
-        """Sees to a leader that has joined: the present one, or the oldest; False where nobody has."""
+        """Ensure that the leader has rejoined, or elect the oldest member that has. Return False if none has."""
         if self.leader_id not in self.joins:
             joined = next((member_id for member_id in self.members if member_id in self.joins), None)
             if joined is None:
@@ -143,29 +141,29 @@ class ClassicGroup:
 
     @property
     def have_all_joined(self) -> bool:
-        """Whether the rebalance waits for nobody any more."""
+        """Whether all members, including pending ones, have joined the rebalance."""
         return len(self.joins) == len(self.members) and not self.pending
 
     @property
     def rebalance_timeout_ms(self) -> int:
-        """The longest of the members'."""
+        """The longest rebalance timeout of any member."""
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     @property
     def next_generation_id(self) -> int:
-        """The generation behind this one: never negative, which would say "no member"."""
+        """The next generation id. It wraps to 1, because a negative id marks a non-member."""
         return _FIRST_GENERATION if self.generation_id == _GENERATION_MAX else self.generation_id + 1
 
     # --- protocols ----------------------------------------------------------------------------------------------
 
     def can_work_with(self, protocol_type: str, protocol_names: frozenset[str]) -> bool:
-        """Whether a member like that fits in: one of its protocols is one that all others can work with."""
+        """Return whether a joining member supports a protocol that all current members support."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type and protocol_names)
         return protocol_type == self.protocol_type and any(self._suits_all(name) for name in protocol_names)
 
     def select_protocol(self) -> str:
-        """The protocol with the most votes among those that all can work with."""
+        """Select the protocol with the most votes among those that all members support."""
         candidates = {name for name in self._support if self._suits_all(name)}
         votes = Counter(member.vote(candidates) for member in self.members.values())
         return votes.most_common(1)[0][0]
@@ -186,11 +184,11 @@ class ClassicGroup:
 
     @property
     def is_consumer_group(self) -> bool:
-        """Whether its members' metadata are subscriptions."""
+        """Whether the members' metadata holds consumer subscriptions."""
         return self.protocol_type == PROTOCOL_TYPE
 
     def subscribed_topics(self) -> frozenset[str] | None:
-        """The topics that its members read; None where that cannot be told."""
+        """Return the topics that the members subscribe to, or None if that cannot be determined."""
         if not self.is_consumer_group:
             return None
         subscribed: set[str] = set()
@@ -202,7 +200,7 @@ class ClassicGroup:
         return frozenset(subscribed)
 
     def topics_in_use(self, topics: Iterable[str]) -> set[str]:
-        """Those among the topics that a member reads; a consumer group that does not tell may read any."""
+        """Return those of `topics` that a member subscribes to, or all of them if a subscription is malformed."""
         if not self.is_consumer_group:
             return set()
         subscribed = self.subscribed_topics()
@@ -211,7 +209,7 @@ class ClassicGroup:
     # --- the log ------------------------------------------------------------------------------------------------
 
     def record(self, assignments: Mapping[str, bytes]) -> GroupMetadataRecord:
-        """The record by which this generation is kept, with everybody's assignment."""
+        """Build the log record of this generation, with each member's assignment."""
         members = (
             replace(member, assignment=assignments.get(member.member_id, b"")) for member in self.members.values()
         )
@@ -226,13 +224,15 @@ class ClassicGroup:
         return GroupMetadataRecord(self.group_id, metadata)
 
     def replay(self, metadata: GroupMetadata) -> None:
-        """Becomes what stands in the log: Stable, or Empty without members.
+        """Apply a stored generation. The group becomes Stable, or Empty if it has no members.
 
         Raises:
-            InvariantError: somebody would be left waiting for ever.
+            InvariantError: a JoinGroup or SyncGroup is still waiting and would never get a response.
         """
         if self.joins or self.syncs:
-            raise InvariantError(f"group {self.group_id} settles while {len(self.joins) + len(self.syncs)} wait")
+            raise InvariantError(
+                f"group {self.group_id} was replayed while {len(self.joins) + len(self.syncs)} requests were waiting"
+            )
         known, self.members = self.members, {}
         self.static_members = {}
         self.newcomers = set()
@@ -250,10 +250,10 @@ class ClassicGroup:
         self.state_timestamp_ms = metadata.current_state_timestamp
         self.initial_wait_left_ms = None
 
-    # --- answers ------------------------------------------------------------------------------------------------
+    # --- responses ---
 
     def join_answer(self, member_id: str, *, leader: str | None = None, skip_assignment: bool = False) -> JoinAnswer:
-        """What a member of this generation is told; the leader, who the members are."""
+        """Build a member's JoinGroup response. Only the leader's includes the member list."""
         leader = leader or self.leader_id or ""
         members: tuple[tuple[str, str | None, bytes], ...] = ()
         if leader == member_id:
@@ -272,11 +272,11 @@ class ClassicGroup:
         )
 
     def overview(self) -> GroupOverview:
-        """The group as it stands in a list."""
+        """Summarize the group for ListGroups."""
         return GroupOverview(self.group_id, self.state, self.protocol_type or "")
 
     def describe(self) -> GroupDescription:
-        """The group as others see it: what was agreed on, only while it holds."""
+        """Describe the group. The protocol and the assignments are included only while it is Stable."""
         protocol_name = self.protocol_name if self.state is GroupState.STABLE else None
         return GroupDescription(
             group_id=self.group_id,

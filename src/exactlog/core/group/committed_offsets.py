@@ -1,4 +1,4 @@
-"""OffsetCommit, TxnOffsetCommit, OffsetDelete and DeleteGroups, and what becomes of offsets that nobody needs."""
+"""The rules for OffsetCommit, TxnOffsetCommit, OffsetDelete, DeleteGroups and offset expiry."""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
@@ -31,7 +31,7 @@ _NO_LEADER_EPOCH: Final = -1
 
 
 def commit_offsets(group: ClassicGroup | None, request: CommitRequest, draft: Draft) -> tuple[ErrorCode, ...]:
-    """Writes the offsets of a member of this generation, or of somebody outside while the group is empty (KIP-211)."""
+    """Commit the offsets of a current member, or of a non-member if the group is empty (KIP-211)."""
     refusal = _check_committer(group, request)
     if refusal is not ErrorCode.NONE:
         return (refusal,) * len(request.offsets)
@@ -44,9 +44,9 @@ def commit_offsets(group: ClassicGroup | None, request: CommitRequest, draft: Dr
 def commit_transactional_offsets(
     group: ClassicGroup | None, request: TransactionalCommitRequest, draft: Draft, *, pending_bytes_now: int
 ) -> tuple[ErrorCode, ...]:
-    """Writes offsets that count once the producer's transaction commits (KIP-98, KIP-447).
+    """Write offsets that take effect when the producer's transaction commits (KIP-98, KIP-447).
 
-    Where too many are pending in all, clients are told to come again later.
+    If pending offsets would exceed their memory limit, the client gets a retriable error.
     """
     refusal = _check_transactional_committer(group, request)
     size_bytes = pending_bytes_now + sum(pending_bytes(new.metadata) for new in request.offsets)
@@ -60,7 +60,7 @@ def commit_transactional_offsets(
 def delete_offsets(
     group: ClassicGroup | None, known: Collection[TopicPartition], request: DeleteOffsetsRequest, draft: Draft
 ) -> DeleteOffsetsAnswer:
-    """Takes offsets away (KIP-496), also pending ones, unless a member reads their topic."""
+    """Delete committed and pending offsets (KIP-496), except in topics that a member subscribes to."""
     if group is None:
         return DeleteOffsetsAnswer(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
     if group.state is not GroupState.EMPTY and not group.is_consumer_group:
@@ -78,7 +78,7 @@ def delete_offsets(
 
 
 def delete_group(group: ClassicGroup | None, known: Iterable[TopicPartition], draft: Draft) -> ErrorCode:
-    """Takes an empty group away, with its offsets, also pending ones: whoever asks for that means all of it."""
+    """Delete an empty group and all its offsets, including pending ones."""
     if group is None:
         return ErrorCode.GROUP_ID_NOT_FOUND
     if group.state is not GroupState.EMPTY:
@@ -92,10 +92,10 @@ def delete_group(group: ClassicGroup | None, known: Iterable[TopicPartition], dr
 
 
 def expire_offsets(group: ClassicGroup, offsets: Offsets, pending: Collection[TopicPartition], draft: Draft) -> None:
-    """Lets go of offsets whose time is over (KIP-211), and of a group that has neither members nor offsets.
+    """Delete expired offsets (KIP-211), and the group itself if it has neither members nor offsets.
 
-    The time begins when the group was left, where that is known, otherwise with the commit. It does not pass while the
-    group rebalances, nor for topics that a member reads, nor for partitions with an offset in an open transaction.
+    Retention counts from the time that the group became empty, or from the commit if that time is unknown. Offsets do
+    not expire during a rebalance, in subscribed topics, or in partitions that have an offset in an open transaction.
     """
     if not _may_expire(group):
         return
@@ -130,14 +130,14 @@ def _check_committer(group: ClassicGroup | None, request: CommitRequest) -> Erro
 
 
 def _check_simple_committer(request: CommitRequest | TransactionalCommitRequest) -> ErrorCode:
-    """Of no group that there is: only who is no member may make one that has just offsets."""
+    """Validate a commit to an unknown group. Only a non-member may create a group that holds just offsets."""
     if request.generation_id < 0:
         return ErrorCode.NONE
     return ErrorCode.GROUP_ID_NOT_FOUND if request.understands_missing_group else ErrorCode.ILLEGAL_GENERATION
 
 
 def _check_transactional_committer(group: ClassicGroup | None, request: TransactionalCommitRequest) -> ErrorCode:
-    """As of an OffsetCommit; but a rebalance is no obstacle, nor are members to who does not say that it is one."""
+    """Validate like OffsetCommit, but allow commits during a rebalance, and from non-members to an active group."""
     is_of_generation = request.generation_id >= 0
     if group is None:
         return _check_simple_committer(request)
@@ -160,7 +160,7 @@ def _commit_one(group_id: str, new: NewOffset, draft: Draft, *, retention_ms: in
         commit_timestamp_ms=draft.now_ms,
         topic_id=new.topic_id,
     )
-    if retention_ms is not None:  # its record, which is an old one, has room for nothing else
+    if retention_ms is not None:  # an expiry time needs the old record version, which lacks these fields
         expires_ms = min(draft.now_ms + retention_ms, _TIMESTAMP_MS_MAX)
         committed = replace(
             committed, expire_timestamp_ms=expires_ms, leader_epoch=_NO_LEADER_EPOCH, topic_id=ZERO_UUID

@@ -1,4 +1,4 @@
-"""A decision while it is being made."""
+"""A builder for a `Decision`."""
 
 from collections.abc import Hashable
 
@@ -17,15 +17,15 @@ from exactlog.core.model.decisions import (
 
 
 class Draft:
-    """Collects what is to be done.
+    """Collects the records, responses and timer changes of one decision.
 
     Attributes:
-        limits: what it must keep within.
-        now_ms: when it is made.
+        limits: the coordinator's limits.
+        now_ms: the time of the decision.
     """
 
     def __init__(self, limits: GroupLimits, *, now_ms: int, producer: ProducerIdentity | None = None) -> None:
-        """Begin with nothing; what is recorded becomes part of the producer's transaction if there is one."""
+        """Start an empty decision. If `producer` is given, the records belong to its transaction."""
         self.limits = limits
         self.now_ms = now_ms
         self._producer = producer
@@ -34,23 +34,21 @@ class Draft:
         self._timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
     def record(self, record: CoordinatorRecord) -> None:
-        """Has a record written."""
+        """Add a record to append to the log."""
         self._records.append(record)
 
     def answer(self, waiter: Waiter, outcome: Struct) -> None:
-        """Has somebody told."""
+        """Add a response to send."""
         self._answers.append(Answer(waiter, outcome))
 
     def set_timer(self, key: Hashable, delay_ms: int) -> None:
-        """Has a timer go off so long from now; the last word about a key counts."""
+        """Set a timer. The last change to a key wins."""
         self._timers[key] = SetTimer(key, delay_ms)
 
     def cancel_timer(self, key: Hashable) -> None:
-        """Has a timer taken back."""
         self._timers[key] = CancelTimer(key)
 
     def decision(self) -> Decision:
-        """All of it."""
         return Decision(
             tuple(self._records), tuple(self._answers), tuple(self._timers.values()), producer=self._producer
         )

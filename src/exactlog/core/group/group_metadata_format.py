@@ -1,4 +1,4 @@
-"""Key and value of a group's membership, as records of `__consumer_offsets` (Kafka's own schemas).
+"""The `__consumer_offsets` record that stores a group's membership, in Kafka's schema.
 
     key, version 2                    value, versions 0 to 4
     type    field                     type    field                    versions
@@ -17,10 +17,10 @@
     string  client_host
     int32   rebalance_timeout         1+
     int32   session_timeout
-    bytes   subscription              what the member sent for the group's protocol
+    bytes   subscription              the member's metadata for the selected protocol
     bytes   assignment
 
-Version 4 of the value is flexible (KIP-482). Written are key version 2 and value version 3, as Apache Kafka 4.4 does.
+Value version 4 is flexible (KIP-482). Like Apache Kafka 4.4, exactlog writes key version 2 and value version 3.
 """
 
 import struct
@@ -37,8 +37,6 @@ _VERSION: Final = struct.Struct(">h")
 
 
 class GroupMetadataKey(Message):
-    """Which group."""
-
     versions = "2"
     flexible = "none"
 
@@ -46,7 +44,7 @@ class GroupMetadataKey(Message):
 
 
 class GroupMetadataMember(Structure):
-    """One member of a generation, and its share."""
+    """One member of a generation, with its assignment."""
 
     member_id: String = ""
     group_instance_id: Annotated[String | None, Field("3+", ignorable=True)] = None
@@ -73,30 +71,30 @@ class GroupMetadata(Message):
 
 
 def encode_group_metadata_key(group_id: str) -> bytes:
-    """The bytes of a key."""
+    """Encode a key, including its version prefix."""
     return _VERSION.pack(KEY_VERSION) + encode_bytes(GroupMetadataKey(group=group_id), KEY_VERSION)
 
 
 def decode_group_metadata_key(key: bytes) -> str:
-    """The group that stands behind the version of a key.
+    """Decode the group id that follows the key's version prefix.
 
     Raises:
-        DecodeError: the bytes are not such a key.
+        DecodeError: the key is malformed.
     """
     return decode(GroupMetadataKey, KEY_VERSION, key, _VERSION.size).group
 
 
 def encode_group_metadata(metadata: GroupMetadata) -> bytes:
-    """The bytes of a value."""
+    """Encode a value, including its version prefix."""
     return _VERSION.pack(_VALUE_VERSION) + encode_bytes(metadata, _VALUE_VERSION)
 
 
 def decode_group_metadata(value: bytes) -> GroupMetadata:
-    """What a value says, of any version.
+    """Decode a value of any version.
 
     Raises:
-        DecodeError: the bytes are not such a value.
+        DecodeError: the value is malformed.
     """
     if len(value) < _VERSION.size:
-        raise DecodeError(f"the value of a group's metadata begins with its version; it has {len(value)} bytes")
+        raise DecodeError(f"a group metadata value has {len(value)} bytes, too few for its version prefix")
     return decode(GroupMetadata, _VERSION.unpack_from(value)[0], value, _VERSION.size)

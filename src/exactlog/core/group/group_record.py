@@ -1,7 +1,7 @@
-"""The records of a group coordinator's log, `__consumer_offsets`: key and value to what they say, and back.
+"""The records in `__consumer_offsets`, the group coordinator's log.
 
-The version of a key says what the record is about. Kinds that the classic coordinator does not write (the groups of
-KIP-848 and KIP-932, for instance) are kept as bytes.
+The key's version identifies the record type. Types that the classic coordinator does not write, such as those of
+KIP-848 and KIP-932, are preserved as bytes.
 """
 
 import struct
@@ -34,34 +34,30 @@ _KEY_KIND: Final = struct.Struct(">h")
 
 
 class OffsetCommitRecord(Struct, frozen=True):
-    """A group's offset in a partition; None says that it has none any more."""
+    """A group's offset in a partition. `committed` is None for a tombstone."""
 
     group_id: str
     topic_partition: TopicPartition
     committed: CommittedOffset | None
 
     def encode_key(self) -> bytes:
-        """The record's key."""
         topic, partition = self.topic_partition
         return encode_offset_commit_key(OffsetCommitKey(group=self.group_id, topic=topic, partition=partition))
 
     def encode_value(self) -> bytes | None:
-        """The record's value; None is a tombstone."""
         return None if self.committed is None else encode_committed_offset(self.committed)
 
 
 class GroupMetadataRecord(Struct, frozen=True):
-    """A generation of a group; None says that there is no such group any more."""
+    """A generation of a group. `metadata` is None for a tombstone."""
 
     group_id: str
     metadata: GroupMetadata | None
 
     def encode_key(self) -> bytes:
-        """The record's key."""
         return encode_group_metadata_key(self.group_id)
 
     def encode_value(self) -> bytes | None:
-        """The record's value; None is a tombstone."""
         return None if self.metadata is None else encode_group_metadata(self.metadata)
 
 
@@ -69,13 +65,13 @@ GroupRecord: TypeAlias = OffsetCommitRecord | GroupMetadataRecord | UnknownRecor
 
 
 def decode_record(key: bytes, value: bytes | None) -> GroupRecord:
-    """What a record of `__consumer_offsets` says.
+    """Decode a record of `__consumer_offsets`.
 
     Raises:
-        DecodeError: the bytes are cut short, or are not what their version says.
+        DecodeError: the key or the value is truncated or malformed.
     """
     if len(key) < _KEY_KIND.size:
-        raise DecodeError(f"the key of a group's record begins with its version; it has {len(key)} bytes")
+        raise DecodeError(f"a group record's key has {len(key)} bytes, too few for its version prefix")
     kind = _KEY_KIND.unpack_from(key)[0]
     if kind in KEY_VERSIONS:
         parts = decode_offset_commit_key(key, version=kind)

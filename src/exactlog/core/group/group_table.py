@@ -1,4 +1,7 @@
-"""What the log says of the groups: the newest record of every key. There are two of it, head and committed."""
+"""The newest value of each key in the group coordinator's log.
+
+A shard keeps two tables. One includes uncommitted records, and the other holds only committed records.
+"""
 
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
@@ -18,7 +21,7 @@ _NO_OFFSETS: Final[Mapping[TopicPartition, CommittedOffset]] = MappingProxyType(
 
 
 class GroupTable:
-    """Metadata and offsets by group. The values never change; two tables share them.
+    """Metadata and offsets by group. The values are immutable, so two tables can share them.
 
     Attributes:
         pending: the offsets in open transactions.
@@ -31,7 +34,7 @@ class GroupTable:
         self._unknown: dict[bytes, bytes] = {}
 
     def replay(self, record: GroupRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes a record in; an offset with a producer id is pending until that producer's transaction ends."""
+        """Apply a record. An offset with a producer id stays pending until that producer's transaction ends."""
         match record:
             case OffsetCommitRecord(group_id, topic_partition, committed):
                 if committed is None:
@@ -47,14 +50,14 @@ class GroupTable:
                 _put(self._unknown, key, value)
 
     def end_transaction(self, producer_id: ProducerId, *, is_commit: bool) -> list[str]:
-        """What a producer has pending counts now, or never will: the groups that have another offset by that."""
+        """Apply or discard a producer's pending offsets, and return the groups whose offsets changed."""
         won = self.pending.end(producer_id, is_commit=is_commit)
         for group_id, topic_partition, committed in won:
             self._offsets.setdefault(group_id, {})[topic_partition] = committed
         return [group_id for group_id, _, _ in won]
 
     def copy(self) -> "GroupTable":
-        """A second one that changes apart."""
+        """Return a copy that can be modified independently."""
         twin = GroupTable()
         twin.pending = self.pending.copy()
         twin._metadata = dict(self._metadata)
@@ -63,19 +66,19 @@ class GroupTable:
         return twin
 
     def offsets(self, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
-        """A group's offsets; none for one that is not known."""
+        """Return a group's offsets. An unknown group has none."""
         return self._offsets.get(group_id, _NO_OFFSETS)
 
     def groups_with_offsets(self) -> list[str]:
-        """The groups that have any, be they pending."""
+        """Return the groups that have committed or pending offsets."""
         return [*self._offsets, *(group_id for group_id in self.pending.groups() if group_id not in self._offsets)]
 
     def partitions(self, group_id: str) -> Mapping[TopicPartition, None]:
-        """Where a group has an offset, be it pending."""
+        """Return the partitions in which a group has a committed or pending offset."""
         return dict.fromkeys((*self.offsets(group_id), *self.pending.of_group(group_id)))
 
     def live_records(self) -> Iterator[GroupRecord]:
-        """One record for each key that has a value: replayed, they give this table but for what is pending."""
+        """Yield one record per live key. Replaying them rebuilds this table, except for pending offsets."""
         for group_id, metadata in self._metadata.items():
             yield GroupMetadataRecord(group_id, metadata)
         for group_id, offsets in self._offsets.items():
@@ -85,7 +88,7 @@ class GroupTable:
             yield UnknownRecord(key, value)
 
     def _put_offset(self, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset) -> None:
-        """The group's offset from now on. One that is there already is only said again, and later than nothing."""
+        """Set a group's offset. An identical value is a rewrite of the log, so it supersedes no pending offset."""
         offsets = self._offsets.setdefault(group_id, {})
         if self.pending and offsets.get(topic_partition) != committed:
             self.pending.supersede(group_id, topic_partition)

@@ -1,8 +1,9 @@
-"""JoinGroup: becoming a member, staying one, coming back as one.
+"""The rules for JoinGroup.
 
-A new member is first sent back with its id (KIP-394), then waits for the rebalance that it causes. One that joins again
-causes a rebalance if its metadata changed or if it leads; otherwise it is told the generation it belongs to. A static
-member that comes back without its member id gets a new one, and whoever has the old one is fenced off (KIP-345).
+A new member first receives MEMBER_ID_REQUIRED with its id (KIP-394). It then joins again and waits for the rebalance
+that it triggers. An existing member triggers a rebalance only if its metadata changed or it is the leader; otherwise it
+receives the current generation. A static member that returns without its member id gets a new one, and the old id is
+fenced (KIP-345).
 """
 
 from collections.abc import Callable
@@ -26,7 +27,7 @@ from exactlog.core.model.limits import (
 )
 
 REPLACED_JOIN = JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
-"""What a JoinGroup is told whose member has sent another one; Apache Kafka leaves it without an answer."""
+"""The response to a JoinGroup that its member has replaced with a newer one. Apache Kafka sends no response."""
 
 
 def join(
@@ -37,7 +38,7 @@ def join(
     new_id: Callable[[], str],
     draft: Draft,
 ) -> None:
-    """Decides about a JoinGroup: an answer now, or a rebalance that it waits for."""
+    """Handle a JoinGroup: respond immediately, or make the request wait for a rebalance."""
     refusal = _check_request(request, draft.limits)
     group = groups.get(request.group_id)
     if refusal is ErrorCode.NONE and group is None and request.member_id:
@@ -73,7 +74,7 @@ def _new_member_id(request: JoinRequest, new_id: Callable[[], str]) -> str:
 
 
 def _has_room(group: ClassicGroup, request: JoinRequest, members_max: int) -> bool:
-    """Whether a member may join; in a group that is too large now, the last ones of a rebalance may not."""
+    """Check the group's size limits. If the group is already too large, the last members to rejoin are rejected."""
     member_id = request.member_id
     known = group.members.get(member_id or group.static_members.get(request.group_instance_id or "", ""))
     size_bytes = own_bytes(request.client, request.group_instance_id, request.protocols)
@@ -129,7 +130,7 @@ def _add(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: s
 
 
 def _come_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
-    """A static member is here again, and does not know its member id: it gets a new one in the same place."""
+    """Handle a static member that returns without its member id. It gets a new id and keeps its assignment."""
     old_leader_id = group.leader_id
     old = group.members[group.static_members[request.group_instance_id or ""]]
     _fence(group, old.member_id, draft)
@@ -147,7 +148,7 @@ def _come_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member
         is_leader = group.leader_id == member_id
         if request.may_skip_assignment:
             draft.answer(waiter, group.join_answer(member_id, skip_assignment=is_leader))
-        else:  # it must not assign again, and cannot be told so: the leader it hears of is its former self
+        else:  # the client cannot skip the assignment, so report the old leader id to keep it from assigning
             draft.answer(waiter, group.join_answer(member_id, leader=old_leader_id))
     else:
         group.joins[member_id] = waiter
@@ -155,7 +156,7 @@ def _come_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member
 
 
 def _fence(group: ClassicGroup, member_id: str, draft: Draft) -> None:
-    """Two processes with one group instance id are never both members: the earlier one is told so."""
+    """Fence the previous holder of a group instance id by failing its waiting requests."""
     draft.cancel_timer(SessionTimer(group.group_id, member_id))
     join_waiter = group.joins.pop(member_id, None)
     if join_waiter is not None:
@@ -183,9 +184,10 @@ def _join_again(group: ClassicGroup, request: JoinRequest, waiter: Waiter, draft
 
 
 def _needs_no_rebalance(group: ClassicGroup, request: JoinRequest) -> bool:
-    """Whether this generation still holds for a member that has perhaps only missed an answer.
+    """Return whether the member can stay in this generation, for example because it only missed a response.
 
-    The leader of a stable group joins again because something changed that members do not tell, such as partitions.
+    The leader of a stable group always triggers a rebalance. It rejoins to report changes that are not in the members'
+    metadata, such as new partitions.
     """
     if group.members[request.member_id].protocols != request.protocols:
         return False

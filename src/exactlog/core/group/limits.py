@@ -1,10 +1,10 @@
-"""The bounds that a group coordinator holds its groups to."""
+"""The limits that a group coordinator enforces."""
 
 from msgspec import Struct
 
 
 class GroupLimits(Struct, frozen=True):
-    """Kafka's settings for groups, with Kafka's defaults except for the delay."""
+    """Kafka's group settings. The defaults are Kafka's, except for the initial rebalance delay."""
 
     session_timeout_ms_min: int = 6_000
     session_timeout_ms_max: int = 1_800_000

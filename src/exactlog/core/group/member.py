@@ -1,4 +1,4 @@
-"""A member of a group, as a value: what it said of itself, and what it was given."""
+"""An immutable group member, with its metadata and assignment."""
 
 from collections.abc import Collection
 
@@ -9,11 +9,11 @@ from exactlog.core.group.requests import Client, JoinRequest, MemberDescription
 from exactlog.core.model.errors import InvariantError
 
 Protocols = tuple[tuple[str, bytes], ...]
-"""What a member can work with: name and metadata, the preferred one first."""
+"""The (name, metadata) pairs of the protocols that a member supports, in order of preference."""
 
 
 class Member(Struct, frozen=True, kw_only=True):
-    """One member. A static one has a group instance id, and may come back under another member id (KIP-345)."""
+    """A group member. A static member has a group instance id and may return with a new member id (KIP-345)."""
 
     member_id: str
     group_instance_id: str | None
@@ -25,31 +25,31 @@ class Member(Struct, frozen=True, kw_only=True):
 
     @property
     def protocol_names(self) -> frozenset[str]:
-        """The protocols it can work with."""
+        """The names of the supported protocols."""
         return frozenset(name for name, _ in self.protocols)
 
     @property
     def size_bytes(self) -> int:
-        """How much of the group's bytes are its own; what it was assigned does not count."""
+        """The member's contribution to the group's metadata size. The assignment is not counted."""
         return own_bytes(self.client, self.group_instance_id, self.protocols)
 
     def metadata_for(self, protocol_name: str | None) -> bytes | None:
-        """What it sent for a protocol; None where it cannot work with it."""
+        """Return the member's metadata for a protocol, or None if it does not support that protocol."""
         return next((metadata for name, metadata in self.protocols if name == protocol_name), None)
 
     def vote(self, candidates: Collection[str]) -> str:
-        """The candidate it prefers.
+        """Return the candidate protocol that the member prefers.
 
         Raises:
-            InvariantError: it can work with none of them.
+            InvariantError: it supports none of them.
         """
         for name, _ in self.protocols:
             if name in candidates:
                 return name
-        raise InvariantError(f"{self.member_id} can work with none of {sorted(candidates)}")
+        raise InvariantError(f"{self.member_id} supports none of {sorted(candidates)}")
 
     def persisted(self, protocol_name: str | None) -> GroupMetadataMember:
-        """How it stands in the log, in a group of that protocol."""
+        """Convert the member to its stored form for the selected protocol."""
         return GroupMetadataMember(
             member_id=self.member_id,
             group_instance_id=self.group_instance_id,
@@ -62,7 +62,7 @@ class Member(Struct, frozen=True, kw_only=True):
         )
 
     def described(self, protocol_name: str | None) -> MemberDescription:
-        """How others see it; without a protocol, neither metadata nor assignment mean anything."""
+        """Describe the member. If no protocol is selected, its metadata and assignment are empty."""
         return MemberDescription(
             member_id=self.member_id,
             group_instance_id=self.group_instance_id,
@@ -74,13 +74,13 @@ class Member(Struct, frozen=True, kw_only=True):
 
 
 def own_bytes(client: Client, group_instance_id: str | None, protocols: Protocols) -> int:
-    """How much a member says of itself, in bytes or characters."""
+    """Estimate the size of a member's names and metadata, counting each character as one byte."""
     names = len(client.client_id) + len(client.host) + len(group_instance_id or "")
     return names + sum(len(name) + len(metadata) for name, metadata in protocols)
 
 
 def joined_member(member_id: str, request: JoinRequest) -> Member:
-    """The member that a JoinGroup speaks of."""
+    """Create a member from its JoinGroup request."""
     return Member(
         member_id=member_id,
         group_instance_id=request.group_instance_id,
@@ -92,10 +92,10 @@ def joined_member(member_id: str, request: JoinRequest) -> Member:
 
 
 def restored_member(persisted: GroupMetadataMember, protocol_name: str, *, known: Member | None) -> Member:
-    """The member that stands in the log.
+    """Restore a member from its stored form.
 
-    Only its metadata for the group's protocol is written; where `known` is the same member with the same metadata, what
-    else it can work with is taken from there.
+    The log stores metadata only for the selected protocol. If `known` is the same member with the same metadata, its
+    other protocols are preserved.
     """
     protocols: Protocols = ((protocol_name, persisted.subscription),)
     if known is not None and known.metadata_for(protocol_name) == persisted.subscription:

@@ -1,4 +1,4 @@
-"""SyncGroup, Heartbeat and LeaveGroup: what members ask of a generation, and how they take their leave."""
+"""The rules for SyncGroup, Heartbeat and LeaveGroup."""
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.draft import Draft
@@ -9,13 +9,13 @@ from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
 
 REPLACED_SYNC = SyncAnswer(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
-"""What a SyncGroup is told whose member has sent another one; Apache Kafka leaves it without an answer."""
+"""The response to a SyncGroup that its member has replaced with a newer one. Apache Kafka sends no response."""
 
 
 def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft) -> None:
-    """Hands out an assignment, now or when the leader has made it.
+    """Send a member its assignment, immediately or once the leader has submitted it.
 
-    The leader's assignments become a record; the answers of all that wait go with it.
+    The leader's assignments are written as a record, and all waiting members get their responses when it is committed.
     """
     refusal = _check_sync(group, request)
     if refusal is not ErrorCode.NONE:
@@ -37,7 +37,7 @@ def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft
 
 
 def heartbeat(group: ClassicGroup, request: HeartbeatRequest, draft: Draft) -> ErrorCode:
-    """Keeps a member's session; tells it when it must join again."""
+    """Extend a member's session. REBALANCE_IN_PROGRESS makes the member rejoin."""
     refusal = group.check_member(request.member_id, request.group_instance_id)
     if refusal is not ErrorCode.NONE:
         return refusal
@@ -49,7 +49,7 @@ def heartbeat(group: ClassicGroup, request: HeartbeatRequest, draft: Draft) -> E
 
 
 def leave(group: ClassicGroup, request: LeaveRequest, draft: Draft) -> tuple[ErrorCode, ...]:
-    """Takes members out, each for itself; those that are left rebalance once."""
+    """Remove members, with one result each, and trigger a single rebalance."""
     count_before = len(group.members)
     errors = tuple(_leave_one(group, member_id, instance_id, draft) for member_id, instance_id in request.members)
     if len(group.members) < count_before or group.state is GroupState.PREPARING_REBALANCE:
@@ -89,7 +89,7 @@ def _sync_answer(group: ClassicGroup, assignment: bytes) -> SyncAnswer:
 
 
 def _leave_one(group: ClassicGroup, member_id: str, instance_id: str | None, draft: Draft) -> ErrorCode:
-    if not member_id:  # an operator takes out a static member
+    if not member_id:  # an operator removes a static member by its instance id
         member_id = group.static_members.get(instance_id or "", "")
         error = ErrorCode.NONE if member_id else ErrorCode.UNKNOWN_MEMBER_ID
     elif member_id in group.pending:

@@ -1,4 +1,4 @@
-"""Key and value of an offset a group has committed, as records of `__consumer_offsets` (Kafka's own schemas).
+"""The `__consumer_offsets` record that stores a committed offset, in Kafka's schema.
 
     key, versions 0 and 1             value, versions 0 to 4
     type    field                     type    field                 versions
@@ -10,8 +10,8 @@
                                       int64   expire_timestamp      1
                                       uuid    topic_id              4+, tag 0
 
-Version 4 of the value is flexible (KIP-482). Written are key version 1, and value version 4, or 1 where the offset has
-a time of its own to expire at: what Apache Kafka 4.4 writes.
+Value version 4 is flexible (KIP-482). Like Apache Kafka 4.4, exactlog writes key version 1 and value version 4, or
+value version 1 if the offset has its own expiry time.
 """
 
 import struct
@@ -32,8 +32,6 @@ _VERSION: Final = struct.Struct(">h")
 
 
 class OffsetCommitKey(Message):
-    """Which offset: a group's in a partition."""
-
     versions = "0-1"
     flexible = "none"
 
@@ -43,8 +41,6 @@ class OffsetCommitKey(Message):
 
 
 class OffsetCommitValue(Message):
-    """The offset, and what was said of it."""
-
     versions = "0-4"
     flexible = "4+"
 
@@ -57,21 +53,21 @@ class OffsetCommitValue(Message):
 
 
 def encode_offset_commit_key(key: OffsetCommitKey) -> bytes:
-    """The bytes of a key."""
+    """Encode a key, including its version prefix."""
     return _VERSION.pack(_KEY_VERSION) + encode_bytes(key, _KEY_VERSION)
 
 
 def decode_offset_commit_key(key: bytes, *, version: int) -> OffsetCommitKey:
-    """The key that stands behind its version.
+    """Decode the key that follows the version prefix.
 
     Raises:
-        DecodeError: the bytes are not such a key.
+        DecodeError: the key is malformed.
     """
     return decode(OffsetCommitKey, version, key, _VERSION.size)
 
 
 def encode_committed_offset(committed: CommittedOffset) -> bytes:
-    """The bytes of a value."""
+    """Encode a value, including its version prefix."""
     version = _VALUE_VERSION if committed.expire_timestamp_ms == NO_EXPIRY else _VALUE_VERSION_WITH_EXPIRY
     value = OffsetCommitValue(
         offset=committed.offset,
@@ -85,13 +81,13 @@ def encode_committed_offset(committed: CommittedOffset) -> bytes:
 
 
 def decode_committed_offset(value: bytes) -> CommittedOffset:
-    """What a value says, of any version.
+    """Decode a value of any version.
 
     Raises:
-        DecodeError: the bytes are not such a value.
+        DecodeError: the value is malformed.
     """
     if len(value) < _VERSION.size:
-        raise DecodeError(f"the value of a committed offset begins with its version; it has {len(value)} bytes")
+        raise DecodeError(f"a committed offset value has {len(value)} bytes, too few for its version prefix")
     decoded = decode(OffsetCommitValue, _VERSION.unpack_from(value)[0], value, _VERSION.size)
     return CommittedOffset(
         offset=Offset(decoded.offset),

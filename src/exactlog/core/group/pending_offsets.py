@@ -1,8 +1,8 @@
-"""Offsets that were committed inside transactions that are still open: they count once a marker says so.
+"""Offsets in open transactions. They take effect when the commit marker is written.
 
-When a transaction commits, each of its offsets becomes the group's, unless a later one stands there by then: what was
-decided last wins, not what ended last. So a pending offset is superseded by every offset that becomes the group's and
-was decided after it. Superseded or not, it makes its partition unstable until its transaction ends.
+The offset that was written last wins, regardless of which transaction ends last. A pending offset is therefore
+superseded when an offset written after it takes effect. Even a superseded offset makes its partition unstable until its
+transaction ends.
 """
 
 from collections.abc import Iterator, Mapping
@@ -15,50 +15,50 @@ from exactlog.core.group.group_record import OffsetCommitRecord
 from exactlog.core.group.requests import CommittedOffset
 from exactlog.core.model.ids import ProducerId, TopicPartition
 
-_ENTRY_BYTES: Final = 600  # of memory, about, without the text
+_ENTRY_BYTES: Final = 600  # approximate memory per entry, excluding metadata
 _NONE: Final[Mapping[TopicPartition, "Mapping[ProducerId, PendingOffset]"]] = MappingProxyType({})
 
 
 def pending_bytes(metadata: str) -> int:
-    """About how many bytes of memory a pending offset takes that comes with this text."""
+    """Estimate the memory used by a pending offset with this metadata."""
     return _ENTRY_BYTES + len(metadata)
 
 
 class PendingOffset(Struct, frozen=True):
-    """An offset, and whether a later one has become the group's."""
+    """A pending offset, and whether a later offset has already taken effect."""
 
     committed: CommittedOffset
     is_superseded: bool = False
 
 
 class PendingOffsets:
-    """By group and partition, of each producer one, in the order in which they were decided.
+    """Pending offsets by group, partition and producer, in write order.
 
     Attributes:
-        size_bytes: about how much memory they take.
+        size_bytes: their estimated memory use.
     """
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self._groups: dict[str, dict[TopicPartition, dict[ProducerId, PendingOffset]]] = {}
-        """Every partition with at least one, of every group with at least one."""
+        """Contains only groups and partitions that have a pending offset."""
         self._places: dict[ProducerId, dict[tuple[str, TopicPartition], None]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._places)
 
     def groups(self) -> list[str]:
-        """The groups that have any."""
+        """Return the groups that have pending offsets."""
         return list(self._groups)
 
     def of_group(self, group_id: str) -> Mapping[TopicPartition, Mapping[ProducerId, PendingOffset]]:
-        """What is pending for a group; nothing for one that is not known."""
+        """Return a group's pending offsets. An unknown group has none."""
         return self._groups.get(group_id, _NONE)
 
     def add(
         self, producer_id: ProducerId, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset
     ) -> None:
-        """An offset is decided, later than all others of its partition; or the same is said once more, and counts."""
+        """Add the partition's newest pending offset. An identical value keeps its position and is not superseded."""
         of_partition = self._groups.setdefault(group_id, {}).setdefault(topic_partition, {})
         known = of_partition.get(producer_id)
         if known is None:
@@ -71,13 +71,13 @@ class PendingOffsets:
         of_partition[producer_id] = PendingOffset(committed)
 
     def supersede(self, group_id: str, topic_partition: TopicPartition) -> None:
-        """Another offset, decided after all of these, is the group's now."""
+        """Mark the partition's pending offsets as superseded, because a later offset took effect."""
         of_partition = self._groups.get(group_id, {}).get(topic_partition, {})
         for producer_id, pending in of_partition.items():
             of_partition[producer_id] = PendingOffset(pending.committed, is_superseded=True)
 
     def drop(self, group_id: str, topic_partition: TopicPartition) -> None:
-        """The group is to have no offset in a partition, whatever the open transactions say."""
+        """Discard the partition's pending offsets, because the group's offset there was deleted."""
         for producer_id in list(self._groups.get(group_id, {}).get(topic_partition, ())):
             self._remove(producer_id, group_id, topic_partition)
             places = self._places[producer_id]
@@ -86,7 +86,7 @@ class PendingOffsets:
                 del self._places[producer_id]
 
     def end(self, producer_id: ProducerId, *, is_commit: bool) -> list[tuple[str, TopicPartition, CommittedOffset]]:
-        """The producer's transaction ends: what becomes the groups' by that."""
+        """End the producer's transaction, and return the offsets that take effect."""
         winners = []
         for group_id, topic_partition in self._places.pop(producer_id, {}):
             pending = self._groups[group_id][topic_partition][producer_id]
@@ -97,9 +97,10 @@ class PendingOffsets:
         return winners
 
     def records(self) -> Iterator[tuple[ProducerId, OffsetCommitRecord]]:
-        """What has to be said again behind the offsets of the groups, for the same to win.
+        """Yield the records to write after the committed offsets when the log is rewritten.
 
-        Those that are superseded need not be. By producer, but where several have one pending for the same partition.
+        Superseded offsets are omitted. Records are grouped by producer. If several producers have an offset in one
+        partition, those are yielded in write order instead, so that the same one wins.
         """
         for places in self._places.values():
             for group_id, topic_partition in places:
@@ -112,7 +113,7 @@ class PendingOffsets:
                     yield from _records(group_id, topic_partition, of_partition)
 
     def copy(self) -> "PendingOffsets":
-        """A second one that shares the values and changes apart."""
+        """Return a copy that can be modified independently. The immutable values are shared."""
         twin = PendingOffsets()
         twin.size_bytes = self.size_bytes
         twin._groups = {

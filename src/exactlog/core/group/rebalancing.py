@@ -1,8 +1,8 @@
-"""How a group comes from one generation to the next, up to the point where its members ask for their assignment.
+"""The join phase of a rebalance, which moves a group to its next generation.
 
-A rebalance waits until every member has joined again, or has been given up: a member after its session timeout, all
-that have not joined after the longest rebalance timeout of the group (KIP-62). The first rebalance of an empty group
-waits a moment for more members instead, again and again while some come (KIP-134).
+A rebalance waits until every member has rejoined or been removed. A member is removed when its session expires, or if
+it has not rejoined within the group's longest rebalance timeout (KIP-62). The first rebalance of an empty group waits
+for the initial delay instead, and extends the delay while new members keep arriving (KIP-134).
 """
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
@@ -15,12 +15,12 @@ from exactlog.core.model.limits import JOIN_AGAIN_WAIT_LEAST_MS
 
 
 def restart_session(group: ClassicGroup, member: Member, draft: Draft) -> None:
-    """The member has shown that it lives."""
+    """Restart the member's session timer."""
     draft.set_timer(SessionTimer(group.group_id, member.member_id), member.session_timeout_ms)
 
 
 def start_rebalance(group: ClassicGroup, draft: Draft) -> None:
-    """Has everybody join again; who waits for an assignment of this generation will get none."""
+    """Start a rebalance. Waiting SyncGroup requests fail with REBALANCE_IN_PROGRESS."""
     for member_id, waiter in group.syncs.items():
         draft.answer(waiter, SyncAnswer(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
         restart_session(group, group.members[member_id], draft)
@@ -41,7 +41,7 @@ def start_rebalance(group: ClassicGroup, draft: Draft) -> None:
 
 
 def go_on(group: ClassicGroup, draft: Draft) -> None:
-    """Does what a change of the members asks for: a rebalance, or the end of one that has waited for nobody else."""
+    """Handle a membership change: start a rebalance, or complete the current one if all members have joined."""
     if group.state is not GroupState.PREPARING_REBALANCE:
         start_rebalance(group, draft)
     elif group.initial_wait_left_ms is None and group.have_all_joined:
@@ -49,7 +49,7 @@ def go_on(group: ClassicGroup, draft: Draft) -> None:
 
 
 def join_timed_out(group: ClassicGroup, draft: Draft) -> None:
-    """Goes on with those that have joined; the first rebalance is put off once more if somebody came."""
+    """Complete the join with the members that have joined, or extend the initial delay if a new member arrived."""
     if group.state is not GroupState.PREPARING_REBALANCE:
         return
     if group.initial_wait_left_ms and group.has_more_members:
@@ -62,10 +62,10 @@ def join_timed_out(group: ClassicGroup, draft: Draft) -> None:
 
 
 def complete_join(group: ClassicGroup, draft: Draft) -> None:
-    """Begins the next generation with those that have joined, and static members that are still in their session.
+    """Start the next generation with the members that have joined and the static members with live sessions.
 
-    Without members the group is empty, which goes into the log. Where only static members are left and none has joined,
-    they are waited for once more.
+    If no members remain, the empty group is written to the log. If only static members remain and none has joined, the
+    group waits for another rebalance timeout.
     """
     draft.cancel_timer(JoinTimer(group.group_id))
     for member in list(group.members.values()):
@@ -81,7 +81,7 @@ def complete_join(group: ClassicGroup, draft: Draft) -> None:
 
 
 def sync_timed_out(group: ClassicGroup, draft: Draft) -> None:
-    """Lets go of the members that never asked for their assignment (KAFKA-13435)."""
+    """Remove the members that never sent SyncGroup (KAFKA-13435)."""
     if group.state is GroupState.PREPARING_REBALANCE or not group.unsynced:
         return
     for member_id in list(group.unsynced):
@@ -90,7 +90,7 @@ def sync_timed_out(group: ClassicGroup, draft: Draft) -> None:
 
 
 def session_timed_out(group: ClassicGroup, member_id: str, draft: Draft) -> None:
-    """Lets go of a member that was not heard of; one that waits for an answer lives, unless it never had any."""
+    """Remove a member whose session expired. A member with a waiting request stays, unless it is a newcomer."""
     waits = member_id in group.joins or member_id in group.syncs
     if member_id in group.pending:
         group.remove(member_id)
@@ -102,7 +102,7 @@ def session_timed_out(group: ClassicGroup, member_id: str, draft: Draft) -> None
 
 
 def dismiss(group: ClassicGroup, member_id: str, draft: Draft) -> None:
-    """Takes a member out; what it waits for is answered UNKNOWN_MEMBER_ID, so that it joins anew if it lives."""
+    """Remove a member, and fail its waiting requests with UNKNOWN_MEMBER_ID so that it rejoins if it is alive."""
     join = group.joins.pop(member_id, None)
     if join is not None:
         draft.answer(join, JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID))

@@ -1,4 +1,4 @@
-"""What a group coordinator is asked, and what it answers: the requests of the protocol without their versions."""
+"""The group coordinator's requests and responses, independent of protocol versions."""
 
 from collections.abc import Mapping
 from uuid import UUID
@@ -10,22 +10,22 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
 
 NO_GENERATION = -1
-"""The generation of a committer that is no member (KIP-211)."""
+"""The generation that a non-member sends with its commits (KIP-211)."""
 
 NO_EXPIRY = -1
-"""No time of its own to expire at, or after: the broker's retention rules."""
+"""Means that an offset has no expiry time of its own, so the broker's retention applies."""
 
 
 class Client(Struct, frozen=True):
-    """Who a request comes from, as DescribeGroups shows it."""
+    """The client that sent a request, as DescribeGroups reports it."""
 
     client_id: str
     host: str
-    """As Kafka writes it: a slash and the address."""
+    """The address with a leading slash, as Kafka formats it."""
 
 
 class JoinRequest(Struct, frozen=True, kw_only=True):
-    """Asks to be a member (JoinGroup)."""
+    """A JoinGroup request."""
 
     group_id: str
     member_id: str
@@ -35,15 +35,15 @@ class JoinRequest(Struct, frozen=True, kw_only=True):
     rebalance_timeout_ms: int
     protocol_type: str
     protocols: tuple[tuple[str, bytes], ...]
-    """Name and metadata, the preferred one first."""
+    """(name, metadata) pairs in order of preference."""
     needs_member_id: bool
-    """Whether a first join without a member id is sent back with one (JoinGroup from version 4, KIP-394)."""
+    """Whether a join without a member id gets MEMBER_ID_REQUIRED (version 4 and later, KIP-394)."""
     may_skip_assignment: bool
-    """Whether the leader understands that it need not assign (JoinGroup from version 9, KIP-814)."""
+    """Whether the client understands `skip_assignment` (version 9 and later, KIP-814)."""
 
 
 class JoinAnswer(Struct, frozen=True, kw_only=True):
-    """The member's id, the generation, and for the leader the members."""
+    """A JoinGroup response. Only the leader receives `members`."""
 
     error_code: ErrorCode = ErrorCode.NONE
     generation_id: int = -1
@@ -57,7 +57,7 @@ class JoinAnswer(Struct, frozen=True, kw_only=True):
 
 
 class SyncRequest(Struct, frozen=True, kw_only=True):
-    """Asks for the assignment; from the leader, gives everybody's (SyncGroup)."""
+    """A SyncGroup request. Only the leader sends `assignments`."""
 
     group_id: str
     generation_id: int
@@ -78,7 +78,7 @@ class SyncAnswer(Struct, frozen=True, kw_only=True):
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):
-    """Says that a member is alive (Heartbeat)."""
+    """A Heartbeat request."""
 
     group_id: str
     generation_id: int
@@ -87,22 +87,22 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
 
 
 class LeaveRequest(Struct, frozen=True, kw_only=True):
-    """Takes members out (LeaveGroup)."""
+    """A LeaveGroup request."""
 
     group_id: str
     members: tuple[tuple[str, str | None], ...]
-    """Member id and group instance id; a static member is known by the second alone."""
+    """(member id, group instance id) pairs. The instance id alone identifies a static member."""
 
 
 class LeaveAnswer(Struct, frozen=True, kw_only=True):
-    """One error for each member, in order; or one for all of it."""
+    """A top-level error, or one error code per member in request order."""
 
     error_code: ErrorCode = ErrorCode.NONE
     members: tuple[ErrorCode, ...] = ()
 
 
 class ErrorAnswer(Struct, frozen=True):
-    """Whether it was done."""
+    """A response that has only an error code."""
 
     error_code: ErrorCode = ErrorCode.NONE
 
@@ -115,29 +115,29 @@ class NewOffset(Struct, frozen=True):
     leader_epoch: int
     metadata: str
     topic_id: UUID = ZERO_UUID
-    """Of the topic when it was committed to; all zeros where it is not known."""
+    """The topic's id at commit time, or all zeros if it is unknown."""
 
 
 class CommitRequest(Struct, frozen=True, kw_only=True):
-    """Commits offsets for a group (OffsetCommit); of partitions that are known to exist."""
+    """An OffsetCommit request. The caller has checked that its partitions exist."""
 
     group_id: str
     generation_id: int
     member_id: str
     group_instance_id: str | None
     retention_ms: int | None = None
-    """How long to keep them, where the client says so (OffsetCommit versions 2 to 4); None: the broker does."""
+    """The retention that the client requested (versions 2 to 4), or None for the broker's."""
     understands_missing_group: bool = False
-    """Whether a generation of an unknown group is answered GROUP_ID_NOT_FOUND (OffsetCommit from version 9)."""
+    """Whether an unknown group gives GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION (version 9 and later)."""
     offsets: tuple[NewOffset, ...]
 
 
 class TransactionalCommitRequest(Struct, frozen=True, kw_only=True):
-    """Commits offsets for a group as part of a producer's transaction (TxnOffsetCommit)."""
+    """A TxnOffsetCommit request."""
 
     group_id: str
     producer: ProducerIdentity
-    """Whose transaction it is, which the coordinator of transactions has said is open."""
+    """The producer. The transaction coordinator has confirmed that its transaction is open."""
     generation_id: int
     member_id: str
     group_instance_id: str | None
@@ -153,21 +153,21 @@ class CommitAnswer(Struct, frozen=True):
 
 
 class DeleteOffsetsRequest(Struct, frozen=True):
-    """Takes committed offsets away (OffsetDelete, KIP-496)."""
+    """An OffsetDelete request (KIP-496)."""
 
     group_id: str
     partitions: tuple[TopicPartition, ...]
 
 
 class DeleteOffsetsAnswer(Struct, frozen=True, kw_only=True):
-    """One error for each partition, in order; or one for all of it."""
+    """A top-level error, or one error code per partition in request order."""
 
     error_code: ErrorCode = ErrorCode.NONE
     partitions: tuple[ErrorCode, ...] = ()
 
 
 class CommittedOffset(Struct, frozen=True):
-    """What is committed for one partition; shared by head and committed."""
+    """A group's offset in one partition. It is immutable, so the uncommitted and committed tables share it."""
 
     offset: Offset
     leader_epoch: int
@@ -189,7 +189,7 @@ class MemberDescription(Struct, frozen=True, kw_only=True):
 
 
 class GroupOverview(Struct, frozen=True):
-    """One group, as ListGroups shows it. `state` is Kafka's name of it: `Stable`, ..."""
+    """One group in a ListGroups response. `state` is Kafka's name for the state, such as `Stable`."""
 
     group_id: str
     state: str

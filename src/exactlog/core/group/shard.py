@@ -1,12 +1,12 @@
-"""The groups of one partition of `__consumer_offsets`: a coordinator as pure rules.
+"""The group coordinator's state machine for one partition of `__consumer_offsets`.
 
-What a request does to a group's members takes effect at once and is forgotten by a restart, up to what is written: a
-generation with its assignments, an empty group, offsets. Those are decided as records. Whoever runs the shard replays
-the records of a decision before it asks for another one, and replays them as committed once they are; the answers leave
-then. Where a round fails, `reset` goes back to what is committed.
+Membership changes apply immediately and are lost on restart. Only completed generations, empty groups and offsets are
+persisted, as the records of a `Decision`. The shard runner must `replay` a decision's records before it requests the
+next decision. When they are committed, it calls `replay_committed` and sends the responses. If the group commit fails,
+`reset` restores the committed state.
 
-Offsets in a producer's transaction are pending until the marker that ends it: nobody sees them until then, but that
-their partitions are unstable.
+Offsets in a transaction stay pending until its marker. Until then they are invisible, but their partitions are reported
+as unstable.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Mapping
@@ -60,7 +60,7 @@ __all__ = ["GroupLimits", "GroupShard"]
 
 
 class GroupShard:
-    """Decides about groups by head, what was decided; shows offsets by committed, what a round made good."""
+    """Makes decisions from the latest state, including uncommitted records, but serves only committed offsets."""
 
     def __init__(self, limits: GroupLimits, *, new_id: Callable[[], str]) -> None:
         self._limits = limits
@@ -69,16 +69,16 @@ class GroupShard:
         self._committed = GroupTable()
         self._groups: dict[str, ClassicGroup] = {}
 
-    # --- what members ask ---------------------------------------------------------------------------------------
+    # --- member requests ---
 
     def join(self, request: JoinRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """JoinGroup: a `JoinAnswer`, now or when the rebalance is done."""
+        """Handle JoinGroup. The waiter gets a `JoinAnswer` immediately or when the join phase completes."""
         draft = Draft(self._limits, now_ms=now_ms)
         join(self._groups, request, waiter, new_id=self._new_id, draft=draft)
         return draft.decision()
 
     def sync(self, request: SyncRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """SyncGroup: a `SyncAnswer`, now or when the leader has assigned."""
+        """Handle SyncGroup. The waiter gets a `SyncAnswer` immediately or when the leader has assigned."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
         if group is None:
@@ -88,14 +88,14 @@ class GroupShard:
         return draft.decision()
 
     def heartbeat(self, request: HeartbeatRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Heartbeat: an `ErrorAnswer`."""
+        """Handle Heartbeat. The waiter gets an `ErrorAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
         draft.answer(waiter, ErrorAnswer(missing if group is None else heartbeat(group, request, draft)))
         return draft.decision()
 
     def leave(self, request: LeaveRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """LeaveGroup: a `LeaveAnswer`."""
+        """Handle LeaveGroup. The waiter gets a `LeaveAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
         if missing is ErrorCode.INVALID_GROUP_ID:
@@ -107,7 +107,7 @@ class GroupShard:
         return draft.decision()
 
     def commit_offsets(self, request: CommitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """OffsetCommit: a `CommitAnswer`."""
+        """Handle OffsetCommit. The waiter gets a `CommitAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         errors = commit_offsets(self._groups.get(request.group_id), request, draft)
         draft.answer(waiter, CommitAnswer(errors))
@@ -116,7 +116,7 @@ class GroupShard:
     def commit_transactional_offsets(
         self, request: TransactionalCommitRequest, waiter: Waiter, *, now_ms: int
     ) -> Decision:
-        """TxnOffsetCommit: a `CommitAnswer`."""
+        """Handle TxnOffsetCommit. The waiter gets a `CommitAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
         pending_bytes = self._head.pending.size_bytes
         group = self._groups.get(request.group_id)
@@ -124,34 +124,34 @@ class GroupShard:
         draft.answer(waiter, CommitAnswer(errors))
         return draft.decision()
 
-    # --- what operators ask -------------------------------------------------------------------------------------
+    # --- admin requests ---
 
     def delete_offsets(self, request: DeleteOffsetsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """OffsetDelete: a `DeleteOffsetsAnswer`."""
+        """Handle OffsetDelete. The waiter gets a `DeleteOffsetsAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         known = self._head.partitions(request.group_id)
         draft.answer(waiter, delete_offsets(self._groups.get(request.group_id), known, request, draft))
         return draft.decision()
 
     def delete_group(self, group_id: str, waiter: Waiter, *, now_ms: int) -> Decision:
-        """DeleteGroups, of one group: an `ErrorAnswer`."""
+        """Handle DeleteGroups for one group. The waiter gets an `ErrorAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         error = delete_group(self._groups.get(group_id), self._head.partitions(group_id), draft)
         draft.answer(waiter, ErrorAnswer(error))
         return draft.decision()
 
     def force_rebalance(self, group_id: str, *, now_ms: int) -> Decision:
-        """Has the members of a group join again, as if something had changed. One without members is left alone."""
+        """Force a rebalance, unless the group is empty or is already preparing one."""
         draft = Draft(self._limits, now_ms=now_ms)
         group = self._groups.get(group_id)
         if group is not None and group.state in {GroupState.STABLE, GroupState.COMPLETING_REBALANCE}:
             start_rebalance(group, draft)
         return draft.decision()
 
-    # --- what time asks -----------------------------------------------------------------------------------------
+    # --- timers and cleanup ---
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:
-        """A timer that was set has gone off."""
+        """Handle an expired timer."""
         draft = Draft(self._limits, now_ms=now_ms)
         match key:
             case SessionTimer(group_id, member_id) if group_id in self._groups:
@@ -163,7 +163,7 @@ class GroupShard:
         return draft.decision()
 
     def expire_offsets(self, *, now_ms: int) -> Decision:
-        """Lets go of offsets that have been kept for long enough, and of groups that have nothing left."""
+        """Delete expired offsets, and groups that have neither members nor offsets."""
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
             group_id = group.group_id
@@ -171,7 +171,7 @@ class GroupShard:
         return draft.decision()
 
     def delete_topic(self, topic: str, *, topic_id: UUID = ZERO_UUID, now_ms: int) -> Decision:
-        """Lets go of all offsets in a topic that is no more, not of those in a new one of its name, where ids tell."""
+        """Delete all offsets in a deleted topic. Offsets with the id of a recreated topic are kept."""
         draft = Draft(self._limits, now_ms=now_ms)
         for group_id in self._head.groups_with_offsets():
             for topic_partition in self._head.partitions(group_id):
@@ -180,7 +180,7 @@ class GroupShard:
         return draft.decision()
 
     def _is_of_another(self, group_id: str, topic_partition: TopicPartition, topic_id: UUID) -> bool:
-        """Whether an offset there, be it pending, is one in a topic with another id."""
+        """Return whether a committed or pending offset of the partition has a different topic id."""
         if topic_id == ZERO_UUID:
             return False
         stored = self._head.offsets(group_id).get(topic_partition)
@@ -188,78 +188,78 @@ class GroupShard:
         known = [of_producer.committed for of_producer in pending] + ([stored] if stored is not None else [])
         return any(committed.topic_id not in {topic_id, ZERO_UUID} for committed in known)
 
-    # --- what can be seen ---------------------------------------------------------------------------------------
+    # --- queries ---
 
     def describe(self, group_id: str) -> GroupDescription | None:
-        """A group by head; None where there is none."""
+        """Describe a group from the latest state, or return None if it does not exist."""
         group = self._groups.get(group_id)
         return None if group is None else group.describe()
 
     def groups(self) -> list[GroupOverview]:
-        """All groups by head."""
+        """List all groups in the latest state."""
         return [group.overview() for group in self._groups.values()]
 
     @property
     def group_count(self) -> int:
-        """How many groups there are by head."""
+        """The number of groups in the latest state."""
         return len(self._groups)
 
     def offsets(self, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
-        """A group's offsets by committed; none for one that is not known."""
+        """Return a group's offsets from the committed state. An unknown group has none."""
         return self._committed.offsets(group_id)
 
     def unstable_partitions(self, group_id: str) -> frozenset[TopicPartition]:
-        """Where a group may soon have another offset, by committed: a transaction with one is open (KIP-447)."""
+        """Return the partitions with an offset in an open transaction, from the committed state (KIP-447)."""
         return frozenset(self._committed.pending.of_group(group_id))
 
     # --- the log ------------------------------------------------------------------------------------------------
 
     def restore(self, key: bytes, value: bytes | None, *, producer_id: ProducerId | None = None) -> None:
-        """Takes in one record of the log while it is loaded: it is committed, so onto both.
+        """Apply a record to both the latest and the committed state while the log is being loaded.
 
         Raises:
-            DecodeError: the bytes are not such a record.
+            DecodeError: the record is malformed.
         """
         record = decode_record(key, value)
         self.replay(record, producer_id=producer_id)
         self.replay_committed(record, producer_id=producer_id)
 
     def restore_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Takes in the end of a transaction while the log is loaded, onto both."""
+        """Apply a transaction marker to both states while the log is being loaded."""
         self.replay_marker(producer_id, is_commit=is_commit)
         self.replay_marker_committed(producer_id, is_commit=is_commit)
 
     def replay(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes a decided record in, onto head; with a producer id, as part of that producer's transaction."""
+        """Apply a record to the latest state. With a producer id, it belongs to that producer's transaction."""
         decided = _group_record(record)
         self._head.replay(decided, producer_id=producer_id)
         self._replay_group(decided)
 
     def replay_committed(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes the same record in, onto committed."""
+        """Apply a record to the committed state."""
         self._committed.replay(_group_record(record), producer_id=producer_id)
 
     def replay_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """The producer's transaction ends, at head: its offsets are the groups' now, or never will be."""
+        """Apply a transaction marker to the latest state, which applies or discards its offsets."""
         for group_id in self._head.end_transaction(producer_id, is_commit=is_commit):
             self._group(group_id)
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Takes the same end in, onto committed."""
+        """Apply a transaction marker to the committed state."""
         self._committed.end_transaction(producer_id, is_commit=is_commit)
 
     def live_records(self) -> Iterator[CoordinatorRecord]:
-        """Head's live values: written anew, they make everything before them superfluous, but for open transactions."""
+        """Yield the latest value of each key. Rewriting them makes older records obsolete, except pending ones."""
         return self._head.live_records()
 
     def pending_records(self) -> Iterator[tuple[ProducerId, CoordinatorRecord]]:
-        """What is pending at head and later than the live values: to be said again behind them."""
+        """Yield the pending offsets that must be rewritten after `live_records`."""
         return self._head.pending.records()
 
     def loaded(self, *, now_ms: int) -> Decision:
-        """All of the log has been restored: its members have a session to show that they still live.
+        """Start the members' session timers after the log has been loaded.
 
-        A group that is larger than is allowed now rebalances, so that the last to join find no room.
+        A group that exceeds the current size limit rebalances, which rejects the last members to rejoin.
         """
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
@@ -270,7 +270,7 @@ class GroupShard:
         return draft.decision()
 
     def reset(self, *, now_ms: int) -> Decision:
-        """What was decided and is not committed never happened. Who waits is sent to look for the coordinator again."""
+        """Discard all uncommitted state. Waiting requests get NOT_COORDINATOR, so clients look it up again."""
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
             _abandon(group, draft)
@@ -285,7 +285,7 @@ class GroupShard:
         return draft.decision()
 
     def resign(self) -> list[Waiter]:
-        """The shard is given up: everybody who still waits for something."""
+        """Remove and return all waiting requests, because the shard is being unloaded."""
         waiting = [
             waiter for group in self._groups.values() for waiter in (*group.joins.values(), *group.syncs.values())
         ]
@@ -297,7 +297,7 @@ class GroupShard:
     # --- groups -------------------------------------------------------------------------------------------------
 
     def _replay_group(self, record: GroupRecord) -> None:
-        """What a record says of a group itself: it may come to be by that, or end."""
+        """Apply a record to the group itself, which may create or delete the group."""
         match record:
             case GroupMetadataRecord(group_id, metadata):
                 if metadata is None:
@@ -314,7 +314,7 @@ class GroupShard:
         return self._groups.setdefault(group_id, ClassicGroup(group_id))
 
     def _member_group(self, group_id: str) -> tuple[ClassicGroup | None, ErrorCode]:
-        """The group that a member speaks to, or what to tell one that there is not."""
+        """Look up a member's group. Also return the error to send if the group is None."""
         if not group_id:
             return None, ErrorCode.INVALID_GROUP_ID
         return self._groups.get(group_id), ErrorCode.UNKNOWN_MEMBER_ID
@@ -322,7 +322,7 @@ class GroupShard:
 
 def _group_record(record: CoordinatorRecord) -> GroupRecord:
     if not isinstance(record, OffsetCommitRecord | GroupMetadataRecord | UnknownRecord):
-        raise InvariantError(f"no record of a group coordinator: {record!r}")
+        raise InvariantError(f"not a group coordinator record: {record!r}")
     return record
 
 

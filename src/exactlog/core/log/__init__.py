@@ -1,1 +1,1 @@
-"""The rules of one partition log: which batches a producer may append, index layouts."""
+"""The pure logic of a partition log: producer state, index formats, compaction and fetch sessions."""

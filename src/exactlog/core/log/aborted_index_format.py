@@ -1,13 +1,15 @@
-"""The aborted transactions of a segment: `.txnindex`, rows of 34 bytes, big-endian, as Kafka's (version 0).
+"""The `.txnindex` file, which lists a segment's aborted transactions in Kafka's format (version 0).
+
+Each row has 34 bytes, big-endian:
 
     0   2  version: 0
     2   8  producer id
-    10  8  first offset: of the transaction
-    18  8  last offset: of its abort marker
-    26  8  last stable offset: after that marker
+    10  8  offset of the transaction's first record
+    18  8  offset of its abort marker
+    26  8  last stable offset after that marker
 
-Rows stand in the order of their markers, in the file of the segment that holds the marker. A sealed one ends with the
-trailer of the other indexes (`index_format`). Layout: docs/formats/aborted_index_format.md.
+A row belongs to the segment that holds its marker, and rows are sorted by marker offset. A sealed file ends with the
+same trailer as the other indexes (`index_format`). See docs/formats/aborted_index_format.md.
 """
 
 import struct
@@ -27,13 +29,12 @@ _ROW: Final = struct.Struct(">hqqqq")
 
 
 class AbortedTransaction(msgspec.Struct, frozen=True, kw_only=True):
-    """A transaction that was aborted.
+    """An aborted transaction in one partition.
 
     Attributes:
-        producer_id: whose it was.
-        first_offset: of its first record in this partition.
-        last_offset: of its abort marker.
-        last_stable_offset: of the partition once that marker was written.
+        first_offset: the offset of its first record.
+        last_offset: the offset of its abort marker.
+        last_stable_offset: the partition's last stable offset after the marker was written.
     """
 
     producer_id: ProducerId
@@ -43,11 +44,11 @@ class AbortedTransaction(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AbortedInRange(msgspec.Struct, frozen=True):
-    """The aborted transactions of a range of offsets that a segment knows of.
+    """The aborted transactions in one segment's index that overlap an offset range.
 
     Attributes:
-        transactions: in the order of their markers.
-        is_complete: no later segment knows of another one that reaches into the range.
+        transactions: sorted by marker offset.
+        is_complete: whether later segments are known to have no more transactions that overlap the range.
     """
 
     transactions: tuple[AbortedTransaction, ...]
@@ -55,27 +56,28 @@ class AbortedInRange(msgspec.Struct, frozen=True):
 
 
 def encode_aborted_transaction(aborted: AbortedTransaction) -> bytes:
-    """The row of an aborted transaction."""
     return _ROW.pack(
         _VERSION, aborted.producer_id, aborted.first_offset, aborted.last_offset, aborted.last_stable_offset
     )
 
 
 def decode_aborted_transaction(row: bytes) -> AbortedTransaction:
-    """The aborted transaction of a row.
+    """Decode one row.
 
     Raises:
-        DamageError: the row is cut short, of another version, or its offsets contradict each other.
+        DamageError: the row is truncated, has an unknown version, or has inconsistent offsets.
     """
     if len(row) != ABORTED_INDEX_ROW_SIZE:
-        raise DamageError(f"a row of an aborted transaction has {ABORTED_INDEX_ROW_SIZE} bytes, not {len(row)}")
+        raise DamageError(f"an aborted-transaction index row must have {ABORTED_INDEX_ROW_SIZE} bytes, not {len(row)}")
     version, producer_id, first_offset, last_offset, last_stable_offset = _ROW.unpack(row)
     if version != _VERSION:
-        raise DamageError(f"a row of an aborted transaction has version {version}; this exactlog reads {_VERSION}")
+        raise DamageError(
+            f"an aborted-transaction index row has version {version}; this release reads version {_VERSION}"
+        )
     if not 0 <= first_offset <= last_offset or producer_id < 0 or last_stable_offset < 0:
         raise DamageError(
-            f"a row of an aborted transaction says producer {producer_id}, offsets {first_offset} to {last_offset}, "
-            f"last stable offset {last_stable_offset}"
+            f"an aborted-transaction index row is invalid: producer {producer_id}, offsets {first_offset} to "
+            f"{last_offset}, last stable offset {last_stable_offset}"
         )
     return AbortedTransaction(
         producer_id=ProducerId(producer_id),
@@ -86,36 +88,30 @@ def decode_aborted_transaction(row: bytes) -> AbortedTransaction:
 
 
 def decode_aborted_transactions(rows: bytes) -> tuple[AbortedTransaction, ...]:
-    """The aborted transactions of all rows, in the order of their markers.
+    """Decode all rows.
 
     Raises:
-        DamageError: a row is damaged, the last one cut short, or the markers are not in rising order.
+        DamageError: a row is corrupt or truncated, or the marker offsets do not ascend.
     """
     found = tuple(
         decode_aborted_transaction(rows[start : start + ABORTED_INDEX_ROW_SIZE])
         for start in range(0, len(rows), ABORTED_INDEX_ROW_SIZE)
     )
     if any(later.last_offset <= earlier.last_offset for earlier, later in pairwise(found)):
-        raise DamageError("the rows of aborted transactions are not in the order of their markers")
+        raise DamageError("the aborted-transaction index is not sorted by marker offset")
     return found
 
 
 def find_aborted_in_range(
     read_row: ReadRow, *, row_count: int, start_offset: Offset, end_offset: Offset
 ) -> AbortedInRange:
-    """The aborted transactions that reach into a range of offsets, from the rows of one segment.
+    """Find the aborted transactions in one segment's index that overlap `[start_offset, end_offset)`.
 
-    A reader goes on with the next segment until the answer is complete: a transaction's marker may stand much later
-    than its records. As Kafka's `TransactionIndex.collectAbortedTxns`.
-
-    Args:
-        read_row: reads a row.
-        row_count: how many there are.
-        start_offset: the first offset of the range.
-        end_offset: its exclusive end.
+    A marker may be far after its transaction's records, so the caller must continue with later segments until the
+    result is complete. This matches Kafka's `TransactionIndex.collectAbortedTxns`.
 
     Raises:
-        DamageError: a row that was read is damaged.
+        DamageError: a row is corrupt.
     """
     skipped = count_rows(
         read_row,

@@ -1,23 +1,19 @@
-"""Compaction of a topic by key: what stays of each batch, and until when.
+"""The rules of key compaction: which records of each batch are kept, and for how long.
 
-Apache Kafka's rules (``Cleaner``, KIP-58, KIP-98, KIP-534; trunk of August 2026):
+They follow Apache Kafka's ``Cleaner`` (KIP-58, KIP-98, KIP-534; trunk of August 2026):
 
-    what                                          stays
-    the newest record of a key                    always; a newer one in the part that is not compacted does not count
-    an older record, one without a key            never
-    a tombstone that is the newest of its key     until its delete horizon, which is set when it is first compacted: now
-                                                  + `delete.retention.ms`. It stands in the header of its batch
-    a record of an aborted transaction            never; none is ever the newest of its key
-    the marker of a transaction                   while a batch of it is left, then until its delete horizon
-    the last batch of a producer                  always, though without records if none of them stays, so that its
-                                                  sequence can be found in the log; a marker that has only the epoch to
-                                                  tell stays whole (in Kafka without its record, and tells nothing)
+- The newest record of a key is kept. Records outside the compacted part of the log do not supersede it.
+- Older records and records without a key are removed.
+- A tombstone that is the newest record of its key is kept until its delete horizon. The first compaction sets the
+  horizon to now + `delete.retention.ms` and stores it in the batch header.
+- Records of aborted transactions are removed and never supersede other records.
+- A transaction marker is kept while any batch of its transaction remains, and then until its delete horizon.
+- A producer's last batch is kept, empty if necessary, so that its sequence can be recovered from the log. A marker that
+  is the only evidence of a producer's epoch is kept whole. Kafka removes its record instead.
 
-Keys are told apart by 16 bytes of BLAKE2b, and only so many are known at a time (`COMPACTION_KEYS_MAX`). Where there
-are more, the log is compacted in several passes: each knows the keys of one part of it, behind that of the pass before,
-and removes older records of these keys from the start of the log on.
-
-All of it goes through the log once, batch by batch, from its start.
+Keys are identified by a 16-byte BLAKE2b digest, and at most `COMPACTION_KEYS_MAX` are held at a time. More keys need
+several passes. Each pass collects the keys of the next part of the log, then scans the log once from its start and
+removes the older records of those keys.
 """
 
 import hashlib
@@ -39,10 +35,10 @@ _DIGEST_BYTES: Final = 16
 
 
 class KeyOffsets:
-    """The newest offset of each key in a part of the log.
+    """The newest offset of each key in one part of the log.
 
     Attributes:
-        end_offset: the end of that part, exclusive; of what lies behind it nothing is known.
+        end_offset: the exclusive end of that part.
     """
 
     def __init__(self, start_offset: int, *, keys_max: int = COMPACTION_KEYS_MAX) -> None:
@@ -54,23 +50,23 @@ class KeyOffsets:
         return len(self._offsets)
 
     def has_room_for(self, header: BatchHeader) -> bool:
-        """Whether the records of a batch may be taken in; the first ones always."""
+        """Return whether the batch's keys fit. An empty map accepts any batch, so that every pass makes progress."""
         return not self._offsets or len(self._offsets) + header.record_count <= self._keys_max
 
     def take(self, header: BatchHeader, spans: Iterable[RecordSpan]) -> None:
-        """Takes in the next batch; of one whose records do not count, a marker or an aborted one, without spans."""
+        """Add the keys of the next batch. Pass no spans for a marker or an aborted batch."""
         for span in spans:
             if span.key is not None:
                 self._offsets[_digest(span.key)] = span.offset
         self.end_offset = header.next_offset
 
     def has_newer(self, key: bytes, offset: int) -> bool:
-        """Whether the part has a record of the key behind an offset."""
+        """Return whether this part of the log has a record with the key after `offset`."""
         return self._offsets.get(_digest(key), -1) > offset
 
 
 class AbortedRanges:
-    """Which batches were aborted; to be asked in rising order of offsets."""
+    """The offset ranges of aborted transactions. Queries must be made in ascending offset order."""
 
     def __init__(self, aborted: Iterable[AbortedTransaction]) -> None:
         ranges: defaultdict[ProducerId, list[tuple[int, int]]] = defaultdict(list)
@@ -79,22 +75,22 @@ class AbortedRanges:
         self._ranges = {producer_id: sorted(found, reverse=True) for producer_id, found in ranges.items()}
 
     def has(self, header: BatchHeader) -> bool:
-        """Whether a batch of data is of a transaction that was aborted."""
+        """Return whether a data batch belongs to an aborted transaction."""
         ranges = self._ranges.get(header.producer_id) if header.is_transactional else None
         while ranges and ranges[-1][1] < header.base_offset:
             ranges.pop()
-        return bool(ranges) and ranges[-1][0] <= header.base_offset  # type: ignore[index]  # bool() says so
+        return bool(ranges) and ranges[-1][0] <= header.base_offset  # type: ignore[index]  # bool() excludes None
 
 
 class LastOfProducer(msgspec.Struct, frozen=True):
-    """The end of what a producer has written: its last data, or where its epoch has none, only the epoch."""
+    """A producer's epoch and its last data offset, which is None if it has written no data in this epoch."""
 
     last_offset: Offset | None
     producer_epoch: ProducerEpoch
 
 
 def last_of_producers(entries: Iterable[ProducerEntry]) -> dict[ProducerId, LastOfProducer]:
-    """The last batches that have to stay, by their producers."""
+    """Identify each producer's last batch, which compaction must keep."""
     return {
         entry.producer_id: LastOfProducer(entry.batches[-1].offset_end if entry.batches else None, entry.producer_epoch)
         for entry in entries
@@ -102,7 +98,7 @@ def last_of_producers(entries: Iterable[ProducerEntry]) -> dict[ProducerId, Last
 
 
 class Fate(Enum):
-    """What becomes of a batch."""
+    """The effect of compaction on a batch."""
 
     AS_IS = "as is"
     WITH_RECORDS = "with fewer records, or with a delete horizon"
@@ -111,13 +107,12 @@ class Fate(Enum):
 
 
 class Judgement(msgspec.Struct, frozen=True):
-    """What becomes of a batch.
+    """The compaction decision for one batch.
 
     Attributes:
-        fate: in short.
-        stored: the records it has, where they have been looked at.
-        kept: those that stay, with `WITH_RECORDS`.
-        delete_horizon_ms: the one it is to get; None where it keeps what it has.
+        stored: the batch's records, if they were read.
+        kept: the records to keep, for `WITH_RECORDS`.
+        delete_horizon_ms: the delete horizon to set, or None to leave it unchanged.
     """
 
     fate: Fate
@@ -131,18 +126,18 @@ _EMPTY: Final = Judgement(Fate.EMPTY)
 _GONE: Final = Judgement(Fate.GONE)
 
 ReadRecords = Callable[[], StoredRecords]
-"""Reads the records of the batch in question, where it has to be looked into."""
+"""Reads the records of the current batch. It is called only if the decision depends on them."""
 
 
 class BatchJudge:
-    """One pass through the log.
+    """Decides what to keep of each batch during one pass over the log.
 
     Args:
-        keys: the newest offsets of the keys of this pass.
-        aborted: the transactions that were aborted.
-        last_batches: what has to stay of each producer that is known.
-        now_ms: the time.
-        delete_retention_ms: how long tombstones and markers stay from now on.
+        keys: the newest offset of each key in this pass.
+        aborted: the aborted transactions.
+        last_batches: the last batch of each known producer.
+        now_ms: the current time.
+        delete_retention_ms: how long from now tombstones and markers are kept.
     """
 
     def __init__(
@@ -159,16 +154,16 @@ class BatchJudge:
         self._last_batches = last_batches
         self._now_ms = now_ms
         self._horizon_ms = now_ms + delete_retention_ms
-        self._left: set[ProducerId] = set()  # those of whose transaction under way a batch stays
+        self._left: set[ProducerId] = set()  # producers whose current transaction has a retained batch
 
     def judge(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool = False) -> Judgement:
-        """What becomes of the next batch of the log.
+        """Decide what to keep of the next batch in the log.
 
         Args:
-            header: of the batch.
-            read: gives its records.
-            is_end_of_transaction: whether it is a control batch that commits or aborts; with other control records,
-                or with none, it is not.
+            header: the batch's header.
+            read: returns the batch's records.
+            is_end_of_transaction: whether the batch holds a commit or abort marker. It is false for empty control
+                batches and other control records.
         """
         if header.is_control:
             return self._judge_control(header, read, is_end_of_transaction=is_end_of_transaction)

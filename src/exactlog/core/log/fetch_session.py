@@ -1,20 +1,21 @@
-"""Fetch sessions (KIP-227): the broker remembers what a reader asks for, and tells it only what is new.
+"""Incremental fetch sessions (KIP-227), in which requests and responses carry only changes.
 
-A reader opens a session with a full request and then sends what changes: partitions to add, to ask from elsewhere, to
-forget. Its answers leave out the partitions of which there is nothing to tell. Each request of a session carries the
-epoch after that of the one before, so that neither side can miss a change without noticing:
+A client opens a session with a full request. Later requests list only the partitions that were added, changed or
+removed, and responses omit partitions with nothing new. Each request carries the next epoch, so a lost message is
+always detected:
 
-    session id, epoch            the request is
-    0, or any one, -1            full, without a session; the one that was named ends
-    0, or any one, 0             full, and opens a session; the one that was named ends
-    an open one, the next epoch  incremental
-    an open one, another epoch   refused: INVALID_FETCH_SESSION_EPOCH
-    any other                    refused: FETCH_SESSION_ID_NOT_FOUND
+    session id, epoch          meaning
+    any id, -1                 full request without a session; closes the named session
+    any id, 0                  full request that opens a session; closes the named session
+    open id, the next epoch    incremental request
+    open id, another epoch     rejected with INVALID_FETCH_SESSION_EPOCH
+    anything else              rejected with FETCH_SESSION_ID_NOT_FOUND
 
-Sessions outlive their connections. They end when their reader ends them, when nothing is left in them, or to make room:
-of those unused for two minutes the one that has been so longest, else the smallest one that is as old as that and
-smaller than the newcomer (Apache Kafka, ``FetchSessionCacheShard``; trunk of August 2026). Who finds no room is
-answered in full each time, with session id 0; so is who asks for a topic by a name that none can have.
+A session outlives its connection. It ends when the client closes it, when it becomes empty, or when it is evicted.
+Eviction follows Apache Kafka's ``FetchSessionCacheShard`` (trunk of August 2026). It picks the least recently used
+session if that has been idle for two minutes. Otherwise it picks the smallest session that is at least two minutes old
+and smaller than the new one. If there is no room, or a topic name is too long to be valid, the client gets full
+responses with session id 0.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -26,7 +27,7 @@ from exactlog.core.model.limits import FETCH_SESSION_IDLE_MS, TOPIC_NAME_LENGTH_
 
 NO_SESSION_ID: Final = 0
 FINAL_EPOCH: Final = -1
-"""The epoch of a request without a session, which ends the one it names."""
+"""The epoch of a sessionless request. It also closes the session that the request names."""
 INITIAL_EPOCH: Final = 0
 """The epoch of a request that asks for a new session."""
 _EPOCH_MAX: Final = 2**31 - 1
@@ -38,7 +39,7 @@ Asked = TypeVar("Asked")
 
 
 class Told(NamedTuple):
-    """What a reader was last told about a partition; -1 where it was told an error."""
+    """The offsets last sent to the client for a partition. They are -1 after an error."""
 
     high_watermark: int
     last_stable_offset: int
@@ -52,9 +53,9 @@ class SessionPartition(Generic[Asked]):
     """One partition of a session.
 
     Attributes:
-        asked: what the reader asks of it.
-        topic_name: the name of the topic when it was first found; None until then.
-        told: what it was last told.
+        asked: the client's latest fetch parameters.
+        topic_name: the topic's name when it was first resolved, or None until then.
+        told: the offsets last sent to the client.
     """
 
     __slots__ = ("asked", "told", "topic_name")
@@ -69,23 +70,23 @@ Partitions: TypeAlias = dict[PartitionKey, SessionPartition[Asked]]
 
 
 def next_epoch(epoch: int) -> int:
-    """The epoch of the request after one of this epoch; 1 follows the greatest one, since 0 opens a new session."""
+    """Return the next request epoch. It wraps to 1, because 0 opens a new session."""
     return 1 if epoch == _EPOCH_MAX else epoch + 1
 
 
 def _has_oversized_name(partitions: Iterable[PartitionKey]) -> bool:
-    """Whether one is of a name that no topic can have, and that would take room for nothing."""
+    """Return whether a topic name is too long to be valid, so that caching it would only waste memory."""
     return any(isinstance(topic, str) and len(topic) > TOPIC_NAME_LENGTH_MAX for topic, _ in partitions)
 
 
 class FetchSession(Generic[Asked]):
-    """One session.
+    """One fetch session.
 
     Attributes:
-        session_id: what its requests name; not 0.
-        epoch: what the next request must carry.
-        takes_ids: whether topics are named by their ids.
-        partitions: in the order in which they are read.
+        session_id: the id that requests carry. It is never 0.
+        epoch: the epoch that the next request must carry.
+        takes_ids: whether topics are identified by id instead of name.
+        partitions: the partitions in read order.
     """
 
     __slots__ = ("created_ms", "epoch", "partitions", "session_id", "takes_ids", "used_ms")
@@ -99,7 +100,7 @@ class FetchSession(Generic[Asked]):
         self.used_ms = now_ms
 
     def change(self, asked: Mapping[PartitionKey, SessionPartition[Asked]], forgotten: Iterable[PartitionKey]) -> None:
-        """Takes in what a request asks for, and then what it forgets."""
+        """Add or update the requested partitions, then remove the forgotten ones."""
         for key, partition in asked.items():
             known = self.partitions.get(key)
             if known is None:
@@ -110,14 +111,15 @@ class FetchSession(Generic[Asked]):
             self.partitions.pop(key, None)
 
     def tell(self, key: PartitionKey, now: Told, *, has_records: bool, must_tell: bool) -> bool:
-        """Whether an answer must speak of a partition; if so, this is what was told.
+        """Return whether the response must include a partition, and if so record `now` as sent.
 
-        A partition whose records are told goes behind the others, so that each gets its turn under a limit of bytes.
+        A partition that returns records moves to the end of the read order, so that no partition starves under a byte
+        limit.
 
         Args:
-            now: what there is to tell.
-            has_records: whether the answer holds records of it.
-            must_tell: whether there is more to tell, as an error.
+            now: the partition's current offsets.
+            has_records: whether the response has records for it.
+            must_tell: whether to include it even if it is unchanged, for example to report an error.
         """
         partition = self.partitions.get(key)
         if partition is None:
@@ -131,28 +133,27 @@ class FetchSession(Generic[Asked]):
 
 
 class FetchSessions(Generic[Asked]):
-    """The sessions of one broker, at most so many, and at most so many partitions in them together.
+    """The broker's session cache, which limits both the sessions and their total number of partitions.
 
     Args:
-        sessions_max: how many; 0: none at all.
-        partitions_max: how many partitions in all of them.
-        new_id: gives random ids, above 0.
+        sessions_max: the maximum number of sessions. 0 disables them.
+        partitions_max: the maximum number of partitions across all sessions.
+        new_id: returns a random positive id.
     """
 
     def __init__(self, *, sessions_max: int, partitions_max: int, new_id: Callable[[], int]) -> None:
         self._sessions_max = sessions_max
         self._partitions_max = partitions_max
         self._new_id = new_id
-        self._sessions: dict[int, FetchSession[Asked]] = {}  # the one used longest ago first
+        self._sessions: dict[int, FetchSession[Asked]] = {}  # least recently used first
         self.partition_count = 0
         self.evictions = 0
 
     def __len__(self) -> int:
-        """How many are open."""
         return len(self._sessions)
 
     def open(self, partitions: Partitions[Asked], *, takes_ids: bool, now_ms: int) -> FetchSession[Asked] | None:
-        """Opens a session about some partitions; None where there is no room for it."""
+        """Open a session, or return None if there is no room for it."""
         if _has_oversized_name(partitions) or not self._make_room(len(partitions), now_ms=now_ms):
             return None
         session_id = self._new_id()
@@ -173,7 +174,7 @@ class FetchSessions(Generic[Asked]):
         forgotten: Iterable[PartitionKey],
         now_ms: int,
     ) -> FetchSession[Asked] | ErrorCode | None:
-        """Takes the next request of a session; None when nothing is left in it, and it has ended by that."""
+        """Apply an incremental request. Return None if the session became empty and was closed."""
         session = self._sessions.get(session_id)
         if session is None:
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
@@ -190,7 +191,7 @@ class FetchSessions(Generic[Asked]):
         if not session.partitions:
             self.end(session_id)
             return None
-        if self.partition_count > self._partitions_max:  # it has grown; its reader goes on as if it had been evicted
+        if self.partition_count > self._partitions_max:  # the session grew too large; the client sees an eviction
             self.end(session_id)
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
         session.epoch = next_epoch(epoch)
@@ -199,11 +200,11 @@ class FetchSessions(Generic[Asked]):
         return session
 
     def find(self, session_id: int) -> FetchSession[Asked] | None:
-        """The session of an id, to look at; None where there is none."""
+        """Look up a session without marking it as used."""
         return self._sessions.get(session_id)
 
     def end(self, session_id: int) -> None:
-        """Ends a session; one that is not there is fine."""
+        """Close a session if it exists."""
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self.partition_count -= len(session.partitions)

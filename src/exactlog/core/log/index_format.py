@@ -1,13 +1,14 @@
-"""The sparse indexes of a segment: `.index` finds an offset, `.timeindex` finds a time. All integers big-endian.
+"""The sparse indexes of a segment: `.index` maps offsets to positions, and `.timeindex` maps times to offsets.
 
-    .index      8-byte rows     0  4  relative offset: of a batch, less the segment's base offset
-                                4  4  position: where that batch begins in the segment, in bytes
-    .timeindex  12-byte rows    0  8  timestamp: the greatest one up to that offset, milliseconds since 1970
-                                8  4  relative offset: of the record that has it
+    .index      8-byte rows     0  4  offset of a batch, relative to the segment's base offset
+                                4  4  byte position of that batch in the segment
 
-Rows stand in rising order, a few for each `index.interval.bytes` of log, and are as Kafka's. A segment that will not
-grow any more is sealed: its index files (`.txnindex` too) end with a trailer of 16 bytes, by which a check of the whole
-directory tells a damaged one. Whoever only looks something up needs no more than the number of rows.
+    .timeindex  12-byte rows    0  8  largest timestamp up to that offset, in milliseconds since 1970
+                                8  4  relative offset of the record with that timestamp
+
+Rows have Kafka's format, are big-endian, ascend, and are spaced by `index.interval.bytes`. When a segment is sealed,
+each of its index files (including `.txnindex`) gets a 16-byte trailer that lets verification detect corruption. A
+lookup needs only the row count.
 
     trailer     0  4  magic: "XIDX"
                 4  2  version: 1
@@ -15,7 +16,7 @@ directory tells a damaged one. Whoever only looks something up needs no more tha
                 8  4  row count
                 12 4  CRC-32C of the rows and of the trailer's first 12 bytes
 
-Layout: docs/formats/index_format.md.
+See docs/formats/index_format.md.
 """
 
 import struct
@@ -43,25 +44,25 @@ _TIME_INDEX_ROW: Final = struct.Struct(">qI")
 _TRAILER: Final = struct.Struct(">4sHHII")
 
 ReadRow = Callable[[int], bytes]
-"""Gives the bytes of a file's n-th row, counted from 0."""
+"""Returns the bytes of a file's row n, counting from 0."""
 
 
 class IndexRow(NamedTuple):
-    """A batch of a segment: its offset, less the segment's base, and where it begins, in bytes."""
+    """A batch's offset relative to the segment's base, and its byte position."""
 
     relative_offset: int
     position: int
 
 
 class TimeIndexRow(NamedTuple):
-    """The greatest timestamp up to a record, and that record's offset, less the segment's base."""
+    """The largest timestamp up to a record, and that record's offset relative to the segment's base."""
 
     timestamp: int
     relative_offset: int
 
 
 class OffsetIndex:
-    """The rows of an `.index` in memory, in arrays: 8 bytes a row."""
+    """An `.index` in memory, stored in arrays at 8 bytes per row."""
 
     __slots__ = ("_positions", "_relative_offsets")
 
@@ -76,40 +77,39 @@ class OffsetIndex:
         return IndexRow(self._relative_offsets[row], self._positions[row])
 
     def append(self, *, relative_offset: int, position: int) -> None:
-        """Adds a row for the batch at `position`, whose first offset is `relative_offset` above the segment's base.
+        """Add a row for the batch at `position`.
 
         Raises:
-            InvariantError: it does not lie behind the last row, or is out of an unsigned 32-bit number's range: the
-                segment was to be rolled before.
+            InvariantError: the row does not ascend, or a value exceeds 32 bits because the segment was not rolled.
         """
         last = self[-1] if self else IndexRow(-1, -1)
         if not (
             last.relative_offset < relative_offset <= RELATIVE_OFFSET_MAX and last.position < position <= POSITION_MAX
         ):
-            raise InvariantError(f"index row ({relative_offset}, {position}) cannot stand behind {tuple(last)}")
+            raise InvariantError(f"index row ({relative_offset}, {position}) cannot follow {tuple(last)}")
         self._relative_offsets.append(relative_offset)
         self._positions.append(position)
 
     def truncate(self, row_count: int) -> None:
-        """Drops all rows but the first `row_count`."""
+        """Keep only the first `row_count` rows."""
         del self._relative_offsets[row_count:]
         del self._positions[row_count:]
 
     def floor(self, relative_offset: int) -> IndexRow | None:
-        """The last row at or below an offset: reading from its position on meets that offset. None: from 0 on."""
+        """Return the last row at or below the offset, where a scan should start. None means position 0."""
         row = bisect_right(self._relative_offsets, relative_offset) - 1
         return self[row] if row >= 0 else None
 
     def encode(self, *, first_row: int = 0) -> bytes:
-        """The bytes of the rows from `first_row` on."""
+        """Encode the rows starting at `first_row`."""
         return b"".join(map(_INDEX_ROW.pack, self._relative_offsets[first_row:], self._positions[first_row:]))
 
     @classmethod
     def decode(cls, rows: bytes) -> "OffsetIndex":
-        """The index that these bytes, without a trailer, hold.
+        """Decode rows that have no trailer.
 
         Raises:
-            DamageError: they are no whole number of rows, or not in rising order.
+            DamageError: the last row is truncated, or the rows do not ascend.
         """
         _check_whole_rows(rows, INDEX_ROW_SIZE)
         index = cls()
@@ -117,12 +117,12 @@ class OffsetIndex:
             index._relative_offsets.append(relative_offset)
             index._positions.append(position)
         if not (_is_rising(index._relative_offsets) and _is_rising(index._positions)):
-            raise DamageError("the rows of an offset index do not rise")
+            raise DamageError("the rows of an offset index are not in ascending order")
         return index
 
 
 class TimeIndex:
-    """The rows of a `.timeindex` in memory, in arrays: 12 bytes a row."""
+    """A `.timeindex` in memory, stored in arrays at 12 bytes per row."""
 
     __slots__ = ("_relative_offsets", "_timestamps")
 
@@ -137,37 +137,37 @@ class TimeIndex:
         return TimeIndexRow(self._timestamps[row], self._relative_offsets[row])
 
     def append(self, *, timestamp: int, relative_offset: int) -> None:
-        """Adds a row: no record up to `relative_offset` has a greater timestamp than this one.
+        """Add a row stating that no record up to `relative_offset` has a larger timestamp.
 
         Raises:
-            InvariantError: it does not lie behind the last row in both, or is out of an unsigned 32-bit number's range.
+            InvariantError: the timestamp or the offset does not ascend, or does not fit its field.
         """
         last = self[-1] if self else TimeIndexRow(-(2**63) - 1, -1)
         if not (last.timestamp < timestamp < 2**63 and last.relative_offset < relative_offset <= RELATIVE_OFFSET_MAX):
-            raise InvariantError(f"time index row ({timestamp}, {relative_offset}) cannot stand behind {tuple(last)}")
+            raise InvariantError(f"time index row ({timestamp}, {relative_offset}) cannot follow {tuple(last)}")
         self._timestamps.append(timestamp)
         self._relative_offsets.append(relative_offset)
 
     def truncate(self, row_count: int) -> None:
-        """Drops all rows but the first `row_count`."""
+        """Keep only the first `row_count` rows."""
         del self._timestamps[row_count:]
         del self._relative_offsets[row_count:]
 
     def floor(self, timestamp: int) -> TimeIndexRow | None:
-        """The last row at or before a time: all records up to its offset are that old or older. None: unknown."""
+        """Return the last row at or before the time, if any. No record up to its offset is newer."""
         row = bisect_right(self._timestamps, timestamp) - 1
         return self[row] if row >= 0 else None
 
     def encode(self, *, first_row: int = 0) -> bytes:
-        """The bytes of the rows from `first_row` on."""
+        """Encode the rows starting at `first_row`."""
         return b"".join(map(_TIME_INDEX_ROW.pack, self._timestamps[first_row:], self._relative_offsets[first_row:]))
 
     @classmethod
     def decode(cls, rows: bytes) -> "TimeIndex":
-        """The index that these bytes, without a trailer, hold.
+        """Decode rows that have no trailer.
 
         Raises:
-            DamageError: they are no whole number of rows, or not in rising order.
+            DamageError: the last row is truncated, or the rows do not ascend.
         """
         _check_whole_rows(rows, TIME_INDEX_ROW_SIZE)
         index = cls()
@@ -175,24 +175,24 @@ class TimeIndex:
             index._timestamps.append(timestamp)
             index._relative_offsets.append(relative_offset)
         if not (_is_rising(index._timestamps) and _is_rising(index._relative_offsets)):
-            raise DamageError("the rows of a time index do not rise")
+            raise DamageError("the rows of a time index are not in ascending order")
         return index
 
 
 def floor_index_row(read_row: ReadRow, *, row_count: int, relative_offset: int) -> IndexRow | None:
-    """`OffsetIndex.floor` on a file: reads about log2 of `row_count` rows."""
+    """Run `OffsetIndex.floor` as a binary search on a file."""
     below = count_rows(read_row, row_count=row_count, belongs=lambda row: _INDEX_ROW.unpack(row)[0] <= relative_offset)
     return IndexRow._make(_INDEX_ROW.unpack(read_row(below - 1))) if below else None
 
 
 def floor_time_index_row(read_row: ReadRow, *, row_count: int, timestamp: int) -> TimeIndexRow | None:
-    """`TimeIndex.floor` on a file: reads about log2 of `row_count` rows."""
+    """Run `TimeIndex.floor` as a binary search on a file."""
     before = count_rows(read_row, row_count=row_count, belongs=lambda row: _TIME_INDEX_ROW.unpack(row)[0] <= timestamp)
     return TimeIndexRow._make(_TIME_INDEX_ROW.unpack(read_row(before - 1))) if before else None
 
 
 def count_rows(read_row: ReadRow, *, row_count: int, belongs: Callable[[bytes], bool]) -> int:
-    """How many rows belong to the first part of a file, where all that do stand before all that do not."""
+    """Count the leading rows that satisfy `belongs`, by binary search. No later row may satisfy it."""
     low, high = 0, row_count
     while low < high:
         middle = (low + high) // 2
@@ -204,7 +204,7 @@ def count_rows(read_row: ReadRow, *, row_count: int, belongs: Callable[[bytes], 
 
 
 class IndexTrailer(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a sealed index file."""
+    """The trailer of a sealed index file."""
 
     row_size: int
     row_count: int
@@ -212,21 +212,21 @@ class IndexTrailer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def encode_trailer(rows: bytes, *, row_size: int) -> bytes:
-    """What to write behind the rows of an index file when its segment is sealed."""
+    """Encode the trailer to append to `rows` when the segment is sealed."""
     _check_whole_rows(rows, row_size)
     head = _TRAILER.pack(_MAGIC, _TRAILER_VERSION, row_size, len(rows) // row_size, 0)[:-4]
     return head + crc32c(head, crc32c(rows)).to_bytes(4, "big")
 
 
 def decode_trailer(last_bytes: bytes, *, file_size: int, row_size: int) -> IndexTrailer | None:
-    """The trailer at the end of an index file, from its last 16 bytes; None: the file has no (whole) one.
+    """Decode an index file's trailer, or return None if the file has no complete trailer.
 
-    It tells the number of rows without reading them. Whether they are good, `decode_sealed_rows` tells.
+    This gives the row count without reading the rows. Use `decode_sealed_rows` to verify them.
 
     Args:
-        last_bytes: the last `TRAILER_SIZE` bytes of the file, or all of a shorter one.
-        file_size: the size of the whole file, in bytes.
-        row_size: the size of a row of this kind of index, in bytes.
+        last_bytes: the last `TRAILER_SIZE` bytes of the file, or all of a shorter file.
+        file_size: the size of the file in bytes.
+        row_size: the row size of this kind of index in bytes.
     """
     if len(last_bytes) != TRAILER_SIZE:
         return None
@@ -239,26 +239,22 @@ def decode_trailer(last_bytes: bytes, *, file_size: int, row_size: int) -> Index
 
 
 def decode_sealed_rows(content: bytes, *, row_size: int) -> bytes:
-    """The rows of a sealed index file, verified.
-
-    Args:
-        content: the whole file.
-        row_size: the size of a row of this kind of index, in bytes.
+    """Verify a whole sealed index file and return its rows.
 
     Raises:
-        DamageError: there is no whole trailer, or the rows are not those it was written for.
+        DamageError: the trailer is missing or truncated, or its CRC does not match.
     """
     trailer = decode_trailer(content[-TRAILER_SIZE:], file_size=len(content), row_size=row_size)
     if trailer is None:
-        raise DamageError("the index has no whole trailer")
+        raise DamageError("the index trailer is missing or truncated")
     if crc32c(content[:-4]) != trailer.crc:
-        raise DamageError("the index is not as it was sealed: its CRC differs")
+        raise DamageError("the index does not match the CRC in its trailer")
     return content[:-TRAILER_SIZE]
 
 
 def _check_whole_rows(rows: bytes, row_size: int) -> None:
     if len(rows) % row_size:
-        raise DamageError(f"{len(rows)} bytes of index are no whole number of {row_size}-byte rows")
+        raise DamageError(f"the index has {len(rows)} bytes, which is not a multiple of the row size {row_size}")
 
 
 def _is_rising(numbers: "array[int]") -> bool:

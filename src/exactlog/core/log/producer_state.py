@@ -1,36 +1,33 @@
-"""What one partition knows of its producers, and what it decides by that: idempotence and transactions.
+"""A partition's producer state, and the rules for idempotent and transactional appends.
 
-An idempotent producer numbers its records, per partition, from 0. It keeps up to five batches in flight and resends
-those whose answer it missed. The partition remembers each producer's epoch and its last five batches, and so can tell:
+An idempotent producer numbers its records per partition, starting at 0. It keeps up to five batches in flight and
+resends those that were not acknowledged. The partition stores each producer's epoch and last five batches. It
+classifies a batch with these rules, in order:
 
-    the batch                                               answer
-    equals one of the five (epoch, first and last sequence)  Duplicate: the first answer again, nothing appended
-    is transactional, its producer has no transaction open
-    here at that epoch, and the coordinator was not asked    Refused: INVALID_TXN_STATE (KIP-890)
-    is of a lower epoch than the last seen                  Refused: INVALID_PRODUCER_EPOCH, a zombie
-    starts a higher epoch, at sequence 0                    Fresh (the producer has bumped its epoch itself)
-    starts a higher epoch, at another sequence              Refused: OUT_OF_ORDER_SEQUENCE_NUMBER
-    follows the last sequence; 0 follows 2^31-1             Fresh
-    leaves a gap, or is an old one no longer remembered     Refused: OUT_OF_ORDER_SEQUENCE_NUMBER
-    is of a producer not known here, at sequence 0          Fresh
-    the same at another sequence                            Fresh: what was known has expired or was deleted (KIP-360);
-                                                            but Refused where an earlier batch is still under way: the
-                                                            log has never held a record (KAFKA-15591), or it came while
-                                                            the coordinator was being asked (KAFKA-14920)
-    is not transactional, inside the producer's transaction  Refused: INVALID_TXN_STATE
+1. It matches a stored batch in epoch, first and last sequence: `Duplicate`. The original result is returned.
+2. It is transactional, the producer has no open transaction here in this epoch, and the coordinator has not verified
+   one: INVALID_TXN_STATE (KIP-890).
+3. Its producer is unknown: `Fresh` at any sequence, because the state may have expired or been deleted (KIP-360). But
+   if an earlier batch must still be in flight, it gets OUT_OF_ORDER_SEQUENCE_NUMBER. That applies if the log has never
+   held a record (KAFKA-15591), or the earlier batch arrived during verification (KAFKA-14920).
+4. Its epoch is lower than the stored one, so the producer is a zombie: INVALID_PRODUCER_EPOCH.
+5. It does not have the next sequence: OUT_OF_ORDER_SEQUENCE_NUMBER. The next sequence is 0 in a higher epoch and after
+   2^31-1.
+6. It is not transactional, but the producer has an open transaction: INVALID_TXN_STATE.
+7. Otherwise it is `Fresh`.
 
-A transaction is open from its first batch here to the marker that its coordinator has written. A marker
+A transaction is open in a partition from its first batch until its marker. These rules apply to a marker:
 
-    of a lower epoch than the last seen                      Refused: INVALID_PRODUCER_EPOCH
-    of the same epoch, of a coordinator that raises it with
-    each transaction, while a transaction is open            the same: it belongs to the transaction before (KIP-890)
-    of the same epoch, with no transaction open              Fresh: written once more, since its answer was missed
-    of a coordinator before the last seen                    Refused: TRANSACTION_COORDINATOR_FENCED
+1. Its producer epoch is lower than the stored one: INVALID_PRODUCER_EPOCH.
+2. Under transaction version 2, its epoch equals that of an open transaction: INVALID_PRODUCER_EPOCH, because it belongs
+   to the previous transaction (KIP-890).
+3. Its coordinator epoch is lower than the stored one: TRANSACTION_COORDINATOR_FENCED.
+4. Otherwise it is `Fresh`. This includes a retried marker that finds no open transaction.
 
-Rules and their order are Apache Kafka's (``UnifiedLog.analyzeAndValidateProducerState``, ``ProducerAppendInfo``; trunk
-of August 2026). `decide` and `judge_marker` only read; `replay` and `replay_marker` alone change the state, on the live
-path and in recovery alike. Entries are replaced, never changed, so that several maps can share them: the one of what is
-decided, the one of what is committed, and the snapshot that is being written to a checkpoint.
+The rules follow Apache Kafka (``UnifiedLog.analyzeAndValidateProducerState``, ``ProducerAppendInfo``; trunk of August
+2026). `decide` and `judge_marker` only read the state. Only `replay` and `replay_marker` apply batches to it, both at
+runtime and in recovery. Entries are immutable, so the pending state, the committed state and a checkpoint that is being
+written can share them.
 """
 
 from collections import OrderedDict
@@ -62,7 +59,7 @@ from exactlog.core.record.control_record_format import TransactionMarker
 
 
 class RememberedBatch(msgspec.Struct, frozen=True, gc=False):
-    """One of the last batches of a producer: its sequences and offsets, all inclusive, and its highest timestamp."""
+    """One of a producer's recent batches, with inclusive sequence and offset ranges and its largest timestamp."""
 
     first_sequence: int
     last_sequence: int
@@ -72,10 +69,10 @@ class RememberedBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class ProducerEntry(msgspec.Struct, frozen=True, gc=False):
-    """What a partition knows of one producer; encoded by msgspec it is an element of a checkpoint's ``producers[]``.
+    """The state of one producer. Its msgspec encoding is an element of a checkpoint's ``producers[]``.
 
-    ``batches`` are those of the current epoch, at most five, oldest first. ``coordinator_epoch`` is that of the last
-    transaction marker. ``txn_start_offset`` is the first offset of the open transaction, None if there is none.
+    ``batches`` holds up to five batches of the current epoch, oldest first. ``coordinator_epoch`` comes from the last
+    transaction marker. ``txn_start_offset`` is the first offset of the open transaction, or None.
     """
 
     producer_id: ProducerId
@@ -102,7 +99,7 @@ class Fresh(msgspec.Struct, frozen=True, gc=False):
 
 
 class Duplicate(msgspec.Struct, frozen=True, gc=False):
-    """The batch was appended before: answer with that batch's offset and timestamp, append nothing."""
+    """The batch was already appended. Respond with the original offset and timestamp, and do not append it."""
 
     batch: RememberedBatch
 
@@ -118,36 +115,34 @@ Decision: TypeAlias = Fresh | Duplicate | Refused
 
 FRESH: Final = Fresh()
 
-_EPOCH_BUMP: Final = 2  # the transaction version from which on a transaction ends with a raised epoch (KIP-890)
+_EPOCH_BUMP: Final = 2  # from this transaction version on, ending a transaction bumps the epoch (KIP-890)
 _FORGOTTEN_SHARE: Final = 8
 
 
 class KnownProducers:
-    """The producers of one partition, by their ids, in a map that follows one which decides."""
+    """A partition's producer entries by id. It mirrors a `ProducerStates` through `adopt`, without validating."""
 
     __slots__ = ("_entries",)
 
     def __init__(self, entries: Iterable[ProducerEntry] = ()) -> None:
-        """Start with the entries of a snapshot or of another map, or with none."""
         self._entries = {entry.producer_id: entry for entry in entries}
 
     def __len__(self) -> int:
         return len(self._entries)
 
     def get(self, producer_id: ProducerId) -> ProducerEntry | None:
-        """Return what is known of a producer."""
         return self._entries.get(producer_id)
 
     def entries(self) -> Iterable[ProducerEntry]:
-        """Return all entries, for another map to start with: it shares them, and changes apart."""
+        """Return all entries. Another map may be initialized from them, because they are immutable."""
         return self._entries.values()
 
     def snapshot(self) -> tuple[ProducerEntry, ...]:
-        """Return all entries, by producer id: the ``producers[]`` of a checkpoint."""
+        """Return all entries sorted by producer id, for a checkpoint's ``producers[]``."""
         return tuple(self._entries[producer_id] for producer_id in sorted(self._entries))
 
     def adopt(self, entries: Iterable[ProducerEntry]) -> None:
-        """Take in the same batches as the map did whose `replay` returned these, in its order: share the entries."""
+        """Store the entries that another map's `replay` returned. They must be passed in the same order."""
         known = self._entries
         for entry in entries:
             producer_id = entry.producer_id
@@ -156,10 +151,10 @@ class KnownProducers:
             known[producer_id] = entry
 
     def expire(self, *, now_ms: TimestampMs, expiration_ms: int) -> int:
-        """Forget the producers that have been silent for ``producer.id.expiration.ms``; return how many.
+        """Remove producers that have been idle for ``producer.id.expiration.ms``, and return their number.
 
-        Silence counts from the highest timestamp of the last batch, which the producer sets where the topic lets it.
-        A producer with an open transaction stays.
+        Idle time counts from the largest timestamp of the last batch, which the producer sets unless the topic uses
+        LogAppendTime. Producers with an open transaction are kept.
         """
         expired = [
             entry.producer_id
@@ -171,9 +166,9 @@ class KnownProducers:
         return len(expired)
 
     def _make_room(self) -> None:
-        """Forget the most silent, as if the expiration were shorter, before one comes that would be too many.
+        """Evict the longest-idle producers if the map is full.
 
-        For many at a time, since each time looks at all.
+        This evicts many in one call, because each call sorts all entries.
         """
         if len(self._entries) < PRODUCERS_PER_PARTITION_MAX:
             return
@@ -184,25 +179,25 @@ class KnownProducers:
 
 
 class ProducerStates(KnownProducers):
-    """The producers of one partition and their open transactions, by which is decided; to be changed by replay.
+    """A partition's producers and open transactions. It validates new batches and is updated by replay.
 
     Attributes:
-        first_undecided_offset: where the oldest open transaction begins; None without one.
+        first_undecided_offset: the first offset of the oldest open transaction, or None if there is none.
     """
 
     __slots__ = ("_open", "first_undecided_offset")
 
     def __init__(self, entries: Iterable[ProducerEntry] = ()) -> None:
         super().__init__(entries)
-        self._open = OrderedDict(_open_transactions(self._entries.values()))  # by first offset: they begin in order
+        self._open = OrderedDict(_open_transactions(self._entries.values()))  # sorted by first offset
         self.first_undecided_offset = next(iter(self._open.values()), None)
 
     def has_open_transaction(self, producer_id: ProducerId, producer_epoch: ProducerEpoch) -> bool:
-        """Whether a transaction of the producer is open, and the producer still has that epoch."""
+        """Return whether the producer has an open transaction and still has this epoch."""
         return producer_id in self._open and self._entries[producer_id].producer_epoch == producer_epoch
 
     def open_transactions(self) -> list[ProducerEntry]:
-        """Return the producers with an open transaction, by its first offset."""
+        """Return the producers that have an open transaction, sorted by its first offset."""
         return [self._entries[producer_id] for producer_id in self._open]
 
     # --- deciding -----------------------------------------------------------------------------------------------
@@ -216,22 +211,22 @@ class ProducerStates(KnownProducers):
         is_verified: bool = False,
         first_sequence_max: int | None = None,
     ) -> Decision:
-        """Decide what to do with a batch that `validate_produced` has let pass.
+        """Classify a batch that has passed `validate_produced`.
 
         Args:
-            header: of the batch; its offset is not looked at.
-            log_is_empty_forever: whether the partition's log has never held a record.
-            is_client: false for what the coordinators write themselves: no sequences, but epochs.
-            is_verified: whether the coordinator has just said that the producer's transaction is open, with this
-                partition in it.
-            first_sequence_max: the highest sequence that the first batch of a producer that is not known here may
-                begin with; None: any. 0 where it has a new epoch in each transaction (transaction version 2), else the
-                lowest one that has come and is not committed: a batch above that has overtaken another.
+            header: the batch's header. Its offset is ignored.
+            log_is_empty_forever: whether the log has never held a record.
+            is_client: false for a coordinator's own batches, which have an epoch but no sequence.
+            is_verified: whether the coordinator has just confirmed that this partition is in the producer's open
+                transaction.
+            first_sequence_max: the highest allowed base sequence for an unknown producer, or None for no limit. It is
+                0 under transaction version 2, where each transaction has a new epoch. Otherwise it is the lowest
+                uncommitted sequence received, because a batch above that has overtaken another.
         """
         if header.producer_id <= NO_PRODUCER_ID:
             return FRESH
         entry = self._entries.get(header.producer_id)
-        if entry is not None and is_client and _is_in_order(header, entry):  # nearly every batch: few rules are left
+        if entry is not None and is_client and _is_in_order(header, entry):  # fast path for nearly every batch
             is_in_transaction = entry.txn_start_offset is not None
             if not header.attributes & TRANSACTIONAL_BIT:
                 return _refuse_outside(header, entry) if is_in_transaction else FRESH
@@ -252,7 +247,7 @@ class ProducerStates(KnownProducers):
         is_verified: bool,
         first_sequence_max: int | None,
     ) -> Decision:
-        """Decide by one rule after the other, as they stand in the module's table."""
+        """Apply the rules in the module docstring, in order."""
         if entry is not None and is_client:
             for batch in entry.batches:
                 if _is_resend(header, entry, batch):
@@ -273,17 +268,17 @@ class ProducerStates(KnownProducers):
         return refusal or FRESH
 
     def _judge_beginning(self, header: BatchHeader, *, is_verified: bool) -> Refused | None:
-        """Whether the batch may begin a transaction here: unknown to its coordinator, no marker would ever end it."""
+        """Check that the batch may start a transaction. An unverified one would never get a marker and would hang."""
         if not is_verified:
             return Refused(
                 ErrorCode.INVALID_TXN_STATE,
-                f"producer {header.producer_id}, epoch {header.producer_epoch}: the batch is of no transaction that is "
-                "open here",
+                f"producer {header.producer_id}, epoch {header.producer_epoch}: the batch is transactional, but this "
+                "partition is not part of an open transaction",
             )
         if len(self._open) >= OPEN_TRANSACTIONS_PER_PARTITION_MAX and header.producer_id not in self._open:
             return Refused(
                 ErrorCode.POLICY_VIOLATION,
-                f"{len(self._open)} transactions are open here; a partition takes no more than that at once",
+                f"the partition has reached its limit of {len(self._open)} open transactions; commit or abort some",
             )
         return None
 
@@ -295,41 +290,40 @@ class ProducerStates(KnownProducers):
         coordinator_epoch: int,
         transaction_version: int,
     ) -> Fresh | Refused:
-        """Decide whether a coordinator may end the producer's transaction (KIP-98, KIP-890, KAFKA-19999).
+        """Check that a coordinator may end the producer's transaction (KIP-98, KIP-890, KAFKA-19999).
 
         Args:
-            producer_id: whose transaction it is.
-            producer_epoch: of the marker; from transaction version 2 on above that of the transaction's batches.
-            coordinator_epoch: of the coordinator that decided.
-            transaction_version: 2 or more: the coordinator raises the producer's epoch with each transaction.
+            producer_epoch: the marker's epoch. From transaction version 2 on, it exceeds that of the data batches.
+            coordinator_epoch: the epoch of the coordinator that writes the marker.
+            transaction_version: 2 or higher if the coordinator bumps the producer epoch for each transaction.
         """
         entry = self._entries.get(producer_id)
         if entry is None:
             return FRESH
         if producer_epoch < entry.producer_epoch or (
-            producer_epoch == entry.producer_epoch  # then it is of the transaction before
+            producer_epoch == entry.producer_epoch  # the marker belongs to the previous transaction
             and transaction_version >= _EPOCH_BUMP
             and entry.txn_start_offset is not None
         ):
             return Refused(
                 ErrorCode.INVALID_PRODUCER_EPOCH,
-                f"a marker of producer {producer_id} has epoch {producer_epoch}, the last one seen is "
+                f"a marker of producer {producer_id} has the stale epoch {producer_epoch}; the current epoch is "
                 f"{entry.producer_epoch}",
             )
         if coordinator_epoch < entry.coordinator_epoch:
             return Refused(
                 ErrorCode.TRANSACTION_COORDINATOR_FENCED,
-                f"a marker of producer {producer_id} is of coordinator epoch {coordinator_epoch}, the last one seen is "
-                f"{entry.coordinator_epoch}",
+                f"a marker of producer {producer_id} has the stale coordinator epoch {coordinator_epoch}; the current "
+                f"one is {entry.coordinator_epoch}",
             )
         return FRESH
 
     # --- replaying ----------------------------------------------------------------------------------------------
 
     def replay(self, header: BatchHeader) -> ProducerEntry | None:
-        """Take in a data batch of the log, its offsets assigned; the log is believed, whatever it holds.
+        """Apply a data batch whose offsets are assigned. The batch is trusted and is not validated.
 
-        Return what is known of its producer now (None: it has no producer id), for a map that follows to `adopt`.
+        Return the producer's new entry for a mirror to `adopt`, or None if the batch has no producer id.
         """
         attributes = header.attributes
         if attributes & CONTROL_BIT:
@@ -345,7 +339,7 @@ class ProducerStates(KnownProducers):
         else:
             coordinator_epoch, txn_start_offset = known.coordinator_epoch, known.txn_start_offset
             batches = known.batches if known.producer_epoch == producer_epoch else ()
-        # What a coordinator writes has a producer but no sequence: there is nothing to tell a resend by.
+        # A coordinator's batches have no sequence, so they cannot be deduplicated.
         if header.base_sequence != NO_SEQUENCE:
             batches = (*batches[1 - BATCHES_REMEMBERED_PER_PRODUCER :], _remember(header))
         if txn_start_offset is None and attributes & TRANSACTIONAL_BIT:
@@ -360,10 +354,10 @@ class ProducerStates(KnownProducers):
     def replay_marker(
         self, header: BatchHeader, marker: TransactionMarker
     ) -> tuple[ProducerEntry, AbortedTransaction | None]:
-        """Take in a control batch of the log: it ends the producer's transaction, and its epoch may be a new one.
+        """Apply a marker, which ends the producer's transaction and may raise its epoch.
 
-        Return what is known of the producer now, for a map that follows to `adopt`, and the transaction if one was
-        open and is aborted by this. A marker of no open transaction, which is one written again, aborts nothing.
+        Return the producer's new entry for a mirror to `adopt`, and the transaction that the marker aborted, if any. A
+        retried marker finds no open transaction and aborts nothing.
         """
         producer_id, producer_epoch = header.producer_id, header.producer_epoch
         known = self._entries.get(producer_id)
@@ -409,7 +403,7 @@ def _remember(header: BatchHeader) -> RememberedBatch:
 
 
 def _is_in_order(header: BatchHeader, entry: ProducerEntry) -> bool:
-    """Whether neither its epoch nor its sequence speaks against a batch; nor is it one that is sent again."""
+    """Return whether the batch has a current epoch and the next sequence, which also rules out a duplicate."""
     if header.producer_epoch == entry.producer_epoch:
         return header.base_sequence == entry.next_sequence
     return header.producer_epoch > entry.producer_epoch and header.base_sequence == 0
@@ -428,8 +422,8 @@ def _judge_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Re
         return None
     return Refused(
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
-        f"producer {header.producer_id}: sequence {header.base_sequence} came where {sequence_max} was due, the first "
-        "batch of it is still under way",
+        f"producer {header.producer_id}: expected sequence {sequence_max}, but received {header.base_sequence}; its "
+        "first batch is still in flight",
     )
 
 
@@ -438,7 +432,8 @@ def _judge_epoch(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
         return None
     return Refused(
         ErrorCode.INVALID_PRODUCER_EPOCH,
-        f"producer {header.producer_id} has epoch {header.producer_epoch}, the last one seen is {entry.producer_epoch}",
+        f"producer {header.producer_id} has the stale epoch {header.producer_epoch}; the current epoch is "
+        f"{entry.producer_epoch}",
     )
 
 
@@ -449,14 +444,14 @@ def _judge_sequence(header: BatchHeader, entry: ProducerEntry) -> Refused | None
         return None
     return Refused(
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
-        f"producer {header.producer_id}, epoch {header.producer_epoch}: "
-        f"sequence {header.base_sequence} came where {expected} was due",
+        f"producer {header.producer_id}, epoch {header.producer_epoch}: expected sequence {expected}, but received "
+        f"{header.base_sequence}",
     )
 
 
 def _refuse_outside(header: BatchHeader, entry: ProducerEntry) -> Refused:
     return Refused(
         ErrorCode.INVALID_TXN_STATE,
-        f"producer {header.producer_id} sent a batch without a transaction, its transaction since offset "
-        f"{entry.txn_start_offset} is open",
+        f"producer {header.producer_id} sent a non-transactional batch, but has had a transaction open since offset "
+        f"{entry.txn_start_offset}",
     )

@@ -1,1 +1,1 @@
-"""Values every layer shares: ids, error codes, errors, limits."""
+"""Types shared by every layer: ids, error codes, errors and limits."""

@@ -1,4 +1,4 @@
-"""Who may do what, as a port: the broker asks before it acts; what decides is put in from outside (KIP-11)."""
+"""The authorization interface (KIP-11). The broker calls an injected `Authorizer` before it executes a request."""
 
 from enum import IntEnum
 from typing import Protocol
@@ -6,11 +6,11 @@ from typing import Protocol
 from msgspec import Struct
 
 CLUSTER_NAME = "kafka-cluster"
-"""The name of the one resource of type CLUSTER."""
+"""The name of the only resource of type CLUSTER."""
 
 
 class ResourceType(IntEnum):
-    """What is acted on, by Kafka's numbers."""
+    """An ACL resource type, with Kafka's numbering."""
 
     TOPIC = 2
     GROUP = 3
@@ -19,7 +19,7 @@ class ResourceType(IntEnum):
 
 
 class Operation(IntEnum):
-    """What is done, by Kafka's numbers. DESCRIBE is implied by READ, WRITE, DELETE and ALTER."""
+    """An ACL operation, with Kafka's numbering. READ, WRITE, DELETE and ALTER imply DESCRIBE."""
 
     READ = 3
     WRITE = 4
@@ -34,30 +34,29 @@ class Operation(IntEnum):
 
 
 class Requester(Struct, frozen=True):
-    """Who asks."""
+    """The client that sent a request."""
 
     principal: str
-    """As Kafka writes it: `User:ANONYMOUS` for a connection that has not said who it is."""
+    """The principal in Kafka's notation. An unauthenticated connection is `User:ANONYMOUS`."""
     host: str
     client_id: str | None
 
 
 class Authorizer(Protocol):
-    """Decides. Called on the event loop for every request: it must be quick, and may not block."""
+    """An access policy. It runs on the event loop for every request, so it must be fast and must not block."""
 
     def is_allowed(self, requester: Requester, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether it may be done; False is answered with the error Kafka has for that resource."""
+        """Return whether the operation is allowed. If not, the broker sends Kafka's error for the resource type."""
 
 
 class AllowAll:
-    """Everybody may do everything: what a broker without any rules does."""
+    """The default authorizer, which allows every operation."""
 
-    def is_allowed(  # the port's signature
+    def is_allowed(  # the arguments are required by `Authorizer`
         self,
         requester: Requester,  # noqa: ARG002
         operation: Operation,  # noqa: ARG002
         resource_type: ResourceType,  # noqa: ARG002
         name: str,  # noqa: ARG002
     ) -> bool:
-        """Yes."""
         return True

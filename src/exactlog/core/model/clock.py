@@ -1,4 +1,4 @@
-"""The clock as a port: the core never reads one, everybody else is handed one."""
+"""The clock interface. `core` never reads a clock, and the other layers receive one as an argument."""
 
 from typing import Protocol
 
@@ -6,10 +6,10 @@ from exactlog.core.model.ids import TimestampMs
 
 
 class Clock(Protocol):
-    """Where time comes from. Tests hand in one that they move themselves."""
+    """A source of time. Tests pass a clock that they advance manually."""
 
     def now_ms(self) -> TimestampMs:
-        """Wall-clock time, in milliseconds since 1970-01-01 UTC."""
+        """Return the wall-clock time in milliseconds since 1970-01-01 UTC."""
 
     def monotonic_ms(self) -> int:
-        """A time that never goes back, in milliseconds since an arbitrary start."""
+        """Return a monotonic time in milliseconds since an arbitrary origin."""

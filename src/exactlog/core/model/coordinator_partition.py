@@ -1,4 +1,4 @@
-"""Which partition of a coordinator's topic a group or a transactional id belongs to: Kafka's formula."""
+"""Kafka's formula that maps a group id or transactional id to a partition of its coordinator's topic."""
 
 from typing import Final
 
@@ -7,7 +7,7 @@ _SIGN: Final = 2**31
 
 
 def java_string_hash(text: str) -> int:
-    """The hash that Java's String has: signed, 32 bits, over UTF-16 units."""
+    """Compute Java's `String.hashCode`: a signed 32-bit hash of the UTF-16 code units."""
     units = text.encode("utf-16-be", "surrogatepass")
     result = 0
     for at in range(0, len(units), 2):
@@ -16,7 +16,7 @@ def java_string_hash(text: str) -> int:
 
 
 def coordinator_partition(key: str, partition_count: int) -> int:
-    """The partition: the hash's absolute value (of the least number: 0), modulo their count."""
+    """Return `abs(hash) % partition_count`. As in Kafka, the hash -2^31 maps to partition 0."""
     if partition_count == 1:
         return 0
     found = java_string_hash(key)

@@ -1,7 +1,8 @@
-"""What a coordinator decides: records for its log, answers, timers. Nothing of it has happened yet.
+"""The output of a coordinator's state machine: log records, responses and timer changes that are still to be applied.
 
-A coordinator's `handle` functions look at its state and return a `Decision`; whoever runs the coordinator appends the
-records, replays them, sets the timers, and sends the answers once everything that was decided before them is committed.
+A coordinator's `handle` functions read its state and return a `Decision`. The shard runner then appends the records,
+replays them into the state and sets the timers. It sends the responses only after all records decided before them are
+committed.
 """
 
 from collections.abc import Hashable
@@ -14,77 +15,76 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId
 
 
 class Waiter(Protocol):
-    """Who waits for an answer. The rules only hand it on."""
+    """A request that awaits a response. The state machine only passes it through."""
 
     def answer(self, outcome: Struct) -> None:
-        """Is called once with what came of the request."""
+        """Deliver the outcome of the request. This is called once."""
 
     def fail(self, error_code: ErrorCode) -> None:
-        """Is called instead of `answer` when the coordinator cannot keep what it decided."""
+        """Fail the request. This is called instead of `answer` if the coordinator cannot commit its decision."""
 
 
 class CoordinatorRecord(Protocol):
     """One record of a coordinator's log."""
 
     def encode_key(self) -> bytes:
-        """The record's key, in Kafka's schema."""
+        """Encode the key in Kafka's schema."""
 
     def encode_value(self) -> bytes | None:
-        """The record's value; None says that the key is no more."""
+        """Encode the value, or return None for a tombstone."""
 
 
 class UnknownRecord(Struct, frozen=True):
-    """A record of a kind that is not ours: kept for whoever knows it, and not looked into."""
+    """A record of a type that exactlog does not know. It is preserved without being parsed."""
 
     key: bytes
     value: bytes | None
 
     def encode_key(self) -> bytes:
-        """The record's key."""
         return self.key
 
     def encode_value(self) -> bytes | None:
-        """The record's value; None is a tombstone."""
         return self.value
 
 
 class Answer(Struct, frozen=True):
-    """What somebody is to be told."""
+    """A response and the request that awaits it."""
 
     waiter: Waiter
     outcome: Struct
 
 
 class SetTimer(Struct, frozen=True):
-    """Calls `time_out(key)` once, so long from now, instead of what the key was set to."""
+    """Schedules one call of `time_out(key)` after `delay_ms`, replacing any timer with the same key."""
 
     key: Hashable
     delay_ms: int
 
 
 class CancelTimer(Struct, frozen=True):
-    """Takes a timer back."""
+    """Cancels the timer with this key."""
 
     key: Hashable
 
 
 class ProducerIdentity(Struct, frozen=True, gc=False):
-    """A producer, as it stands in the batches of its transaction."""
+    """The producer id and epoch that the batches of a transaction carry."""
 
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
 
 
 class Decision(Struct, frozen=True):
-    """What is to be done, all of it or nothing.
+    """A set of changes that is applied atomically.
 
     Attributes:
-        records: for the log, in order.
-        answers: what to tell once all that is decided by now is committed.
-        timers: to be set and taken back.
-        producer: the records are part of this producer's transaction; None: they count at once.
-        told_at_once: what to tell as soon as this is carried out; who is told waits itself until that is committed.
-        effects: what is to be done elsewhere once all that is decided by now is committed; never, if that fails.
+        records: the records to append to the coordinator's log, in order.
+        answers: responses to send after all records decided so far are committed.
+        timers: timers to set or cancel.
+        producer: the producer whose transaction the records belong to. If None, they take effect immediately.
+        told_at_once: responses to deliver as soon as the decision is applied. Their receivers must wait for the
+            commit themselves.
+        effects: side effects to run after all records decided so far are committed. They are dropped if that fails.
     """
 
     records: tuple[CoordinatorRecord, ...] = ()

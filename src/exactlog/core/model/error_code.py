@@ -1,6 +1,6 @@
-"""Every error code of the Kafka protocol: its number, its name and whether a client may retry.
+"""The error codes of the Kafka protocol, and which of them are retriable.
 
-Source: the protocol guide of Apache Kafka 4.4 ("Error Codes"). Names are Kafka's, in upper case.
+Names and numbers follow the section "Error Codes" in the protocol guide of Apache Kafka 4.4.
 """
 
 from enum import IntEnum
@@ -8,7 +8,7 @@ from typing import Final
 
 
 class ErrorCode(IntEnum):
-    """An error code as it travels in a response."""
+    """The error code in a response."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0
@@ -148,12 +148,12 @@ class ErrorCode(IntEnum):
 
     @property
     def is_retriable(self) -> bool:
-        """Whether a client may send the same request again and hope for another answer."""
+        """Whether the same request may succeed if the client retries it."""
         return self in _RETRIABLE
 
 
 NO_ERROR: Final = ErrorCode.NONE
-"""For what every request asks several times: in Python 3.11 a member takes eight times as long by way of its class."""
+"""An alias for hot paths. In Python 3.11, reading an enum member through its class takes eight times as long."""
 
 _RETRIABLE = frozenset(
     {

@@ -1,7 +1,7 @@
-"""The root of every error a user of exactlog can meet, and the errors the core itself raises.
+"""The base class of all exactlog errors, and the errors that `core` raises.
 
-Expected endings (a conflict, a refused batch) are values, not exceptions. What stands here is either a mistake of the
-caller, something the outside world did, or a broken invariant of ours.
+Expected outcomes, such as a conflict or a rejected batch, are returned as values. An exception means a mistake by the
+caller, an external failure or a broken invariant.
 """
 
 from typing import ClassVar
@@ -10,13 +10,13 @@ from exactlog.core.model.error_code import ErrorCode
 
 
 class ExactlogError(Exception):
-    """What every error of this package derives from.
+    """The base class of every error that this package raises.
 
     Attributes:
-        code: a stable, machine-readable name in kebab case; the command line prints it in its JSON errors.
-        retryable: whether doing the same thing again may succeed.
-        kafka_error: the Kafka error code behind it, where there is one.
-        hint: what to do next, as a sentence; empty when the message says it all.
+        code: a stable, machine-readable name in kebab case. The command line prints it in JSON errors.
+        retryable: whether a retry may succeed.
+        kafka_error: the underlying Kafka error code, if any.
+        hint: advice on what to do next, or an empty string.
     """
 
     code: ClassVar[str] = "failed"
@@ -29,7 +29,7 @@ class ExactlogError(Exception):
 
 
 class KafkaError(ExactlogError):
-    """A refusal that has a Kafka error code: raised by a rule, turned into an answer at the API boundary."""
+    """An error with a Kafka error code. In the broker, the API handler converts it to an error response."""
 
     code = "kafka-error"
 
@@ -41,29 +41,29 @@ class KafkaError(ExactlogError):
 
 
 class DecodeError(ExactlogError):
-    """Bytes that are not what they claim to be: cut short, lying about a length, or out of range."""
+    """Malformed bytes: they are truncated, or contain an invalid length or an out-of-range value."""
 
     code = "malformed"
 
 
 class EncodeError(ExactlogError):
-    """A message that the version asked for cannot carry: a field it lacks, a null, a number or a text out of range."""
+    """A message cannot be encoded in the requested version: a field is unsupported, null or out of range."""
 
     code = "not-encodable"
 
 
 class DamageError(ExactlogError):
-    """Something on disk is not as it was written. The message names the partition, the version and the file."""
+    """Stored data is corrupt. The message names the partition, the version and the file."""
 
     code = "damage"
 
 
 class InvariantError(AssertionError):
-    """A broken invariant of our own: the shard that meets it stops, loudly."""
+    """An internal invariant is broken, which is a bug. The affected shard logs the error and stops."""
 
 
 class DirectoryLockedError(ExactlogError):
-    """Another process owns the data directory."""
+    """Another process has locked the data directory."""
 
     code = "directory-locked"
 
@@ -78,41 +78,41 @@ class DirectoryLockedError(ExactlogError):
 
 
 class ConfigError(ExactlogError):
-    """A configuration that is refused. The message names the key and the place it was set in."""
+    """The configuration is invalid. The message names the key and where it was set."""
 
     code = "invalid-config"
 
 
 class VersionExpiredError(ExactlogError):
-    """A version of a table that can no longer be read, or a time before its first one."""
+    """The requested table version has expired, or the requested time is before the first version."""
 
     code = "version-expired"
 
     def __init__(self, table: str, *, oldest: int) -> None:
         super().__init__(
-            f"{table}: so old a version cannot be read; the oldest one that can is {oldest}",
-            hint=f"ask for version {oldest} or a later one",
+            f"{table}: the requested version has expired; the oldest readable version is {oldest}",
+            hint=f"read version {oldest} or later",
         )
         self.oldest = oldest
 
 
 class VersionUnknownError(ExactlogError):
-    """A version of a table that does not exist yet."""
+    """The requested table version does not exist yet."""
 
     code = "version-unknown"
 
     def __init__(self, table: str, *, newest: int) -> None:
-        super().__init__(f"{table}: there is no such version; the newest one is {newest}")
+        super().__init__(f"{table}: the requested version does not exist; the newest version is {newest}")
         self.newest = newest
 
 
 class OffsetOutOfRangeError(ExactlogError):
-    """Offsets that have been removed from a table.
+    """The requested offsets were deleted from the table.
 
     Attributes:
-        oldest: the first offset that is left.
-        oldest_version: the first version of the table that had no others: the oldest one that can be read whole. None
-            where offsets were asked for, not a version.
+        oldest: the first remaining offset.
+        oldest_version: the oldest version that contains no deleted offsets and so can be read in full. None if the
+            caller requested offsets instead of a version.
     """
 
     code = "offset-out-of-range"
@@ -120,23 +120,23 @@ class OffsetOutOfRangeError(ExactlogError):
 
     def __init__(self, table: str, *, oldest: int, oldest_version: int | None = None) -> None:
         super().__init__(
-            f"{table}: those offsets have been removed; the first one left is {oldest}"
-            + ("" if oldest_version is None else f", the oldest version that can be read is {oldest_version}"),
-            hint="" if oldest_version is None else f"ask for version {oldest_version} or a later one",
+            f"{table}: the requested offsets were deleted; the first remaining offset is {oldest}"
+            + ("" if oldest_version is None else f", and the oldest readable version is {oldest_version}"),
+            hint="" if oldest_version is None else f"read version {oldest_version} or later",
         )
         self.oldest = oldest
         self.oldest_version = oldest_version
 
 
 class UnavailableError(ExactlogError):
-    """A broker cannot be reached, does not answer in time, or kept refusing for now until the time was up."""
+    """The broker is unreachable, did not respond in time, or returned retriable errors until the timeout."""
 
     code = "unavailable"
     retryable = True
 
 
 class NotFoundError(ExactlogError):
-    """What was named is not there."""
+    """The named resource does not exist."""
 
     code = "not-found"
 
@@ -146,7 +146,7 @@ class NotFoundError(ExactlogError):
 
 
 class UnsupportedError(ExactlogError):
-    """The broker does not serve what was asked, or in no version that this client speaks."""
+    """The broker does not support the request, or supports no version of it that this client knows."""
 
     code = "unsupported"
     kafka_error = ErrorCode.UNSUPPORTED_VERSION

@@ -1,4 +1,4 @@
-"""The names of things, as distinct types: mixing up an offset and a producer id does not type-check."""
+"""Distinct types for ids and counters, so that the type checker catches an offset passed as a producer id."""
 
 from typing import NamedTuple, NewType
 from uuid import UUID
@@ -19,7 +19,7 @@ ZERO_UUID = UUID(int=0)
 
 
 class TopicPartition(NamedTuple):
-    """One partition of one topic, by name."""
+    """A partition, identified by topic name and index."""
 
     topic: str
     partition: int

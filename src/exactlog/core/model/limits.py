@@ -1,93 +1,102 @@
-"""Every bound of the system in one place, each with the reason for it (principle 8).
+"""Limits that several modules share, or that supply the default of a configuration key, each with its reason.
 
-What a user may change is a configuration key instead; its default then refers to a value here.
+This list is not complete: other limits are defined in the module that enforces them.
 """
 
 from typing import Final
 
 # --- network -------------------------------------------------------------------------------------------------
-FRAME_BYTES_MAX: Final = 100 * 1024 * 1024  # Kafka's socket.request.max.bytes: what clients of it are tuned for
-CONNECTIONS_MAX: Final = 10_000  # about 6 KiB each at rest: 60 MB at the bound
+FRAME_BYTES_MAX: Final = 100 * 1024 * 1024  # Kafka's socket.request.max.bytes, which clients are tuned for
+CONNECTIONS_MAX: Final = 10_000  # an idle connection uses about 6 KiB: 60 MB in total
 CONNECTION_IDLE_MS_MAX: Final = 600_000  # Kafka's connections.max.idle.ms
-REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # clients keep 5; a pipelining load tool more; then reading pauses
-PENDING_BYTES_PER_CONNECTION_MAX: Final = 64 * 1024 * 1024  # unsent answers to who does not read; or parked requests
-REQUEST_WITHOUT_RECORDS_BYTES_MAX: Final = 4 * 1024 * 1024  # decoded, tiny elements take up to 60 times their bytes
-SHUTDOWN_LINGER_MS: Final = 500  # for a peer to close once it has its answers; a broker that stops waits no longer
+REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # reading pauses above this; clients use 5, load tools more
+# Limits a connection's unsent responses, and also its deferred requests.
+PENDING_BYTES_PER_CONNECTION_MAX: Final = 64 * 1024 * 1024
+REQUEST_WITHOUT_RECORDS_BYTES_MAX: Final = 4 * 1024 * 1024  # decoding can expand tiny elements 60-fold
+SHUTDOWN_LINGER_MS: Final = 500  # how long shutdown waits for a client to close after its last response
 RECEIVE_BUFFER_BYTES: Final = 256 * 1024  # one buffer shared by all connections
-CLOSE_LINGER_MS: Final = 5_000  # for the last answers of a closing connection; a peer that takes none holds no socket
+CLOSE_LINGER_MS: Final = 5_000  # how long a closing connection waits for the client to read its last responses
 
 # --- codec ---------------------------------------------------------------------------------------------------
-UUIDS_CACHED_MAX: Final = 4_096  # topic ids in use; about 200 bytes each
-ARRAY_LAYOUTS_CACHED_MAX: Final = 256  # counts of partitions in one array; about 200 bytes each
+UUIDS_CACHED_MAX: Final = 4_096  # decoded topic ids; about 200 bytes each
+ARRAY_LAYOUTS_CACHED_MAX: Final = 256  # one `struct` layout per array length; about 200 bytes each
 
 # --- log -----------------------------------------------------------------------------------------------------
-RECORD_BATCH_BYTES_MAX: Final = 1024 * 1024 + 12  # Kafka's message.max.bytes: 1 MiB and the log overhead
+RECORD_BATCH_BYTES_MAX: Final = 1024 * 1024 + 12  # Kafka's message.max.bytes: 1 MiB plus the log overhead
 SEGMENT_BYTES_MAX: Final = 1024 * 1024 * 1024  # Kafka's segment.bytes
-INDEX_INTERVAL_BYTES: Final = 4096  # Kafka's index.interval.bytes: one index entry for so many bytes of log
-BATCHES_REMEMBERED_PER_PRODUCER: Final = 5  # what an idempotent producer may have in flight (KIP-98)
-PRODUCERS_PER_PARTITION_MAX: Final = 100_000  # about 700 bytes each; then the most silent are forgotten early
-OPEN_TRANSACTIONS_PER_PARTITION_MAX: Final = 50_000  # those are never forgotten: half of what may be known
-RECORDS_DECOMPRESSED_BYTES_MAX: Final = 256 * 1024 * 1024  # one batch, opened: honest 1 MiB ones stay far below
-UNCOMMITTED_BYTES_PER_BROKER_MAX: Final = 256 * 1024 * 1024  # appended, not yet committed; then reading pauses
-UNPUBLISHED_BYTES_MAX: Final = 64 * 1024 * 1024  # of a partition, committed and in no delta version; then rounds wait
-UNPUBLISHABLE_BYTES_MAX: Final = 1024 * 1024  # the same while the disk refuses versions; then clients are refused
+INDEX_INTERVAL_BYTES: Final = 4096  # Kafka's index.interval.bytes: the bytes of log per index entry
+BATCHES_REMEMBERED_PER_PRODUCER: Final = 5  # the in-flight limit of an idempotent producer (KIP-98)
+PRODUCERS_PER_PARTITION_MAX: Final = 100_000  # about 700 bytes each; the longest idle are evicted first
+OPEN_TRANSACTIONS_PER_PARTITION_MAX: Final = 50_000  # half the producer limit, as these cannot be evicted
+RECORDS_DECOMPRESSED_BYTES_MAX: Final = 256 * 1024 * 1024  # per batch; a normal 1 MiB batch stays far below
+UNCOMMITTED_BYTES_PER_BROKER_MAX: Final = 256 * 1024 * 1024  # appended but uncommitted; reading pauses above this
+# A partition's committed bytes that have no delta version yet. Group commits wait above this.
+UNPUBLISHED_BYTES_MAX: Final = 64 * 1024 * 1024
+# Replaces the previous limit while delta versions cannot be written. Appends are rejected above this.
+UNPUBLISHABLE_BYTES_MAX: Final = 1024 * 1024
 FETCH_SESSIONS_MAX: Final = 1_000  # Kafka's max.incremental.fetch.session.cache.slots
-FETCH_SESSION_PARTITIONS_MAX: Final = 200_000  # in all fetch sessions together: about 500 bytes each, 100 MB
-FETCH_SESSION_IDLE_MS: Final = 120_000  # Kafka's: after that a session may go to make room
-OPEN_FILES_MAX: Final = 512  # segments kept open: with the sockets of a busy day below the usual soft limit of 1,024
-UPKEEP_PARTITIONS_AT_ONCE_MAX: Final = 32  # that get a version by retention in one round: some 10 ms of the loop
-FETCH_BYTES_IN_FLIGHT_MAX: Final = 64 * 1024 * 1024  # fetched, not yet taken by the socket
+FETCH_SESSION_PARTITIONS_MAX: Final = 200_000  # across all sessions; about 500 bytes each, 100 MB in total
+FETCH_SESSION_IDLE_MS: Final = 120_000  # as in Kafka, a session that is idle for this long may be evicted
+OPEN_FILES_MAX: Final = 512  # open segment files; leaves room for sockets under the usual soft limit of 1,024
+# Partitions that retention adds to one group commit; about 10 ms of event loop time.
+UPKEEP_PARTITIONS_AT_ONCE_MAX: Final = 32
+FETCH_BYTES_IN_FLIGHT_MAX: Final = 64 * 1024 * 1024  # fetched but not yet written to a socket
 
 # --- delta log -----------------------------------------------------------------------------------------------
-TXN_IDS_REMEMBERED: Final = 10_000  # per partition: the stated window of free transaction ids
-TXN_ID_LENGTH_MAX: Final = 256  # characters: ten thousand of them stay in every checkpoint
-ORIGINS_PER_PARTITION_MAX: Final = 10_000  # remembered for ever: about 150 bytes each in every checkpoint
-FINDINGS_PER_TABLE_MAX: Final = 1_000  # of damage, and of notes: more than anybody reads; the rest is counted
-PACKS_OPEN_MAX: Final = 16  # of one table that is read: a descriptor and 8 KB each; a binary search meets the same few
+TXN_IDS_REMEMBERED: Final = 10_000  # per partition: the documented deduplication window for append txn ids
+TXN_ID_LENGTH_MAX: Final = 256  # characters; every checkpoint stores up to 10,000 ids
+ORIGINS_PER_PARTITION_MAX: Final = 10_000  # never expired; about 150 bytes each in every checkpoint
+FINDINGS_PER_TABLE_MAX: Final = 1_000  # for corruption and for notes, separately; further findings are only counted
+# Per table being read. Each takes a file descriptor and 8 KB, and a binary search revisits the same few.
+PACKS_OPEN_MAX: Final = 16
 
 # --- coordinators --------------------------------------------------------------------------------------------
 COORDINATOR_LOG_BYTES_MAX: Final = (
     8 * 1024 * 1024
-)  # appended; then what is live is written anew: a load reads this much
-COORDINATOR_SEGMENT_BYTES: Final = 16 * 1024 * 1024  # Kafka: 100 MiB; what was rewritten leaves the disk sooner
-GROUP_MEMBERS_MAX: Final = 10_000  # Kafka has no bound; with so many a leader's answer is a megabyte already
+)  # after this many appended bytes the live state is rewritten, which bounds load time
+COORDINATOR_SEGMENT_BYTES: Final = 16 * 1024 * 1024  # Kafka uses 100 MiB; smaller segments free rewritten data sooner
+GROUP_MEMBERS_MAX: Final = 10_000  # unlimited in Kafka; at this size the leader's JoinGroup response is 1 MB
 PENDING_MEMBERS_PER_GROUP_MAX: Final = (
-    10_000  # ids handed out and not used (KIP-394): about 150 bytes each, with a timer
+    10_000  # member ids issued but not yet used (KIP-394); about 150 bytes and a timer each
 )
 GROUP_METADATA_BYTES_MAX: Final = (
     16 * 1024 * 1024
-)  # what all members of a group say of themselves: the leader's answer and a record carry it; Kafka: a record of 1 MiB
-JOIN_AGAIN_WAIT_LEAST_MS: Final = 1_000  # static members that allow no time would be waited for in a circle
+)  # all members' metadata. It must fit in the leader's response and in one record (1 MiB in Kafka)
+JOIN_AGAIN_WAIT_LEAST_MS: Final = 1_000  # prevents a busy loop when static members have a zero rebalance timeout
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = (
-    300_000  # Kafka's: a join that waits for its first generation may be nobody's by now
+    300_000  # as in Kafka; by then the client has probably abandoned its first JoinGroup
 )
-PENDING_OFFSETS_BYTES_MAX: Final = 64 * 1024 * 1024  # in one partition, in open transactions: 100,000 without texts
-MEMBER_ID_PREFIX_LENGTH_MAX: Final = 1_000  # characters of the client's id: the member id must fit into Kafka's string
+# Offsets in open transactions, per partition of __consumer_offsets: 100,000 offsets without metadata.
+PENDING_OFFSETS_BYTES_MAX: Final = 64 * 1024 * 1024
+# Characters taken from the client id, so that the member id fits in a Kafka string.
+MEMBER_ID_PREFIX_LENGTH_MAX: Final = 1_000
 
 # --- transactions, in one partition of __transaction_state ----------------------------------------------------
-TRANSACTIONAL_IDS_MAX: Final = 100_000  # Kafka has no bound; about 1 KB each in memory, until they expire
-TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters: it is kept for a week; Kafka's string ends at 32,767 bytes
-OPEN_TRANSACTIONS_MAX: Final = 50_000  # each pins the last stable offset of its partitions
-OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB
-PARKED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # a client has five requests in flight; each has a timer
-PARKED_REQUEST_MS_MAX: Final = 100  # Kafka's: then CONCURRENT_TRANSACTIONS, and the client backs off
-TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired in one turn of the event loop: some 20 ms
+TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB of memory each until they expire
+TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a week; Kafka allows 32,767 bytes
+OPEN_TRANSACTIONS_MAX: Final = 50_000  # each holds back the last stable offset of its partitions
+OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB in total
+PARKED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # deferred requests, each with a timer; a client sends 5
+PARKED_REQUEST_MS_MAX: Final = 100  # as in Kafka, a deferred request then fails with CONCURRENT_TRANSACTIONS
+TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired per event loop iteration: about 20 ms
 
 # --- compaction ------------------------------------------------------------------------------------------------
-COMPACTION_KEYS_MAX: Final = 2_000_000  # known at a time, about 150 bytes each: 300 MB; more take several passes
+COMPACTION_KEYS_MAX: Final = 2_000_000  # per pass, at about 150 bytes each (300 MB); more keys need more passes
 
-FIRST_SEQUENCES_MAX: Final = 10_000  # refused first batches that may come again: about 200 bytes each
+FIRST_SEQUENCES_MAX: Final = 10_000  # rejected first batches that may be retried; about 200 bytes each
 
 # --- catalog -------------------------------------------------------------------------------------------------
-TOPIC_NAME_LENGTH_MAX: Final = 249  # Kafka's: room for suffixes below the 255 of file systems
-PARTITIONS_PER_TOPIC_MAX: Final = 10_000  # one request may not exhaust the disk's directories
-PARTITIONS_CREATED_PER_REQUEST_MAX: Final = 10_000  # Kafka's; each takes a few disk syncs, and others wait
-PARTITIONS_DESCRIBED_PER_REQUEST_MAX: Final = 2_000  # Kafka's max.request.partition.size.limit; then a cursor
-TOPICS_AUTO_CREATED_PER_REQUEST_MAX: Final = 1_000  # the rest is made when the client asks again
-PRODUCER_ID_BLOCK_SIZE: Final = 1_000  # as KIP-730: one durable write for a thousand ids
+TOPIC_NAME_LENGTH_MAX: Final = 249  # as in Kafka; leaves room for suffixes in a 255-byte file name
+PARTITIONS_PER_TOPIC_MAX: Final = 10_000  # keeps one request from exhausting the file system's directories
+# As in Kafka. Each partition takes a few fsyncs while other catalog changes wait.
+PARTITIONS_CREATED_PER_REQUEST_MAX: Final = 10_000
+# Kafka's max.request.partition.size.limit. Larger results are paged with a cursor.
+PARTITIONS_DESCRIBED_PER_REQUEST_MAX: Final = 2_000
+TOPICS_AUTO_CREATED_PER_REQUEST_MAX: Final = 1_000  # the rest are created when the client retries
+PRODUCER_ID_BLOCK_SIZE: Final = 1_000  # as in KIP-730: one durable write per block of ids
 
-PATTERN_LENGTH_MAX: Final = 1_000  # characters of a pattern that ids are filtered by: as many as an id may have
-PATTERN_STEPS_MAX: Final = 1_000  # that it comes to; each costs a fraction of a microsecond a character
+PATTERN_LENGTH_MAX: Final = 1_000  # characters in a ListTransactions pattern; the same as for an id
+PATTERN_STEPS_MAX: Final = 1_000  # automaton states; each costs under a microsecond per input character
 
 # --- metrics -------------------------------------------------------------------------------------------------
-METRIC_SERIES_MAX: Final = 10_000  # a label fed from outside would otherwise grow without end
+METRIC_SERIES_MAX: Final = 10_000  # stops unbounded growth if a label takes its values from clients

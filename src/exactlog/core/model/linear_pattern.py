@@ -1,9 +1,9 @@
-r"""Regular expressions of strangers, matched in time that is linear in what they are matched against.
+r"""Linear-time matching of regular expressions that come from untrusted clients.
 
-Kafka takes RE2's patterns from clients; Python's own engine backtracks, and a pattern of twenty characters can occupy
-it for ever. This one follows all ways at once (Thompson's construction). It knows what RE2 and Python have in common
-and what names are filtered by: literals, ``.``, classes ``[a-z]`` ``[^...]``, ``\d \w \s`` and their opposites,
-groups ``(...)`` ``(?:...)``, ``|``, ``* + ?`` and ``{m,n}`` with their lazy forms, ``^`` and ``$``.
+Kafka accepts RE2 patterns from clients. Python's `re` backtracks, so a 20-character pattern could block the broker
+indefinitely. This module simulates an NFA instead (Thompson's construction). It supports the syntax that RE2 and Python
+share and that is useful for filtering names: literals, ``.``, classes ``[a-z]`` ``[^...]``, ``\d \w \s`` and their
+negations, groups ``(...)`` ``(?:...)``, ``|``, ``* + ?`` and ``{m,n}`` with their lazy forms, ``^`` and ``$``.
 """
 
 import re
@@ -18,11 +18,11 @@ from msgspec import Struct
 from exactlog.core.model.limits import PATTERN_LENGTH_MAX, PATTERN_STEPS_MAX
 
 _REPEAT_MAX: Final = 1_000
-"""RE2's bound for ``{m,n}``."""
+"""RE2's limit for ``{m,n}``."""
 
 
 class InvalidPattern(Struct, frozen=True):
-    """A pattern that is not understood, and why."""
+    """The reason why a pattern cannot be compiled."""
 
     reason: str
 
@@ -31,16 +31,16 @@ _Test: TypeAlias = Callable[[str], bool]
 
 
 class _Malformed(Exception):  # noqa: N818  never leaves this module
-    """Why a pattern is not understood."""
+    """A parse error, which `compile` converts to `InvalidPattern`."""
 
 
 class _Step(Struct):
-    """A state of the automaton: takes one character that passes the test, or splits, or ends.
+    """An NFA state. It consumes one character, branches, or accepts.
 
     Attributes:
-        test: what the next character must be like; None: nothing is taken.
-        place: `start` or `end` where an anchor must hold.
-        next_steps: where it goes on.
+        test: the predicate for the next character, or None if the state consumes no input.
+        place: `start` or `end` if the state is an anchor.
+        next_steps: the successor states.
     """
 
     test: _Test | None = None
@@ -58,9 +58,9 @@ class LinearPattern:
 
     @classmethod
     def compile(cls, pattern: str) -> "LinearPattern | InvalidPattern":
-        """The pattern, or why there is none: it is malformed, too long, or comes to too many steps."""
+        """Compile a pattern. Return `InvalidPattern` if it is malformed, too long or needs too many states."""
         if len(pattern) > PATTERN_LENGTH_MAX:
-            return InvalidPattern(f"it has {len(pattern)} characters, more than {PATTERN_LENGTH_MAX}")
+            return InvalidPattern(f"it has {len(pattern)} characters, and the limit is {PATTERN_LENGTH_MAX}")
         parser = _Parser(pattern)
         try:
             first, last = parser.parse()
@@ -69,7 +69,7 @@ class LinearPattern:
         return cls(parser.steps, first, last)
 
     def matches(self, text: str) -> bool:
-        """Whether the whole text matches."""
+        """Return whether the whole text matches."""
         at = self._close([self._first], is_start=True, is_end=not text)
         for index, character in enumerate(text):
             reached = [
@@ -84,7 +84,7 @@ class LinearPattern:
         return self._last in at
 
     def _close(self, numbers: list[int], *, is_start: bool, is_end: bool) -> set[int]:
-        """All steps that are reached from these without a character."""
+        """Return the states reachable from `numbers` without consuming input (the epsilon closure)."""
         closed: set[int] = set()
         waiting = list(numbers)
         while waiting:
@@ -100,7 +100,7 @@ class LinearPattern:
 
 
 class _Parser:
-    """Turns a pattern into steps, by recursive descent. A fragment is its first step and its last, which is empty."""
+    """A recursive-descent parser that builds the NFA. A fragment is a pair of an entry and an empty exit state."""
 
     def __init__(self, pattern: str) -> None:
         self.steps: list[_Step] = []
@@ -109,17 +109,16 @@ class _Parser:
         self._depth = 0
 
     def parse(self) -> tuple[int, int]:
-        """All of it."""
         fragment = self._alternatives()
         if self._at < len(self._pattern):
-            raise _Malformed("a ) closes nothing")
+            raise _Malformed("it has an unmatched )")
         return fragment
 
     # --- steps --------------------------------------------------------------------------------------------------
 
     def _step(self, test: _Test | None = None, place: str = "") -> int:
         if len(self.steps) >= PATTERN_STEPS_MAX:
-            raise _Malformed(f"it comes to more than {PATTERN_STEPS_MAX} steps")
+            raise _Malformed(f"it needs more than {PATTERN_STEPS_MAX} automaton states")
         self.steps.append(_Step(test, place, []))
         return len(self.steps) - 1
 
@@ -140,7 +139,7 @@ class _Parser:
     def _take(self) -> str:
         character = self._peek()
         if not character:
-            raise _Malformed("it ends too early")
+            raise _Malformed("it ends unexpectedly")
         self._at += 1
         return character
 
@@ -168,7 +167,7 @@ class _Parser:
         bounds = self._quantifier()
         if bounds is None:
             return fragment
-        if self._peek() == "?":  # lazy: the same texts match
+        if self._peek() == "?":  # a lazy quantifier matches the same texts
             self._at += 1
         if self._quantifier() is not None or self._peek() in {"*", "+"}:
             raise _Malformed("a quantifier has nothing to repeat")
@@ -202,7 +201,7 @@ class _Parser:
                 self._at = found.end()
                 limits = int(least), (int(most) if most else None) if has_comma else int(least)
                 if limits[0] > _REPEAT_MAX or (limits[1] is not None and not limits[0] <= limits[1] <= _REPEAT_MAX):
-                    raise _Malformed(f"{found.group()} is no count from 0 to {_REPEAT_MAX}")
+                    raise _Malformed(f"{found.group()} is not an ascending range within 0 to {_REPEAT_MAX}")
                 return limits
             case _:
                 return None
@@ -231,7 +230,7 @@ class _Parser:
     def _group(self) -> tuple[int, int]:
         if self._peek() == "?":
             if not self._pattern.startswith("?:", self._at):
-                raise _Malformed("of groups with a ? only (?:...) is known")
+                raise _Malformed("the only supported (? group is (?:...)")
             self._at += 2
         self._depth += 1
         if self._depth > _DEPTH_MAX:
@@ -249,7 +248,7 @@ class _Parser:
             return test
         literal = _CONTROLS.get(character, character)
         if literal == character and (character.isalnum() or not character.isascii()):
-            raise _Malformed(f"\\{character} is not known")
+            raise _Malformed(f"the escape \\{character} is not supported")
         return partial(str.__eq__, literal)
 
     def _character_class(self) -> _Test:
@@ -264,7 +263,7 @@ class _Parser:
     def _class_member(self) -> _Test:
         low = self._take()
         if low == "[" and self._peek() == ":":
-            raise _Malformed("names of classes are not known")
+            raise _Malformed("named character classes are not supported")
         if low == "\\":
             test = self._escape()
             if not isinstance(test, partial):
@@ -277,7 +276,7 @@ class _Parser:
         if high == "\\":
             test = self._escape()
             if not isinstance(test, partial):
-                raise _Malformed("a range ends in a class")
+                raise _Malformed("a range ends in a character class")
             high = test.args[0]
         if high < low:
             raise _Malformed(f"the range {low}-{high} is empty")

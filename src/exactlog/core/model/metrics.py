@@ -1,7 +1,7 @@
-"""Counters, gauges and histograms: numbers the system keeps about itself.
+"""Counters, gauges and histograms.
 
-A part asks the `Registry` once for its instruments and then touches them on the hot path: an `inc` is one addition.
-`Registry.snapshot()` reads everything at once, under the names Prometheus would show (`name{label="value"}`).
+A component gets its instruments from the `Registry` once and updates them on the hot path, where `inc` costs one
+addition. `Registry.snapshot()` returns all values under their Prometheus names (`name{label="value"}`).
 """
 
 import re
@@ -22,7 +22,7 @@ _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 class MetricKind(StrEnum):
-    """What a metric's numbers mean."""
+    """The Prometheus type of a metric."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -30,7 +30,7 @@ class MetricKind(StrEnum):
 
 
 class MetricFamily(msgspec.Struct, frozen=True):
-    """What is known about all series of one name."""
+    """The metadata shared by all series with the same name."""
 
     name: str
     kind: MetricKind
@@ -38,7 +38,7 @@ class MetricFamily(msgspec.Struct, frozen=True):
 
 
 class Counter:
-    """A number that only grows. `value += n` is as good as `inc(n)`, where every call counts."""
+    """A value that only increases. Hot paths may use `value += n` to avoid the call to `inc(n)`."""
 
     __slots__ = ("value",)
 
@@ -46,12 +46,12 @@ class Counter:
         self.value: float = 0
 
     def inc(self, amount: float = 1) -> None:
-        """Add `amount`, which is not negative."""
+        """Add `amount`, which must not be negative."""
         self.value += amount
 
 
 class Gauge:
-    """A number that goes up and down; either kept here, or read from `read` whenever somebody looks."""
+    """A value that can rise and fall. It is either stored here or computed by `read` on each access."""
 
     __slots__ = ("_read", "_value")
 
@@ -61,24 +61,20 @@ class Gauge:
 
     @property
     def value(self) -> float:
-        """The number now."""
         return self._value if self._read is None else self._read()
 
     def set(self, value: float) -> None:
-        """Replace the number."""
         self._value = value
 
     def inc(self, amount: float = 1) -> None:
-        """Add `amount`."""
         self._value += amount
 
     def dec(self, amount: float = 1) -> None:
-        """Take `amount` away."""
         self._value -= amount
 
 
 class Histogram:
-    """How observed values spread over fixed buckets."""
+    """The distribution of observed values over fixed buckets."""
 
     __slots__ = ("_counts", "bounds", "sum")
 
@@ -88,25 +84,25 @@ class Histogram:
         self._counts = [0] * (len(self.bounds) + 1)
 
     def observe(self, value: float) -> None:
-        """Count `value` in the first bucket whose upper bound is not below it."""
+        """Count `value` in the first bucket whose upper bound is at least `value`."""
         self._counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
     @property
     def count(self) -> int:
-        """How many values were observed."""
+        """The number of observed values."""
         return sum(self._counts)
 
     def cumulative_counts(self) -> list[int]:
-        """For each bound how many values were at most that; last, how many there were at all."""
+        """Return the number of values up to each bound, followed by the total."""
         return list(accumulate(self._counts))
 
 
 class Registry:
-    """All instruments of one broker or client.
+    """The instruments of one broker or client.
 
-    Asking twice for the same name and labels gives the same instrument. A name that changes its kind, bounds that do
-    not ascend, a malformed name and more than `METRIC_SERIES_MAX` series raise `InvariantError`: each is our mistake.
+    The same name and labels always return the same instrument. These programming errors raise `InvariantError`: a name
+    reused for another kind, bounds that do not ascend, a malformed name, and more than `METRIC_SERIES_MAX` series.
     """
 
     def __init__(self) -> None:
@@ -121,7 +117,7 @@ class Registry:
         return self._families
 
     def counter(self, name: str, description: str, labels: Mapping[str, str] = _NO_LABELS) -> Counter:
-        """The counter of that name and labels."""
+        """Get or create the counter with this name and these labels."""
         key = self._register(name, MetricKind.COUNTER, description, labels)
         return self._counters.setdefault(key, Counter())
 
@@ -133,7 +129,7 @@ class Registry:
         *,
         read: Callable[[], float] | None = None,
     ) -> Gauge:
-        """The gauge of that name and labels. One with `read` replaces an older one: its owner was started anew."""
+        """Get or create a gauge. Passing `read` replaces an existing gauge, because its owner has restarted."""
         key = self._register(name, MetricKind.GAUGE, description, labels)
         if read is not None:
             self._gauges[key] = Gauge(read)
@@ -142,17 +138,19 @@ class Registry:
     def histogram(
         self, name: str, description: str, bounds: Sequence[float], labels: Mapping[str, str] = _NO_LABELS
     ) -> Histogram:
-        """The histogram of that name and labels; `bounds` are upper bounds, inclusive, strictly ascending."""
+        """Get or create a histogram. `bounds` are inclusive upper bounds in strictly ascending order."""
         if not bounds or any(low >= high for low, high in pairwise(bounds)):
             raise InvariantError(f"metric {name}: bucket bounds {list(bounds)} are not strictly ascending")
         key = self._register(name, MetricKind.HISTOGRAM, description, labels)
         histogram = self._histograms.setdefault(key, Histogram(bounds))
         if histogram.bounds != tuple(bounds):
-            raise InvariantError(f"metric {name}: asked for with bounds {list(bounds)}, has {list(histogram.bounds)}")
+            raise InvariantError(
+                f"metric {name} has bounds {list(histogram.bounds)}, but was requested with {list(bounds)}"
+            )
         return histogram
 
     def snapshot(self) -> dict[str, float]:
-        """Every series by its Prometheus name; a histogram gives `_bucket`, `_sum` and `_count` series."""
+        """Return every series by its Prometheus name. A histogram yields `_bucket`, `_sum` and `_count` series."""
         series: dict[str, float] = {}
         for (name, labels), counter in self._counters.items():
             series[_series_name(name, labels)] = counter.value
@@ -169,10 +167,10 @@ class Registry:
 
     def _register(self, name: str, kind: MetricKind, description: str, labels: Mapping[str, str]) -> tuple[str, str]:
         if not _NAME.fullmatch(name) or not all(_NAME.fullmatch(label) for label in labels):
-            raise InvariantError(f"metric {name!r} with labels {sorted(labels)}: not a metric name")
+            raise InvariantError(f"metric {name!r} with labels {sorted(labels)}: invalid metric or label name")
         family = self._families.setdefault(name, MetricFamily(name, kind, description))
         if family.kind is not kind:
-            raise InvariantError(f"metric {name} is a {family.kind}, asked for as a {kind}")
+            raise InvariantError(f"metric {name} is a {family.kind}, but was requested as a {kind}")
         key = (name, ",".join(f'{label}="{value.translate(_ESCAPES)}"' for label, value in sorted(labels.items())))
         is_new = key not in self._counters and key not in self._gauges and key not in self._histograms
         if is_new and len(self._counters) + len(self._gauges) + len(self._histograms) >= METRIC_SERIES_MAX:

@@ -1,7 +1,7 @@
-"""The arithmetic of producer sequences: 0 to 2^31-1, then 0 again (KIP-98).
+"""Arithmetic on producer sequence numbers, which wrap from 2^31-1 to 0 (KIP-98).
 
-A batch carries the sequence of its first record; its other records follow one by one, across the end of the range if
-need be. Apache Kafka writes the same rule as two cases (``DefaultRecordBatch.incrementSequence``).
+A batch carries the sequence of its first record. The other records follow consecutively and may wrap around. This
+matches Apache Kafka's ``DefaultRecordBatch.incrementSequence``.
 """
 
 from typing import Final
@@ -17,5 +17,5 @@ def add_to_sequence(sequence: int, count: int) -> int:
 
 
 def sequence_after(last_sequence: int) -> int:
-    """Return the sequence that must follow ``last_sequence``: 0 where nothing was sent yet (`NO_SEQUENCE`)."""
+    """Return the sequence that must follow ``last_sequence``, which is 0 after `NO_SEQUENCE`."""
     return 0 if last_sequence == NO_SEQUENCE else add_to_sequence(last_sequence, 1)

@@ -1,6 +1,6 @@
-"""The table of the APIs: key, name, request and response, versions.
+"""The declared Kafka APIs, with their keys, names, messages and versions.
 
-What is declared stands here, once; which of it a broker serves is the broker's own table.
+`broker.api_table` lists which of them the broker serves.
 """
 
 from collections.abc import Mapping
@@ -68,7 +68,7 @@ from exactlog.core.protocol.messages.write_txn_markers import WriteTxnMarkersReq
 
 
 class ApiKey(IntEnum):
-    """The number of an API, as it travels in a request header."""
+    """The number that identifies an API in a request header."""
 
     PRODUCE = 0
     FETCH = 1
@@ -113,13 +113,10 @@ class Api(Struct, frozen=True):
     """One API of the protocol.
 
     Attributes:
-        key: its number.
-        name: as Kafka spells it.
-        request: what a client sends.
-        response: what it gets.
-        versions: that are declared, and so can be decoded.
+        name: Kafka's name for the API.
+        versions: the declared versions, which can be decoded.
         flexible_from: the first version with compact types, tagged fields and the longer headers (KIP-482).
-        advertised: the versions named to clients; for Produce more than the declared ones.
+        advertised: the versions reported in ApiVersions. For Produce this includes undeclared versions.
     """
 
     key: ApiKey
@@ -134,7 +131,7 @@ class Api(Struct, frozen=True):
 def _api(request: type[Message], response: type[Message], *, advertised_from: int | None = None) -> Api:
     versions = versions_of(request)
     if (request.api_key, versions, request.flexible) != (response.api_key, versions_of(response), response.flexible):
-        raise InvariantError(f"{request.__name__} and {response.__name__} do not belong together")
+        raise InvariantError(f"{request.__name__} and {response.__name__} differ in API key or versions")
     flexible = parse_versions(request.flexible)
     return Api(
         key=ApiKey(request.api_key),
@@ -188,4 +185,4 @@ _TABLE: Final = (
 )
 
 APIS: Final[Mapping[int, Api]] = MappingProxyType({api.key: api for api in _TABLE})
-"""Every API that is declared, by key. Look up with any int: an `ApiKey` is one."""
+"""Every declared API, by key. A plain int works as well as an `ApiKey`."""

@@ -1,8 +1,8 @@
-"""What members of a consumer group tell each other through the coordinator, to which it is opaque bytes.
+"""The subscriptions and assignments that consumer group members exchange as opaque bytes via the coordinator.
 
-Each blob begins with its version; then follow, in the types of the protocol (never compact):
+Each blob starts with its version and uses the non-compact protocol types. A number is the field's first version:
 
-    subscription    version, from         assignment    version, from
+    subscription                          assignment
     version         int16                 version       int16
     topics          [string]              partitions    [topic string, partitions [int32]]
     user_data       bytes or null         user_data     bytes or null
@@ -10,9 +10,8 @@ Each blob begins with its version; then follow, in the types of the protocol (ne
     generation_id   2  int32
     rack_id         3  string or null
 
-Versions 0 to 3; later ones may only add fields at the end, so a reader takes a higher version for the highest that it
-knows. Written is version 1, which every client of today reads: what stands behind it only serves assignors that keep
-partitions where they are.
+Versions 0 to 3 are known. Later versions may only append fields, so they are read as version 3. This module writes
+version 1, which all current clients read. The later fields are only hints for assignors.
 
 Source: Apache Kafka's ConsumerProtocol (KIP-429, KIP-792, KIP-881).
 """
@@ -31,7 +30,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 
 PROTOCOL_TYPE: Final = "consumer"
-"""The protocol type of groups whose members speak so."""
+"""The protocol type of consumer groups."""
 
 WRITTEN_VERSION: Final = 1
 
@@ -39,14 +38,12 @@ _VERSION: Final = struct.Struct(">h")
 
 
 class _PartitionsOfTopic(Structure):
-    """Some partitions of a topic."""
-
     topic: String = ""
     partitions: tuple[Int32, ...] = ()
 
 
 class _SubscriptionBeginning(Message):
-    """What every version of a subscription begins with."""
+    """The prefix that all versions of a subscription share."""
 
     versions = "0"
     flexible = "none"
@@ -55,7 +52,7 @@ class _SubscriptionBeginning(Message):
 
 
 class _SubscriptionMessage(Message):
-    """What stands behind the version of a subscription."""
+    """The body of a subscription, after its version."""
 
     versions = "0-3"
     flexible = "none"
@@ -68,7 +65,7 @@ class _SubscriptionMessage(Message):
 
 
 class _AssignmentMessage(Message):
-    """What stands behind the version of an assignment."""
+    """The body of an assignment, after its version."""
 
     versions = "0-3"
     flexible = "none"
@@ -78,11 +75,11 @@ class _AssignmentMessage(Message):
 
 
 class Subscription(msgspec.Struct, frozen=True):
-    """What a member wants, and has.
+    """A member's subscription.
 
     Attributes:
-        topics: that it wants to read.
-        owned: the partitions it holds; None where its version does not tell.
+        topics: the subscribed topics.
+        owned: the partitions that the member owns, or None if its version does not report them.
     """
 
     topics: tuple[str, ...]
@@ -93,33 +90,35 @@ _AnyMessage = TypeVar("_AnyMessage", bound=Message)
 
 
 def encode_subscription(topics: Iterable[str]) -> bytes:
-    """The metadata with which a member that holds no partitions joins a group."""
+    """Encode the JoinGroup metadata of a member that owns no partitions."""
     return _VERSION.pack(WRITTEN_VERSION) + encode_bytes(_SubscriptionMessage(topics=tuple(topics)), WRITTEN_VERSION)
 
 
 def decode_subscription(metadata: bytes) -> Subscription:
-    """What the metadata of a member says, of whatever version.
+    """Decode a member's metadata, of any version.
 
     Raises:
-        DecodeError: these are not the bytes of a subscription.
+        DecodeError: the bytes are not a subscription.
     """
     message, version = _decode(_SubscriptionMessage, metadata, "subscription")
     return Subscription(message.topics, None if version < 1 else _flatten(message.owned_partitions))
 
 
 def decode_subscribed_topics(metadata: bytes) -> frozenset[str]:
-    """The topics that the metadata of a member names, of whatever version: all that a coordinator looks at.
+    """Decode only the topics of a subscription, which is all that the coordinator needs.
 
     Raises:
-        DecodeError: these are not the bytes of a subscription.
+        DecodeError: the bytes are not a subscription.
     """
     if len(metadata) < _VERSION.size or _VERSION.unpack_from(metadata)[0] < 0:
-        raise DecodeError(f"no subscription of the consumer protocol: {metadata[: _VERSION.size].hex() or 'no bytes'}")
+        raise DecodeError(
+            f"invalid consumer protocol subscription: its version is {metadata[: _VERSION.size].hex() or 'missing'}"
+        )
     return frozenset(decode(_SubscriptionBeginning, 0, metadata, _VERSION.size).topics)
 
 
 def encode_assignment(places: Iterable[TopicPartition]) -> bytes:
-    """What a leader gives a member: these partitions."""
+    """Encode the assignment that the leader sends to one member."""
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
     for place in places:
         by_topic[place.topic].append(place.partition)
@@ -129,10 +128,10 @@ def encode_assignment(places: Iterable[TopicPartition]) -> bytes:
 
 
 def decode_assignment(assignment: bytes) -> tuple[TopicPartition, ...]:
-    """The partitions that a member was given; none in no bytes, which a group without an assignment has.
+    """Decode a member's assigned partitions. Empty bytes mean that the group has no assignment yet.
 
     Raises:
-        DecodeError: these are not the bytes of an assignment.
+        DecodeError: the bytes are not an assignment.
     """
     if not assignment:
         return ()
@@ -143,7 +142,9 @@ def decode_assignment(assignment: bytes) -> tuple[TopicPartition, ...]:
 def _decode(kind: type[_AnyMessage], blob: bytes, what: str) -> tuple[_AnyMessage, int]:
     version = _VERSION.unpack_from(blob)[0] if len(blob) >= _VERSION.size else -1
     if version < 0:
-        raise DecodeError(f"no {what} of the consumer protocol: {blob[: _VERSION.size].hex() or 'no bytes'}")
+        raise DecodeError(
+            f"invalid consumer protocol {what}: its version is {blob[: _VERSION.size].hex() or 'missing'}"
+        )
     known = min(version, versions_of(kind).highest)
     return decode(kind, known, blob, _VERSION.size), version
 

@@ -1,7 +1,7 @@
-"""Frames: how requests and responses lie in a TCP stream.
+"""The framing of requests and responses in a TCP stream.
 
-int32   size of what follows
-header  of the request or the response (`headers`)
+int32   size of the header and body
+header  request or response header (see `headers`)
 body    the message
 """
 
@@ -19,11 +19,11 @@ from exactlog.core.protocol.headers import (
 )
 
 FRAME_SIZE: Final = struct.Struct(">i")
-"""The size before a frame, which does not count itself."""
+"""The size prefix of a frame. It excludes its own four bytes."""
 
 
 def frame_request(header: RequestHeader, request: Message) -> list[Buffer]:
-    """The frame of a request, in parts to be sent behind each other.
+    """Encode a request frame as parts to send in order.
 
     Raises:
         EncodeError: the header or the request cannot be encoded in that version.
@@ -32,7 +32,7 @@ def frame_request(header: RequestHeader, request: Message) -> list[Buffer]:
 
 
 def frame_response(response: Message, *, api_version: int, correlation_id: int) -> list[Buffer]:
-    """The frame of a response, in parts to be sent behind each other.
+    """Encode a response frame as parts to send in order.
 
     Raises:
         EncodeError: the response cannot be encoded in that version.
@@ -45,5 +45,5 @@ def frame_response(response: Message, *, api_version: int, correlation_id: int) 
 def _frame(header: bytes, parts: list[Buffer]) -> list[Buffer]:
     size = len(header) + sum(map(len, parts))
     start = FRAME_SIZE.pack(size) + header
-    # The first part is small (records are a part of their own), so one part less is worth a copy.
+    # The first part is small, because large record sets are separate parts. Copying it is cheaper than one more part.
     return [start + bytes(parts[0]), *parts[1:]]

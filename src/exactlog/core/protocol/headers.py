@@ -1,4 +1,4 @@
-"""The headers of requests and responses, which stand before the message in every frame.
+"""Request and response headers, which precede the message in every frame.
 
     request header   version 0  int16 api key, int16 api version, int32 correlation id
                      version 1  the same, then the client id: a nullable string, never a compact one
@@ -6,9 +6,9 @@
     response header  version 0  int32 correlation id
                      version 1  the same, then tagged fields
 
-Flexible versions of an API have request header 2 and response header 1 (KIP-482). Two exceptions: the response header
-of ApiVersions is always version 0, so that a client can read the answer to a version the broker does not know
-(KIP-511); version 0 of ControlledShutdown had request header 0.
+Flexible API versions use request header 2 and response header 1 (KIP-482), with two exceptions. ApiVersions always uses
+response header 0, so that a client can read the response to a version that the broker does not know (KIP-511).
+ControlledShutdown version 0 used request header 0.
 """
 
 import struct
@@ -24,26 +24,25 @@ from exactlog.core.protocol.api_keys import APIS, ApiKey
 
 _CONTROLLED_SHUTDOWN: Final = 7
 _START: Final = struct.Struct(">hhi")
-_START_WITH_SIZE: Final = struct.Struct(">hhih")  # of the client id, which all headers but those of version 0 have
+_START_WITH_SIZE: Final = struct.Struct(">hhih")  # includes the client id's length; not for header version 0
 _START_WITH_SIZE_BYTES: Final = _START_WITH_SIZE.size
 _unpack_start_with_size: Final = _START_WITH_SIZE.unpack_from
 _STRING_SIZE: Final = struct.Struct(">h")
 _CORRELATION_ID: Final = struct.Struct(">i")
 _FLEXIBLE_FROM: Final = {int(key): api.flexible_from for key, api in APIS.items()}
-"""By plain numbers, as requests have them: a look-up by `ApiKey` takes longer, and happens for every request."""
-_HEADER_VERSIONS_CACHED_MAX: Final = 1024  # more than all APIs have versions
+"""Keyed by plain int, because every request does this lookup and an `ApiKey` lookup is slower."""
+_HEADER_VERSIONS_CACHED_MAX: Final = 1024  # exceeds the total number of API versions
 RESPONSE_HEADERS: Final = (_CORRELATION_ID, struct.Struct(">ix"))
-"""What packs a correlation id into the header of a response, by the header's version: no tagged field is ever sent."""
+"""The response header layouts, indexed by header version. Tagged fields are never sent."""
 
 
 class RequestHeader(Struct, frozen=True, gc=False):
-    """What stands before a request.
+    """The header of a request.
 
     Attributes:
-        api_key: which API is asked.
-        api_version: the version the request is written in, and the answer will be.
-        correlation_id: comes back with the answer.
-        client_id: what the client calls itself.
+        api_version: the version of the request and of its response.
+        correlation_id: an id that the response echoes.
+        client_id: the name that the client chose for itself.
     """
 
     api_key: int
@@ -54,31 +53,32 @@ class RequestHeader(Struct, frozen=True, gc=False):
 
 @lru_cache(maxsize=_HEADER_VERSIONS_CACHED_MAX)
 def request_header_version(api_key: int, api_version: int) -> int:
-    """The version of the header before that request.
+    """Return the header version of a request.
 
-    A version above those declared is taken for a flexible one, so that it can be answered with UNSUPPORTED_VERSION.
+    An API version above the declared ones is assumed to be flexible, so that the broker can respond with
+    UNSUPPORTED_VERSION.
 
     Raises:
-        DecodeError: the API is not in the table: how its header is written is not known.
+        DecodeError: the API is unknown, so its header format is unknown too.
     """
     flexible_from = _FLEXIBLE_FROM.get(api_key)
     if flexible_from is not None:
         return 2 if api_version >= flexible_from else 1
     if (api_key, api_version) == (_CONTROLLED_SHUTDOWN, 0):
         return 0
-    raise DecodeError(f"There is no API with the key {api_key}")
+    raise DecodeError(f"Unknown API key {api_key}")
 
 
 def response_header_version(api_key: int, api_version: int) -> int:
-    """The version of the header before the answer to that request; the API must be in the table."""
+    """Return the header version of a response. The API must be declared."""
     return 1 if api_version >= _FLEXIBLE_FROM[api_key] and api_key != ApiKey.API_VERSIONS else 0
 
 
 def decode_request_header(buffer: Buffer, offset: int = 0) -> tuple[RequestHeader, int]:
-    """The header at `offset`, and the offset of the request behind it.
+    """Decode the header at `offset`, and return it with the offset of the request body.
 
     Raises:
-        DecodeError: the header is malformed, or of an API that is not in the table.
+        DecodeError: the header is malformed, or its API is unknown.
     """
     try:
         api_key, api_version, correlation_id, size = _unpack_start_with_size(buffer, offset)
@@ -100,7 +100,7 @@ def decode_request_header(buffer: Buffer, offset: int = 0) -> tuple[RequestHeade
     except struct.error:
         return _decode_bare_header(buffer, offset)
     except IndexError as error:
-        raise DecodeError("A request header is cut short") from error
+        raise DecodeError("A request header is truncated") from error
     except OverflowError as error:
         raise DecodeError("A request header has a varint longer than 32 bits") from error
     except UnicodeDecodeError as error:
@@ -109,7 +109,7 @@ def decode_request_header(buffer: Buffer, offset: int = 0) -> tuple[RequestHeade
 
 
 def encode_request_header(header: RequestHeader) -> bytes:
-    """The bytes before a request.
+    """Encode a request header.
 
     Raises:
         EncodeError: a number or the client id is out of range.
@@ -125,7 +125,7 @@ def encode_request_header(header: RequestHeader) -> bytes:
 
 
 def decode_response_header(buffer: Buffer, *, header_version: int, offset: int = 0) -> tuple[int, int]:
-    """The correlation id in the header at `offset`, and the offset of the response behind it.
+    """Return the correlation id of the header at `offset`, and the offset of the response body.
 
     Raises:
         DecodeError: the header is malformed.
@@ -136,30 +136,29 @@ def decode_response_header(buffer: Buffer, *, header_version: int, offset: int =
         if header_version >= 1:
             offset = _skip_tags(buffer, offset)
     except (struct.error, IndexError) as error:
-        raise DecodeError("A response header is cut short") from error
+        raise DecodeError("A response header is truncated") from error
     except OverflowError as error:
         raise DecodeError("A response header has a varint longer than 32 bits") from error
     return correlation_id, offset
 
 
 def encode_response_header(correlation_id: int, *, header_version: int) -> bytes:
-    """The bytes before a response."""
     return RESPONSE_HEADERS[header_version].pack(correlation_id)
 
 
 def _decode_bare_header(buffer: Buffer, offset: int) -> tuple[RequestHeader, int]:
-    """The header of version 0 at `offset`: any other one that comes here is too short for the size of a client id."""
+    """Decode a version 0 header. A header of any other version reaches this function only if it is truncated."""
     try:
         api_key, api_version, correlation_id = _START.unpack_from(buffer, offset)
     except struct.error as error:
-        raise DecodeError("A request header is cut short") from error
+        raise DecodeError("A request header is truncated") from error
     if request_header_version(api_key, api_version) != 0:
-        raise DecodeError("A request header is cut short")
+        raise DecodeError("A request header is truncated")
     return RequestHeader(api_key, api_version, correlation_id), offset + _START.size
 
 
 def _bad_client_id_size(size: int, left: int) -> DecodeError:
-    return DecodeError(f"The client id of a request claims a size of {size}, with {left} bytes left")
+    return DecodeError(f"The client id of a request declares a size of {size}, but {left} bytes remain")
 
 
 def _encode_client_id(client_id: str | None) -> bytes:

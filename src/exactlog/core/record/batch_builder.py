@@ -1,4 +1,4 @@
-"""Records in, one record batch out: for what the broker writes itself, for our own client, and for tests."""
+"""Builds record batches for the broker's own writes, the client and tests."""
 
 import struct
 from collections.abc import Sequence
@@ -37,7 +37,7 @@ FIRST_OFFSET: Final = Offset(0)
 
 
 class NewRecord(msgspec.Struct, frozen=True, gc=False):
-    """A record to be written: it has no offset yet. ``timestamp_ms`` is in milliseconds since 1970."""
+    """A record to write, which has no offset yet. ``timestamp_ms`` is in milliseconds since 1970."""
 
     value: bytes | None
     key: bytes | None = None
@@ -58,25 +58,22 @@ def build_batch(
     append_time_ms: TimestampMs | None = None,
     leader_epoch: LeaderEpoch = NO_LEADER_EPOCH,
 ) -> bytearray:
-    """Return the bytes of one batch, which a broker may then patch in place.
+    """Encode one batch. The result is mutable, so that the broker can patch its header in place.
 
     Args:
-        records: one or more; they get consecutive offsets from ``base_offset``.
-        compression: the codec for all of them together.
-        base_offset: 0 in a Produce request.
-        producer_id: with epoch and sequence for an idempotent producer.
-        producer_epoch: of the producer.
-        base_sequence: sequence of the first record.
-        is_transactional: whether the batch belongs to a transaction.
-        is_control: whether the records are control records.
-        append_time_ms: if given, the batch carries the time of its append instead of the records' own.
-        leader_epoch: of the leader that appends.
+        records: one or more records. They get consecutive offsets from ``base_offset``.
+        compression: the codec that compresses all records as one block.
+        base_offset: must be 0 in a Produce request.
+        producer_id: set together with the epoch and sequence by an idempotent producer.
+        base_sequence: the sequence of the first record.
+        append_time_ms: if given, the batch uses LogAppendTime instead of the records' timestamps.
+        leader_epoch: the epoch of the leader that appends the batch.
 
     Raises:
-        ValueError: no record, or a value that its field cannot hold.
+        ValueError: `records` is empty, or a value does not fit its field.
     """
     if not records:
-        raise ValueError("a batch holds at least one record")
+        raise ValueError("a batch needs at least one record")
     base_timestamp = records[0].timestamp_ms
     content = compress(compression, _encode_records(records, base_timestamp=base_timestamp))
     size_bytes = BATCH_OVERHEAD + len(content)
@@ -89,7 +86,7 @@ def build_batch(
             size_bytes - LENGTH_OVERHEAD,
             leader_epoch,
             MAGIC,
-            0,  # the checksum follows
+            0,  # the CRC is filled in below
             compression | bits,
             len(records) - 1,
             base_timestamp,

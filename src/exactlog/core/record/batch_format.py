@@ -25,8 +25,8 @@ All integers are big-endian:
     5    control        a transaction marker, not data
     6    delete horizon  base_timestamp is when the cleaner may drop tombstones and markers (KIP-534)
 
-The checksum covers nothing that stands before it, so that a broker can assign an offset and a leader epoch
-without computing it again. It reads this header and passes everything behind it through.
+The CRC does not cover the fields before it, so the broker can assign an offset and a leader epoch without
+recomputing it. The broker reads this header and stores the rest of the batch unchanged.
 """
 
 import struct
@@ -52,7 +52,7 @@ from exactlog.core.model.sequences import add_to_sequence
 
 HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 BATCH_OVERHEAD: Final = HEADER.size
-"""Size of a batch without its records: 61 bytes."""
+"""The size of the batch header: 61 bytes."""
 MAGIC: Final = 2
 
 LEADER_EPOCH_POSITION: Final = 12
@@ -64,10 +64,10 @@ MAX_TIMESTAMP_POSITION: Final = 35
 PRODUCER_POSITION: Final = 43
 
 PLACE: Final = struct.Struct(">qii")
-"""Base offset, batch length and leader epoch, as they follow each other."""
+"""The first three header fields: base offset, batch length and leader epoch."""
 CRC: Final = struct.Struct(">I")
 PRODUCER: Final = struct.Struct(">qh")
-"""Producer id and epoch, as they follow each other."""
+"""The adjacent header fields producer id and producer epoch."""
 
 LOG_APPEND_TIME_BIT: Final = 1 << 3
 TRANSACTIONAL_BIT: Final = 1 << 4
@@ -75,7 +75,7 @@ CONTROL_BIT: Final = 1 << 5
 DELETE_HORIZON_BIT: Final = 1 << 6
 
 LENGTH_OVERHEAD: Final = 12
-"""What `batch_length` does not count: the base offset and itself."""
+"""The bytes that `batch_length` excludes: the base offset and the length field."""
 
 _INT64: Final = struct.Struct(">q")
 _INT32: Final = struct.Struct(">i")
@@ -83,7 +83,7 @@ _INT16: Final = struct.Struct(">h")
 
 
 class BatchHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of one batch, field by field in the order of the bytes; units and bits are in the module's table."""
+    """A decoded batch header, with its fields in wire order. The module docstring describes them."""
 
     base_offset: Offset
     batch_length: int
@@ -111,12 +111,12 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def next_offset(self) -> Offset:
-        """Offset behind the batch: where the next one starts."""
+        """The base offset of the next batch."""
         return Offset(self.base_offset + self.last_offset_delta + 1)
 
     @property
     def last_sequence(self) -> int:
-        """Sequence of the last record; it is below `base_sequence` where the batch straddles 2^31-1."""
+        """Sequence of the last record. It is below `base_sequence` if the sequence wraps within the batch."""
         if self.base_sequence == NO_SEQUENCE:
             return NO_SEQUENCE
         return add_to_sequence(self.base_sequence, self.last_offset_delta)
@@ -148,37 +148,37 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
 
 def decode_header(buffer: Buffer, position: int = 0) -> BatchHeader:
-    """Read the header of the batch that starts at ``position``; its records need not be there.
+    """Decode the header of the batch at ``position``. The buffer does not need to contain the records.
 
     Raises:
-        DecodeError: fewer than 61 bytes, another magic than 2, or a length that has no room for a header.
+        DecodeError: fewer than 61 bytes remain, the magic is not 2, or the length is too small for a header.
     """
     try:
         header = BatchHeader(*HEADER.unpack_from(buffer, position))
     except struct.error:
-        raise DecodeError(f"a batch header takes {BATCH_OVERHEAD} bytes, {len(buffer) - position} are left") from None
+        raise DecodeError(f"a batch header needs {BATCH_OVERHEAD} bytes, but {len(buffer) - position} remain") from None
     if header.magic != MAGIC:
         raise DecodeError(f"the batch has magic {header.magic}; only magic {MAGIC} is supported")
     if header.batch_length < BATCH_OVERHEAD - LENGTH_OVERHEAD:
-        raise DecodeError(f"the batch claims a length of {header.batch_length} bytes, less than its header")
+        raise DecodeError(f"the batch declares a length of {header.batch_length} bytes, less than its header")
     return header
 
 
 def batch_size(buffer: Buffer, position: int) -> int:
-    """Size of the batch at ``position``, of whose bytes at least the first twelve must be there."""
+    """Return the size of the batch at ``position``. The buffer must contain its first 12 bytes."""
     length: int = _INT32.unpack_from(buffer, position + 8)[0]
     return length + LENGTH_OVERHEAD
 
 
 def iter_headers(buffer: Buffer, *, may_be_cut: bool = False) -> Iterator[tuple[int, BatchHeader]]:
-    """Yield the position and header of each batch in ``buffer``; CRCs are not checked.
+    """Yield the position and header of each batch in ``buffer``, without checking CRCs.
 
     Args:
-        buffer: batches one after the other, from its start.
-        may_be_cut: end quietly before a last batch that is not whole, as a Fetch response may have one.
+        buffer: consecutive batches, starting at position 0.
+        may_be_cut: whether to ignore a truncated last batch, which a Fetch response may contain.
 
     Raises:
-        DecodeError: a header is malformed, or the last batch is cut short and may not be.
+        DecodeError: a header is malformed, or the last batch is truncated and `may_be_cut` is false.
     """
     position, end = 0, len(buffer)
     while position < end:
@@ -188,32 +188,32 @@ def iter_headers(buffer: Buffer, *, may_be_cut: bool = False) -> Iterator[tuple[
         if header.size_bytes > end - position:
             if may_be_cut:
                 return
-            raise DecodeError(f"the batch at {position} takes {header.size_bytes} bytes, {end - position} are left")
+            raise DecodeError(f"the batch at {position} needs {header.size_bytes} bytes, but {end - position} remain")
         yield position, header
         position += header.size_bytes
 
 
 def crc_is_valid(buffer: Buffer, position: int = 0) -> bool:
-    """Whether the batch at ``position`` is whole and its bytes are those that the checksum was made of.
+    """Return whether the batch at ``position`` is complete and matches its CRC.
 
     Raises:
-        DecodeError: there is no header to check, as `decode_header` says.
+        DecodeError: the header is malformed (see `decode_header`).
     """
     header = decode_header(buffer, position)
     return position + header.size_bytes <= len(buffer) and header.crc == checksum(buffer, position, header.size_bytes)
 
 
 def checksum(buffer: Buffer, position: int, size_bytes: int) -> int:
-    """Return the CRC-32C that belongs into the batch of ``size_bytes`` at ``position``."""
+    """Compute the CRC-32C of the batch of ``size_bytes`` at ``position``."""
     return crc32c(memoryview(buffer)[position + ATTRIBUTES_POSITION : position + size_bytes])
 
 
 def place(
     batch: bytearray | memoryview, header: BatchHeader, base_offset: Offset, leader_epoch: LeaderEpoch
 ) -> BatchHeader:
-    """Write what the leader decides into a batch that has this header; return the header that it has then.
+    """Write the base offset and leader epoch into a batch, and return its updated header.
 
-    The checksum covers neither and stays valid.
+    The CRC covers neither field, so it stays valid.
     """
     PLACE.pack_into(batch, 0, base_offset, header.batch_length, leader_epoch)
     return BatchHeader(

@@ -1,8 +1,8 @@
-"""A stored batch with fewer records: what is left of it after compaction (KIP-98, KIP-534).
+"""Rewrites a stored batch with only the records that survive compaction (KIP-98, KIP-534).
 
-Base offset, last offset delta, base sequence, producer and leader epoch stay, so that every record keeps its offset and
-the producer its sequences. Records that stay are copied as they are. With a delete horizon the base timestamp says when
-tombstones and markers may go, and the timestamp deltas count from there.
+The base offset, last offset delta, base sequence, producer and leader epoch are preserved, so that offsets and
+sequences do not change. Retained records are copied verbatim. If the batch gets a delete horizon, its base timestamp
+becomes the time after which tombstones and markers may be deleted, and the timestamp deltas are rebased on it.
 """
 
 from collections.abc import Sequence
@@ -40,15 +40,15 @@ _ATTRIBUTES_SIZE: Final = 1
 
 
 class RecordSpan(NamedTuple):
-    """Where a record stands within the decompressed content of its batch, and what its fate depends on.
+    """The location of a record in its decompressed batch, and the fields that compaction needs.
 
     Attributes:
-        offset: of the record.
-        timestamp_delta: as stored.
-        key: None where it is null.
-        is_tombstone: whether its value is null.
-        start, behind_timestamp, end: positions: of its length, behind its timestamp, behind all of it.
-        body: where its attributes stand, behind its length.
+        timestamp_delta: the delta as stored.
+        is_tombstone: whether the value is null.
+        start: the position of the length prefix.
+        body: the position of the attributes, which follow the length prefix.
+        behind_timestamp: the position after the timestamp delta.
+        end: the position after the record.
     """
 
     offset: Offset
@@ -62,17 +62,17 @@ class RecordSpan(NamedTuple):
 
 
 class StoredRecords(NamedTuple):
-    """The records of one batch, decompressed and not decoded any further than need be."""
+    """The decompressed records of one batch, with their locations."""
 
     content: bytes
     spans: Sequence[RecordSpan]
 
 
 def index_records(batch: Buffer, header: BatchHeader) -> StoredRecords:
-    """Where the records of a whole batch stand. The CRC is not checked.
+    """Decompress a complete batch and locate its records, without checking the CRC.
 
     Raises:
-        DecodeError: malformed, or longer or shorter than the header says.
+        DecodeError: the records are malformed, or do not match the header's record count.
     """
     stored = memoryview(batch)[BATCH_OVERHEAD : header.size_bytes]
     content = decompress(header.compression, stored) if stored else b""
@@ -93,13 +93,13 @@ def index_records(batch: Buffer, header: BatchHeader) -> StoredRecords:
 def keep_records(
     header: BatchHeader, content: bytes, spans: Sequence[RecordSpan], *, delete_horizon_ms: int | None
 ) -> bytes:
-    """The batch with these of its records, one or more.
+    """Build a copy of the batch that contains only the given records.
 
     Args:
-        header: of the batch as it is.
-        content: its records, decompressed.
-        spans: those that stay, in order.
-        delete_horizon_ms: set where the batch is to get one; None where it stays as it is, with one or without.
+        header: the original header.
+        content: the decompressed records.
+        spans: one or more records to keep, in order.
+        delete_horizon_ms: the delete horizon to set, or None to leave the batch's horizon unchanged.
     """
     attributes, base_timestamp = header.attributes, header.base_timestamp
     if delete_horizon_ms is None:
@@ -108,7 +108,7 @@ def keep_records(
         shift = header.base_timestamp - delete_horizon_ms
         try:
             records = b"".join([_shift_time(content, span, shift) for span in spans])
-        except ValueError:  # so far from any real time that no delta leads there: it goes without a horizon
+        except ValueError:  # a timestamp is too far from the horizon for an int64 delta, so set no horizon
             return keep_records(header, content, spans, delete_horizon_ms=None)
         attributes, base_timestamp = attributes | DELETE_HORIZON_BIT, TimestampMs(delete_horizon_ms)
     max_timestamp = header.max_timestamp
@@ -126,7 +126,7 @@ def keep_records(
 
 
 def empty_batch(header: BatchHeader) -> bytes:
-    """The batch without its records: what is left is its range of offsets, and what its producer's state needs."""
+    """Build a copy of the batch without records. It preserves the offset range and the producer state."""
     kept = header.attributes & (LOG_APPEND_TIME_BIT | TRANSACTIONAL_BIT | CONTROL_BIT)
     return _pack(
         header,
@@ -139,9 +139,9 @@ def empty_batch(header: BatchHeader) -> bytes:
 
 
 def filler_batch(header: BatchHeader) -> bytes:
-    """An empty batch of nobody, over the offsets of a batch: what ends a segment where it would end otherwise.
+    """Build an empty batch without a producer over the same offsets, to preserve a segment's end offset.
 
-    Its time stays: by that retention knows how old the segment is.
+    It keeps the maximum timestamp, from which retention derives the segment's age.
     """
     return _pack(
         header,
@@ -155,7 +155,7 @@ def filler_batch(header: BatchHeader) -> bytes:
 
 
 def is_filler(header: BatchHeader) -> bool:
-    """Whether a batch is one that `filler_batch` makes."""
+    """Return whether the batch has the form that `filler_batch` builds."""
     return header.record_count == 0 and not header.has_producer_id
 
 
@@ -169,13 +169,13 @@ def _find_span(content: bytes, start: int, base_offset: int) -> RecordSpan:
     at += max(0, key_length)
     value_length, at = decode_varint(content, at)
     if not body < at + max(0, value_length) <= end <= len(content):
-        raise DecodeError(f"a record of offset delta {offset_delta} does not end where its length says")
+        raise DecodeError(f"the record with offset delta {offset_delta} does not match its declared length")
     offset = Offset(base_offset + offset_delta)
     return RecordSpan(offset, timestamp_delta, key, value_length < 0, start, body, behind_timestamp, end)
 
 
 def _shift_time(content: bytes, span: RecordSpan, shift: int) -> bytes:
-    """A record whose timestamp counts from another base."""
+    """Re-encode a record with `shift` added to its timestamp delta."""
     body = (
         content[span.body : span.body + _ATTRIBUTES_SIZE]
         + encode_varlong(span.timestamp_delta + shift)
@@ -202,7 +202,7 @@ def _pack(
         size_bytes - LENGTH_OVERHEAD,
         header.leader_epoch,
         MAGIC,
-        0,  # the checksum follows
+        0,  # the CRC is filled in below
         attributes,
         header.last_offset_delta,
         base_timestamp,

@@ -1,19 +1,19 @@
-"""What a broker refuses in the ``records`` field of a Produce request, before any offset is assigned.
+"""Validates the ``records`` field of a Produce request before offsets are assigned.
 
-A batch that passes can no longer fail alone: everything after this point is decided for the group it is appended with.
-The rules, their order and their error codes are Apache Kafka's: ``ProduceRequest.validateRecords`` first, then
-``UnifiedLog.analyzeAndValidateRecords``, then ``LogValidator.validateBatch`` (trunk of August 2026). Since Produce
-version 3 (KIP-98) a partition gets exactly one batch, of magic 2; older magics are INVALID_RECORD there,
-UNSUPPORTED_FOR_MESSAGE_FORMAT is only for topics kept in an old format.
+The rules, their order and their error codes follow Apache Kafka (trunk of August 2026): first
+``ProduceRequest.validateRecords``, then ``UnifiedLog.analyzeAndValidateRecords``, then ``LogValidator.validateBatch``.
+Since Produce version 3 (KIP-98), the field holds exactly one batch of magic 2. An older magic gets INVALID_RECORD,
+because UNSUPPORTED_FOR_MESSAGE_FORMAT is only for topics stored in an old format. Validating up front keeps a malformed
+batch from failing the other batches in its group commit.
 
-We are stricter in these, each of which Kafka would lose, store or answer without a reason:
+exactlog is stricter than Kafka and also rejects:
 
-- bytes behind the batch that are no whole second batch: Kafka drops them silently;
-- a producer id with a negative epoch, and a transactional batch without a producer id: Kafka stores them;
-- an unknown compression codec: Kafka answers UNKNOWN_SERVER_ERROR;
-- the bit for append time: Kafka refuses it only where the topic uses append time, else rewrites the batch.
+- trailing bytes that are not a complete second batch, which Kafka drops silently;
+- a producer id with a negative epoch, and a transactional batch without a producer id, which Kafka stores;
+- an unknown compression codec with a specific error, where Kafka returns UNKNOWN_SERVER_ERROR;
+- the LogAppendTime bit, which Kafka rejects only if the topic uses LogAppendTime and otherwise rewrites.
 
-The records themselves are not read, except for a compacted topic, where each needs a key.
+Records are decoded only for a compacted topic, to check that each has a key.
 """
 
 from typing import Final, TypeAlias
@@ -44,16 +44,16 @@ _ZSTD: Final[int] = Compression.ZSTD
 
 
 class ValidRecords(msgspec.Struct, frozen=True, gc=False):
-    """The one batch of the field may be appended. Its timestamps are still to be judged by the topic's settings."""
+    """The batch is valid. Its timestamps must still be checked against the topic's configuration."""
 
     header: BatchHeader
 
 
 class InvalidRecords(msgspec.Struct, frozen=True, gc=False):
-    """The field is refused, with the code and the message for the answer.
+    """The batch is rejected, with the error code and message for the response.
 
-    ``batch_index`` is the index, within the batch, of the record at fault: BatchIndex of a Produce response. None where
-    the batch as a whole is.
+    ``batch_index`` is the index of the invalid record (BatchIndex in a Produce response), or None if the error concerns
+    the whole batch.
     """
 
     error_code: ErrorCode
@@ -67,13 +67,13 @@ RecordsVerdict: TypeAlias = ValidRecords | InvalidRecords
 def validate_produced(
     records: Buffer, *, batch_bytes_max: int, is_compacted: bool = False, is_zstd_known: bool = True
 ) -> RecordsVerdict:
-    """Judge the ``records`` field of one partition in a Produce request of version 3 or later.
+    """Validate the ``records`` field of one partition in a Produce request of version 3 or later.
 
     Args:
-        records: the field as received; empty where it was null.
+        records: the field as received, or empty if it was null.
         batch_bytes_max: the topic's ``max.message.bytes``.
-        is_compacted: whether the topic's cleanup policy needs a key on each record.
-        is_zstd_known: false below Produce version 7, whose clients are not to use zstd (KIP-110).
+        is_compacted: whether every record needs a key.
+        is_zstd_known: false below Produce version 7, where zstd is not allowed (KIP-110).
     """
     if len(records) < BATCH_OVERHEAD or records[MAGIC_POSITION] != MAGIC:
         return _no_batch(records)
@@ -94,10 +94,10 @@ def validate_produced(
 
 def _no_batch(records: Buffer) -> InvalidRecords:
     if len(records) <= MAGIC_POSITION:
-        return _invalid(f"the records of a partition must be exactly one batch; {len(records)} bytes are none")
+        return _invalid(f"the records of a partition must be exactly one batch; {len(records)} bytes are too few")
     magic = records[MAGIC_POSITION]
     if magic > MAGIC:
-        return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, f"the batch has magic {magic}, which does not exist")
+        return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, f"the batch has the unknown magic {magic}")
     if magic < MAGIC:
         return _invalid(f"the batch has magic {magic}; only magic {MAGIC} (Kafka 0.11 and later) is accepted")
     return _invalid(f"the records end after {len(records)} bytes, inside the header of the batch")
@@ -105,10 +105,10 @@ def _no_batch(records: Buffer) -> InvalidRecords:
 
 def _no_single_batch(size_bytes: int, records: Buffer) -> InvalidRecords:
     if size_bytes < BATCH_OVERHEAD:
-        message = f"the batch claims {size_bytes} bytes, less than its header takes"
+        message = f"the batch declares {size_bytes} bytes, less than its header"
         return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, message)
     if size_bytes > len(records):
-        return _invalid(f"the batch claims {size_bytes} bytes, the records have only {len(records)}")
+        return _invalid(f"the batch declares {size_bytes} bytes, but only {len(records)} were sent")
     behind = len(records) - size_bytes
     return _invalid(f"the records of a partition must be exactly one batch; {behind} bytes follow it")
 
@@ -119,12 +119,12 @@ def _refuse_codec(codec: int) -> InvalidRecords:
 
 
 def _find_envelope_fault(header: BatchHeader, records: Buffer, batch_bytes_max: int) -> InvalidRecords | None:
-    """Return what the one batch that the records are has in its place, size or bytes that we do not take."""
+    """Check the base offset, the size and the CRC."""
     if header.base_offset != 0:
-        return _invalid(f"the base offset of a produced batch must be 0, it is {header.base_offset}")
+        return _invalid(f"the base offset of a produced batch must be 0, not {header.base_offset}")
     size_bytes = len(records)
     if size_bytes > batch_bytes_max:
-        message = f"the batch takes {size_bytes} bytes, max.message.bytes is {batch_bytes_max}"
+        message = f"the batch has {size_bytes} bytes, which exceeds max.message.bytes ({batch_bytes_max})"
         return InvalidRecords(ErrorCode.MESSAGE_TOO_LARGE, message)
     if checksum(records, 0, size_bytes) != header.crc:
         return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, "the batch does not match its checksum")
@@ -132,12 +132,12 @@ def _find_envelope_fault(header: BatchHeader, records: Buffer, batch_bytes_max: 
 
 
 def _find_field_fault(header: BatchHeader) -> InvalidRecords | None:
-    """Return what the header says that no producer may say."""
+    """Check for header values that a producer may not send."""
     if header.record_count <= 0:
-        return _invalid(f"the batch claims {header.record_count} records")
+        return _invalid(f"the batch declares {header.record_count} records")
     if header.last_offset_delta != header.record_count - 1:
         return _invalid(
-            f"the batch claims {header.record_count} records, but a last offset delta of {header.last_offset_delta}"
+            f"the batch declares {header.record_count} records, but a last offset delta of {header.last_offset_delta}"
         )
     if header.attributes & CONTROL_BIT:
         return _invalid("clients are not allowed to write control records")

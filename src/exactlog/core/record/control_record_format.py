@@ -1,19 +1,19 @@
-"""Control records: the markers by which a transaction ends in a partition (KIP-98).
+"""Control records: the markers that end a transaction in a partition (KIP-98).
 
-A control batch has the transactional and control bits set, the producer's id and epoch, no sequence, no compression,
-and one record whose bytes are, big-endian:
+A control batch has the transactional and control bits set. It carries the producer's id and epoch, has no sequence, is
+not compressed, and holds one record (big-endian):
 
     key
     offset  size  type   field
     0       2     int16  version             0
-    2       2     int16  type                0 ABORT, 1 COMMIT; 2 and up belong to KRaft's own log
+    2       2     int16  type                0 ABORT, 1 COMMIT; 2 and above are used only in KRaft's log
 
     value of ABORT and COMMIT
     offset  size  type   field
     0       2     int16  version             0
-    2       4     int32  coordinator_epoch   of the coordinator that decided
+    2       4     int32  coordinator_epoch   epoch of the coordinator that ended the transaction
 
-Later versions may only add fields at the end: a reader takes a higher version, or longer bytes, for version 0.
+Later versions may only append fields, so a higher version or a longer record is read as version 0.
 """
 
 import struct
@@ -41,13 +41,13 @@ from exactlog.core.record.record_format import Record, decode_records
 
 _VERSION: Final = 0
 _TIMES_AND_PRODUCER: Final = struct.Struct(">qqqh")
-"""Base and maximum timestamp, producer id and epoch, as they follow each other in the header of a batch."""
+"""The adjacent header fields base timestamp, maximum timestamp, producer id and producer epoch."""
 _KEY: Final = struct.Struct(">hh")
 _VALUE: Final = struct.Struct(">hi")
 
 
 class ControlType(IntEnum):
-    """What a control record says. Only ABORT and COMMIT occur in the partitions of topics."""
+    """The type of a control record. Only ABORT and COMMIT occur in topic partitions."""
 
     ABORT = 0
     COMMIT = 1
@@ -59,14 +59,14 @@ class ControlType(IntEnum):
 
 
 class TransactionMarker(msgspec.Struct, frozen=True, gc=False):
-    """The end of a transaction in one partition: committed or aborted, as the coordinator of that epoch decided."""
+    """A commit or abort marker, with the epoch of the coordinator that wrote it."""
 
     is_commit: bool
     coordinator_epoch: int
 
     @property
     def control_type(self) -> ControlType:
-        """The type as it stands in the key."""
+        """The type stored in the record's key."""
         return ControlType.COMMIT if self.is_commit else ControlType.ABORT
 
 
@@ -95,7 +95,7 @@ def build_marker(
     base_offset: Offset,
     leader_epoch: LeaderEpoch,
 ) -> tuple[bytearray, BatchHeader]:
-    """Return the same, with its header."""
+    """Return the batch that `build_marker_batch` builds, together with its header."""
     batch = bytearray(_template(marker.is_commit, marker.coordinator_epoch))
     size_bytes = len(batch)
     PLACE.pack_into(batch, 0, base_offset, size_bytes - LENGTH_OVERHEAD, leader_epoch)
@@ -108,7 +108,7 @@ def build_marker(
 
 @lru_cache(maxsize=64)
 def _template(is_commit: bool, coordinator_epoch: int) -> bytes:  # noqa: FBT001  a key of the cache
-    """All markers of one outcome and coordinator are alike up to their producer, place and time."""
+    """Build a marker batch in which only the producer, offset, leader epoch, time and CRC remain to be set."""
     marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
     key = _KEY.pack(_VERSION, marker.control_type)
     value = _VALUE.pack(_VERSION, coordinator_epoch)
@@ -117,13 +117,13 @@ def _template(is_commit: bool, coordinator_epoch: int) -> bytes:  # noqa: FBT001
 
 
 def decode_control_type(key: bytes | None) -> ControlType | None:
-    """Return what the record of a control batch says by its key; None for a type we do not know, to be ignored.
+    """Decode the type from a control record's key. Return None for an unknown type, which callers should ignore.
 
     Raises:
-        DecodeError: no key, fewer than four bytes, or a negative version.
+        DecodeError: the key is null, is shorter than four bytes, or has a negative version.
     """
     if key is None or len(key) < _KEY.size:
-        raise DecodeError(f"the key of a control record takes {_KEY.size} bytes, it has {len(key or b'')}")
+        raise DecodeError(f"the key of a control record needs {_KEY.size} bytes, but has {len(key or b'')}")
     version, type_id = _KEY.unpack_from(key)
     if version < _VERSION:
         raise DecodeError(f"the key of a control record has version {version}")
@@ -131,16 +131,16 @@ def decode_control_type(key: bytes | None) -> ControlType | None:
 
 
 def decode_marker(record: Record) -> TransactionMarker | None:
-    """Return the transaction marker that a record of a control batch is; None if it says something else.
+    """Decode a control record as a transaction marker. Return None if it has another type.
 
     Raises:
-        DecodeError: the key is malformed, or that of a marker whose value is missing, cut short or of negative version.
+        DecodeError: the key is malformed, or the marker's value is null, truncated or has a negative version.
     """
     control_type = decode_control_type(record.key)
     if control_type not in {ControlType.ABORT, ControlType.COMMIT}:
         return None
     if record.value is None or len(record.value) < _VALUE.size:
-        raise DecodeError(f"a transaction marker takes {_VALUE.size} bytes, it has {len(record.value or b'')}")
+        raise DecodeError(f"a transaction marker needs {_VALUE.size} bytes, but has {len(record.value or b'')}")
     version, coordinator_epoch = _VALUE.unpack_from(record.value)
     if version < _VERSION:
         raise DecodeError(f"a transaction marker has version {version}")
@@ -148,7 +148,7 @@ def decode_marker(record: Record) -> TransactionMarker | None:
 
 
 def decode_marker_batch(batch: Buffer) -> TransactionMarker | None:
-    """Return the transaction marker that a whole control batch is; None if it says something else.
+    """Decode a complete control batch as a transaction marker. Return None if it has another type.
 
     Raises:
         DecodeError: its record is malformed.

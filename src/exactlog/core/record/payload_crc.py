@@ -1,22 +1,22 @@
-"""The checksum of what a client asks to be appended: by it a retry is told from another payload under the same id.
+"""The checksum of an append's payload. It distinguishes a retry from a different payload with the same txn id.
 
-CRC-32C, as eight lower-case hex digits, over all records, each encoded as
+The checksum is a CRC-32C, written as eight lower-case hex digits, over all records in this big-endian encoding:
 
     type      field
     int32     key_length         -1: null
     bytes     key
     int32     value_length       -1: null
     bytes     value
-    int64     timestamp_ms       -1 where none was given
+    int64     timestamp_ms       -1 if none was given
     int32     header_count
-              then for each header:
+                                 then for each header:
     int32     name_length
     bytes     name               UTF-8
     int32     value_length       -1: null
     bytes     value
 
-with all integers big-endian. It is taken of what the client gave: before a record without a timestamp gets the time of
-the moment, before offsets, before compression. So a retry has the same checksum, whenever and however it is sent.
+It covers the records as the application supplied them, before default timestamps, offsets and compression are applied.
+A retry therefore has the same checksum, regardless of when and how it is sent.
 """
 
 import struct
@@ -33,7 +33,7 @@ _NULL: Final = _LENGTH.pack(-1)
 
 
 def payload_crc(records: Iterable[NewRecord]) -> str:
-    """The checksum of these records in this order, as `payload_crc` of a delta commit has it."""
+    """Compute the checksum in the form that a delta commit stores as `payload_crc`."""
     crc = 0
     for record in records:
         crc = crc32c(b"".join(_encode(record)), crc)

@@ -2,7 +2,7 @@
 
     type      field
     varint    length             of the rest of the record, in bytes
-    int8      attributes         none defined: written 0, not looked at
+    int8      attributes         none defined: written as 0, ignored on read
     varlong   timestamp_delta    timestamp - base_timestamp of the batch
     varint    offset_delta       offset - base_offset of the batch
     varint    key_length         -1: null
@@ -16,7 +16,7 @@
     varint    header_value_length  -1: null
     bytes     header_value
 
-As Kafka's readers do, any negative length is read as null, and bytes of a header's name that are not UTF-8 as U+FFFD.
+As in Kafka, any negative length is read as null, and invalid UTF-8 in a header name is read as U+FFFD.
 """
 
 from collections.abc import Iterator, Sequence
@@ -38,7 +38,7 @@ _NO_ATTRIBUTES = b"\x00"
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
-    """A record as read: its place in the log, its time in milliseconds since 1970, and what the producer sent."""
+    """A decoded record. ``timestamp_ms`` is in milliseconds since 1970."""
 
     offset: Offset
     timestamp_ms: TimestampMs
@@ -76,27 +76,27 @@ def _encode_headers(headers: Headers) -> bytes:
 
 
 def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | None = None) -> Iterator[Record]:
-    """Yield the records of the batch at ``position``, decompressing them first where need be.
+    """Yield the records of the batch at ``position``, decompressing them if necessary.
 
-    Nothing happens before the first record is asked for. The CRC is not checked.
+    Decoding starts when the first record is requested. The CRC is not checked.
 
     Args:
-        buffer: holds the whole batch.
-        position: where the batch starts.
-        header: the batch's header where it is known already.
+        buffer: a buffer that contains the whole batch.
+        position: the start of the batch.
+        header: the batch's header, if the caller has already decoded it.
 
     Raises:
-        DecodeError: malformed, cut short, longer or shorter than the header says, or too large when decompressed
-            (`RECORDS_DECOMPRESSED_BYTES_MAX`).
+        DecodeError: the batch is malformed or truncated, does not match its record count, or decompresses to more
+            than `RECORDS_DECOMPRESSED_BYTES_MAX`.
     """
     header = header or decode_header(buffer, position)
     end = position + header.size_bytes
     if end > len(buffer):
-        raise DecodeError(f"the batch takes {header.size_bytes} bytes, {len(buffer) - position} are left")
+        raise DecodeError(f"the batch needs {header.size_bytes} bytes, but {len(buffer) - position} remain")
     if header.record_count < 0:
-        raise DecodeError(f"the batch claims {header.record_count} records")
+        raise DecodeError(f"the batch declares {header.record_count} records")
     stored = memoryview(buffer)[position + BATCH_OVERHEAD : end]
-    # A batch that the cleaner has emptied has nothing to decompress.
+    # A batch that compaction has emptied has nothing to decompress.
     content = decompress(header.compression, stored) if stored else b""
     append_time_ms = header.max_timestamp if header.is_log_append_time else None
     at = 0
@@ -124,7 +124,7 @@ def _decode_record(
     if header_count:
         headers, at = _decode_headers(content, at, count=header_count)
     if at != end or at > len(content):
-        raise DecodeError(f"a record of offset delta {offset_delta} does not end where its length says")
+        raise DecodeError(f"the record with offset delta {offset_delta} does not match its declared length")
     timestamp_ms = TimestampMs(batch.base_timestamp + timestamp_delta) if append_time_ms is None else append_time_ms
     return Record(Offset(batch.base_offset + offset_delta), timestamp_ms, key, value, headers), at
 
@@ -138,9 +138,9 @@ def _decode_nullable(content: bytes, at: int) -> tuple[bytes | None, int]:
 
 
 def _decode_headers(content: bytes, at: int, *, count: int) -> tuple[tuple[tuple[str, bytes | None], ...], int]:
-    # A header takes two bytes at least: a count that lies is found before anything is made of it.
+    # A header needs at least two bytes, so an impossible count is detected before anything is allocated.
     if not 0 <= 2 * count <= len(content) - at:
-        raise DecodeError(f"a record claims {count} headers, {len(content) - at} bytes are left")
+        raise DecodeError(f"a record declares {count} headers, but only {len(content) - at} bytes remain")
     headers: list[tuple[str, bytes | None]] = []
     for _ in range(count):
         name, at = _decode_nullable(content, at)

@@ -1,1 +1,1 @@
-"""One module per Kafka API: the shape of its request and its response."""
+"""The request and response schemas, with one module per Kafka API. Names follow Kafka's message definitions."""

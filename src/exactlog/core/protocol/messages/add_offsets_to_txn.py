@@ -1,6 +1,8 @@
-"""AddOffsetsToTxn (key 25), versions 0 to 4; flexible from 3.
+"""AddOffsetsToTxn (key 25): adds a consumer group's offsets to a transaction.
 
-2 PRODUCER_FENCED (KIP-588). 3 flexible. 4 TRANSACTION_ABORTABLE (KIP-890). Version 1 changed throttling only.
+- v1: changes throttling only.
+- v2: PRODUCER_FENCED (KIP-588).
+- v4: TRANSACTION_ABORTABLE (KIP-890).
 """
 
 from exactlog.core.codec.message_schema import Message
@@ -8,8 +10,6 @@ from exactlog.core.codec.wire_types import Int16, Int32, Int64, String
 
 
 class AddOffsetsToTxnRequest(Message):
-    """A group whose offsets the transaction is about to commit."""
-
     api_key = 25
     versions = "0-4"
     flexible = "3+"
@@ -21,8 +21,6 @@ class AddOffsetsToTxnRequest(Message):
 
 
 class AddOffsetsToTxnResponse(Message):
-    """Whether it may."""
-
     api_key = 25
     versions = "0-4"
     flexible = "3+"

@@ -1,7 +1,9 @@
-"""AddPartitionsToTxn (key 24), versions 0 to 5; flexible from 3.
+"""AddPartitionsToTxn (key 24): adds partitions to a transaction. Clients use versions 0 to 3.
 
-2 PRODUCER_FENCED (KIP-588). 3 flexible. 4 many transactions at once and verification: from broker to broker only
-(KIP-890). 5 TRANSACTION_ABORTABLE (KIP-890). Version 1 changed throttling only. Clients use 0 to 3.
+- v1: changes throttling only.
+- v2: PRODUCER_FENCED (KIP-588).
+- v4: batching and verification, between brokers only (KIP-890).
+- v5: TRANSACTION_ABORTABLE (KIP-890).
 """
 
 from typing import Annotated
@@ -11,14 +13,12 @@ from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, Str
 
 
 class AddPartitionsToTxnTopic(Structure):
-    """Partitions of one topic."""
-
     name: String = ""
     partitions: tuple[Int32, ...] = ()
 
 
 class AddPartitionsToTxnTransaction(Structure):
-    """The partitions of one transaction; `verify_only` asks whether they are in it already."""
+    """With `verify_only`, the broker only checks that the partitions are already in the transaction."""
 
     transactional_id: String = ""
     producer_id: Int64 = 0
@@ -28,8 +28,6 @@ class AddPartitionsToTxnTransaction(Structure):
 
 
 class AddPartitionsToTxnRequest(Message):
-    """Partitions transactions are about to write to: `v3_and_below_...`, or from version 4 `transactions`."""
-
     api_key = 24
     versions = "0-5"
     flexible = "3+"
@@ -42,29 +40,21 @@ class AddPartitionsToTxnRequest(Message):
 
 
 class AddPartitionsToTxnPartitionResult(Structure):
-    """What became of one partition."""
-
     partition_index: Int32 = 0
     partition_error_code: Int16 = 0
 
 
 class AddPartitionsToTxnTopicResult(Structure):
-    """What became of those of one topic."""
-
     name: String = ""
     results_by_partition: tuple[AddPartitionsToTxnPartitionResult, ...] = ()
 
 
 class AddPartitionsToTxnResult(Structure):
-    """What became of those of one transaction."""
-
     transactional_id: String = ""
     topic_results: tuple[AddPartitionsToTxnTopicResult, ...] = ()
 
 
 class AddPartitionsToTxnResponse(Message):
-    """What became of them: `results_by_topic_v3_and_below`, or from version 4 `results_by_transaction`."""
-
     api_key = 24
     versions = "0-5"
     flexible = "3+"

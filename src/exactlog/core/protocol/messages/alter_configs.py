@@ -1,6 +1,6 @@
-"""AlterConfigs (key 33), versions 0 to 2; flexible from 2.
+"""AlterConfigs (key 33): replaces a resource's configuration. Omitted keys revert to their defaults.
 
-2 flexible. Version 1 changed throttling only. Settings that are not named fall back to their defaults.
+Version 1 changes throttling only.
 """
 
 from exactlog.core.codec.message_schema import Message, Structure
@@ -8,14 +8,12 @@ from exactlog.core.codec.wire_types import Bool, Int8, Int16, Int32, String
 
 
 class AlterableConfig(Structure):
-    """One setting."""
-
     name: String = ""
     value: String | None = ""
 
 
 class AlterConfigsResource(Structure):
-    """The settings of one resource: 2 topic, 4 broker."""
+    """`resource_type` is 2 for a topic and 4 for a broker."""
 
     resource_type: Int8 = 0
     resource_name: String = ""
@@ -23,8 +21,6 @@ class AlterConfigsResource(Structure):
 
 
 class AlterConfigsRequest(Message):
-    """The settings resources shall have."""
-
     api_key = 33
     versions = "0-2"
     flexible = "2+"
@@ -34,8 +30,6 @@ class AlterConfigsRequest(Message):
 
 
 class AlterConfigsResourceResponse(Structure):
-    """What became of one resource."""
-
     error_code: Int16 = 0
     error_message: String | None = ""
     resource_type: Int8 = 0
@@ -43,8 +37,6 @@ class AlterConfigsResourceResponse(Structure):
 
 
 class AlterConfigsResponse(Message):
-    """What became of the resources."""
-
     api_key = 33
     versions = "0-2"
     flexible = "2+"

@@ -1,11 +1,12 @@
-"""ApiVersions (key 18), versions 0 to 5; flexible from 3.
+"""ApiVersions (key 18): lists the API versions and features that the broker supports.
 
-1 throttle time. 3 flexible; name and version of the client (KIP-511); features (KIP-584). 4 features whose lowest
-version is 0 (KAFKA-17011). 5 the cluster and the node the client means to talk to (KIP-1242). Version 2 changed
-throttling only.
+- v2: changes throttling only.
+- v3: client name and version (KIP-511), and features (KIP-584).
+- v4: features whose minimum version is 0 (KAFKA-17011).
+- v5: the cluster and node that the client expects (KIP-1242).
 
-The header of the answer is always version 0 and a version the broker does not know is answered in version 0, so that
-any client can read it (KIP-511).
+The response header is always version 0, and a request of an unknown version gets a version 0 response, so that any
+client can read it (KIP-511).
 """
 
 from typing import Annotated
@@ -15,8 +16,6 @@ from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, Str
 
 
 class ApiVersionsRequest(Message):
-    """Who the client is."""
-
     api_key = 18
     versions = "0-5"
     flexible = "3+"
@@ -28,15 +27,13 @@ class ApiVersionsRequest(Message):
 
 
 class ApiVersion(Structure):
-    """The versions of one API."""
-
     api_key: Int16 = 0
     min_version: Int16 = 0
     max_version: Int16 = 0
 
 
 class SupportedFeatureKey(Structure):
-    """The levels of a feature that the broker can work at."""
+    """The levels of a feature that the broker supports."""
 
     name: String = ""
     min_version: Int16 = 0
@@ -44,7 +41,7 @@ class SupportedFeatureKey(Structure):
 
 
 class FinalizedFeatureKey(Structure):
-    """The level of a feature that the cluster works at."""
+    """The level of a feature that is active in the cluster."""
 
     name: String = ""
     max_version_level: Int16 = 0
@@ -52,8 +49,6 @@ class FinalizedFeatureKey(Structure):
 
 
 class ApiVersionsResponse(Message):
-    """What the broker serves."""
-
     api_key = 18
     versions = "0-5"
     flexible = "3+"

@@ -1,6 +1,7 @@
-"""CreatePartitions (key 37), versions 0 to 3; flexible from 2.
+"""CreatePartitions (key 37): increases the partition count of topics.
 
-2 flexible. 3 THROTTLING_QUOTA_EXCEEDED (KIP-599). Version 1 changed throttling only.
+- v1: changes throttling only.
+- v3: THROTTLING_QUOTA_EXCEEDED (KIP-599).
 """
 
 from exactlog.core.codec.message_schema import Message, Structure
@@ -8,13 +9,11 @@ from exactlog.core.codec.wire_types import Bool, Int16, Int32, String
 
 
 class CreatePartitionsAssignment(Structure):
-    """Which brokers hold a new partition."""
-
     broker_ids: tuple[Int32, ...] = ()
 
 
 class CreatePartitionsTopic(Structure):
-    """How many partitions one topic shall have in all."""
+    """`count` is the new total number of partitions."""
 
     name: String = ""
     count: Int32 = 0
@@ -22,8 +21,6 @@ class CreatePartitionsTopic(Structure):
 
 
 class CreatePartitionsRequest(Message):
-    """Topics that shall have more partitions."""
-
     api_key = 37
     versions = "0-3"
     flexible = "2+"
@@ -34,16 +31,12 @@ class CreatePartitionsRequest(Message):
 
 
 class CreatePartitionsTopicResult(Structure):
-    """What became of one topic."""
-
     name: String = ""
     error_code: Int16 = 0
     error_message: String | None = None
 
 
 class CreatePartitionsResponse(Message):
-    """What became of the topics."""
-
     api_key = 37
     versions = "0-3"
     flexible = "2+"

@@ -1,8 +1,11 @@
-"""CreateTopics (key 19), versions 0 to 7; flexible from 5.
+"""CreateTopics (key 19).
 
-1 validation without creation, error message. 2 throttle time. 4 defaults for partitions and replicas (-1, KIP-464). 5
-flexible; the settings of the new topic (KIP-525). 7 topic ids (KIP-516). Version 3 changed throttling only, 6
-THROTTLING_QUOTA_EXCEEDED (KIP-599).
+- v1: `validate_only` and error messages.
+- v3: changes throttling only.
+- v4: -1 selects the default partition count or replication factor (KIP-464).
+- v5: returns the new topic's configuration (KIP-525).
+- v6: THROTTLING_QUOTA_EXCEEDED (KIP-599).
+- v7: topic ids (KIP-516).
 """
 
 from typing import Annotated
@@ -13,22 +16,16 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class CreatableReplicaAssignment(Structure):
-    """Which brokers hold one partition."""
-
     partition_index: Int32 = 0
     broker_ids: tuple[Int32, ...] = ()
 
 
 class CreatableTopicConfig(Structure):
-    """One setting of a topic."""
-
     name: String = ""
     value: String | None = ""
 
 
 class CreatableTopic(Structure):
-    """One topic to create; -1 partitions or replicas is the broker's default."""
-
     name: String = ""
     num_partitions: Int32 = 0
     replication_factor: Int16 = 0
@@ -37,8 +34,6 @@ class CreatableTopic(Structure):
 
 
 class CreateTopicsRequest(Message):
-    """The topics to create."""
-
     api_key = 19
     versions = "0-7"
     flexible = "5+"
@@ -49,8 +44,6 @@ class CreateTopicsRequest(Message):
 
 
 class CreatableTopicConfigs(Structure):
-    """One setting of a new topic."""
-
     name: String = ""
     value: String | None = ""
     read_only: Bool = False
@@ -59,7 +52,7 @@ class CreatableTopicConfigs(Structure):
 
 
 class CreatableTopicResult(Structure):
-    """What became of one topic; `topic_config_error_code` tells why its settings are not shown."""
+    """`topic_config_error_code` explains why the configuration is omitted."""
 
     name: String = ""
     topic_id: Annotated[Uuid, Field("7+", ignorable=True)] = ZERO_UUID
@@ -72,8 +65,6 @@ class CreatableTopicResult(Structure):
 
 
 class CreateTopicsResponse(Message):
-    """What became of the topics."""
-
     api_key = 19
     versions = "0-7"
     flexible = "5+"

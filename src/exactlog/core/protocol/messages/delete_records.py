@@ -1,29 +1,22 @@
-"""DeleteRecords (key 21), versions 0 to 2; flexible from 2.
-
-2 flexible. Version 1 changed throttling only.
-"""
+"""DeleteRecords (key 21): advances the log start offset. Version 1 changes throttling only."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Int16, Int32, Int64, String
 
 
 class DeleteRecordsPartition(Structure):
-    """From where that of one partition shall; -1 is its high watermark."""
+    """`offset` is the new log start offset, or -1 for the high watermark."""
 
     partition_index: Int32 = 0
     offset: Int64 = 0
 
 
 class DeleteRecordsTopic(Structure):
-    """From where those of one topic shall."""
-
     name: String = ""
     partitions: tuple[DeleteRecordsPartition, ...] = ()
 
 
 class DeleteRecordsRequest(Message):
-    """From where logs shall begin."""
-
     api_key = 21
     versions = "0-2"
     flexible = "2+"
@@ -33,7 +26,7 @@ class DeleteRecordsRequest(Message):
 
 
 class DeleteRecordsPartitionResult(Structure):
-    """From where that of one partition does."""
+    """`low_watermark` is the resulting log start offset."""
 
     partition_index: Int32 = 0
     low_watermark: Int64 = 0
@@ -41,15 +34,11 @@ class DeleteRecordsPartitionResult(Structure):
 
 
 class DeleteRecordsTopicResult(Structure):
-    """From where those of one topic do."""
-
     name: String = ""
     partitions: tuple[DeleteRecordsPartitionResult, ...] = ()
 
 
 class DeleteRecordsResponse(Message):
-    """From where the logs begin now."""
-
     api_key = 21
     versions = "0-2"
     flexible = "2+"

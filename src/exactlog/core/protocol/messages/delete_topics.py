@@ -1,7 +1,8 @@
-"""DeleteTopics (key 20), versions 0 to 6; flexible from 4.
+"""DeleteTopics (key 20).
 
-1 throttle time. 4 flexible. 5 error message; THROTTLING_QUOTA_EXCEEDED (KIP-599). 6 topics by name or id (KIP-516).
-Versions 2 and 3 changed errors and throttling only.
+- v2, v3: change errors and throttling only.
+- v5: error messages, and THROTTLING_QUOTA_EXCEEDED (KIP-599).
+- v6: topics are identified by name or id (KIP-516).
 """
 
 from typing import Annotated
@@ -12,15 +13,11 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class DeleteTopicState(Structure):
-    """A topic to delete, by name or id."""
-
     name: String | None = None
     topic_id: Uuid = ZERO_UUID
 
 
 class DeleteTopicsRequest(Message):
-    """The topics to delete: `topic_names`, or from version 6 `topics`."""
-
     api_key = 20
     versions = "0-6"
     flexible = "4+"
@@ -31,8 +28,6 @@ class DeleteTopicsRequest(Message):
 
 
 class DeletableTopicResult(Structure):
-    """What became of one topic."""
-
     name: Annotated[String | None, Field(nullable="6+")] = ""
     topic_id: Annotated[Uuid, Field("6+", ignorable=True)] = ZERO_UUID
     error_code: Int16 = 0
@@ -40,8 +35,6 @@ class DeletableTopicResult(Structure):
 
 
 class DeleteTopicsResponse(Message):
-    """What became of the topics."""
-
     api_key = 20
     versions = "0-6"
     flexible = "4+"

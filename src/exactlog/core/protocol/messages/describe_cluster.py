@@ -1,6 +1,7 @@
-"""DescribeCluster (key 60), versions 0 to 2; flexible from 0.
+"""DescribeCluster (key 60).
 
-1 brokers or controllers (KIP-919). 2 fenced brokers (KIP-1073).
+- v1: describes brokers or controllers (KIP-919).
+- v2: fenced brokers (KIP-1073).
 """
 
 from typing import Annotated
@@ -10,7 +11,7 @@ from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, Stri
 
 
 class DescribeClusterRequest(Message):
-    """Asks for the cluster; `endpoint_type` is 1 for brokers, 2 for controllers."""
+    """`endpoint_type` is 1 for brokers and 2 for controllers."""
 
     api_key = 60
     versions = "0-2"
@@ -22,8 +23,6 @@ class DescribeClusterRequest(Message):
 
 
 class DescribeClusterBroker(Structure):
-    """One node."""
-
     broker_id: Int32 = 0
     host: String = ""
     port: Int32 = 0
@@ -32,8 +31,6 @@ class DescribeClusterBroker(Structure):
 
 
 class DescribeClusterResponse(Message):
-    """The cluster and its nodes."""
-
     api_key = 60
     versions = "0-2"
     flexible = "0+"

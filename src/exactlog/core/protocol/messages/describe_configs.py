@@ -1,7 +1,8 @@
-"""DescribeConfigs (key 32), versions 0 to 4; flexible from 4.
+"""DescribeConfigs (key 32).
 
-1 sources and synonyms of settings (KIP-226). 3 types and documentation (KIP-569). 4 flexible. Version 2 changed
-throttling only.
+- v1: sources and synonyms (KIP-226).
+- v2: changes throttling only.
+- v3: types and documentation (KIP-569).
 """
 
 from typing import Annotated
@@ -11,7 +12,7 @@ from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, Stri
 
 
 class DescribeConfigsResource(Structure):
-    """A resource asked about: 2 topic, 4 broker; null as keys is all of them."""
+    """`resource_type` is 2 for a topic and 4 for a broker. Null `configuration_keys` selects all keys."""
 
     resource_type: Int8 = 0
     resource_name: String = ""
@@ -19,8 +20,6 @@ class DescribeConfigsResource(Structure):
 
 
 class DescribeConfigsRequest(Message):
-    """The resources asked about."""
-
     api_key = 32
     versions = "0-4"
     flexible = "4+"
@@ -31,7 +30,7 @@ class DescribeConfigsRequest(Message):
 
 
 class DescribeConfigsSynonym(Structure):
-    """Where else the setting is set, the strongest first."""
+    """One source of a value. Synonyms are listed in order of precedence."""
 
     name: String = ""
     value: String | None = ""
@@ -39,8 +38,6 @@ class DescribeConfigsSynonym(Structure):
 
 
 class DescribeConfigsResourceResult(Structure):
-    """One setting."""
-
     name: String = ""
     value: String | None = ""
     read_only: Bool = False
@@ -53,8 +50,6 @@ class DescribeConfigsResourceResult(Structure):
 
 
 class DescribeConfigsResult(Structure):
-    """The settings of one resource."""
-
     error_code: Int16 = 0
     error_message: String | None = ""
     resource_type: Int8 = 0
@@ -63,8 +58,6 @@ class DescribeConfigsResult(Structure):
 
 
 class DescribeConfigsResponse(Message):
-    """The settings."""
-
     api_key = 32
     versions = "0-4"
     flexible = "4+"

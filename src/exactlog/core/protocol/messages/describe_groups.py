@@ -1,7 +1,9 @@
-"""DescribeGroups (key 15), versions 0 to 6; flexible from 5.
+"""DescribeGroups (key 15).
 
-1 throttle time. 3 authorized operations (KIP-430). 4 group instance id (KIP-345). 5 flexible. 6 GROUP_ID_NOT_FOUND and
-an error message (KIP-1043). Version 2 changed throttling only.
+- v2: changes throttling only.
+- v3: authorized operations (KIP-430).
+- v4: group instance id (KIP-345).
+- v6: GROUP_ID_NOT_FOUND and error messages (KIP-1043).
 """
 
 from typing import Annotated
@@ -11,8 +13,6 @@ from exactlog.core.codec.wire_types import Bool, Bytes, Field, Int16, Int32, Str
 
 
 class DescribeGroupsRequest(Message):
-    """The groups asked about."""
-
     api_key = 15
     versions = "0-6"
     flexible = "5+"
@@ -22,8 +22,6 @@ class DescribeGroupsRequest(Message):
 
 
 class DescribedGroupMember(Structure):
-    """One member."""
-
     member_id: String = ""
     group_instance_id: Annotated[String | None, Field("4+", ignorable=True)] = None
     client_id: String = ""
@@ -33,8 +31,6 @@ class DescribedGroupMember(Structure):
 
 
 class DescribedGroup(Structure):
-    """One group."""
-
     error_code: Int16 = 0
     error_message: Annotated[String | None, Field("6+")] = None
     group_id: String = ""
@@ -46,8 +42,6 @@ class DescribedGroup(Structure):
 
 
 class DescribeGroupsResponse(Message):
-    """The groups."""
-
     api_key = 15
     versions = "0-6"
     flexible = "5+"

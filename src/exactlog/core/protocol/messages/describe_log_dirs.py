@@ -1,7 +1,9 @@
-"""DescribeLogDirs (key 35), versions 0 to 5; flexible from 2.
+"""DescribeLogDirs (key 35).
 
-2 flexible. 3 an error for the whole answer. 4 bytes of the disk (KIP-827). 5 directories that take no new partitions
-(KIP-1066). Version 1 changed throttling only.
+- v1: changes throttling only.
+- v3: a top-level error code.
+- v4: total and usable disk space (KIP-827).
+- v5: cordoned directories, which accept no new partitions (KIP-1066).
 """
 
 from typing import Annotated
@@ -11,14 +13,12 @@ from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, Str
 
 
 class DescribableLogDirTopic(Structure):
-    """Partitions of one topic."""
-
     topic: String = ""
     partitions: tuple[Int32, ...] = ()
 
 
 class DescribeLogDirsRequest(Message):
-    """The partitions asked about; null is all of them."""
+    """Null `topics` selects all partitions."""
 
     api_key = 35
     versions = "0-5"
@@ -28,8 +28,6 @@ class DescribeLogDirsRequest(Message):
 
 
 class DescribeLogDirsPartition(Structure):
-    """One partition in it."""
-
     partition_index: Int32 = 0
     partition_size: Int64 = 0
     offset_lag: Int64 = 0
@@ -37,15 +35,11 @@ class DescribeLogDirsPartition(Structure):
 
 
 class DescribeLogDirsTopic(Structure):
-    """One topic in it."""
-
     name: String = ""
     partitions: tuple[DescribeLogDirsPartition, ...] = ()
 
 
 class DescribeLogDirsResult(Structure):
-    """One directory."""
-
     error_code: Int16 = 0
     log_dir: String = ""
     topics: tuple[DescribeLogDirsTopic, ...] = ()
@@ -55,8 +49,6 @@ class DescribeLogDirsResult(Structure):
 
 
 class DescribeLogDirsResponse(Message):
-    """The directories."""
-
     api_key = 35
     versions = "0-5"
     flexible = "2+"

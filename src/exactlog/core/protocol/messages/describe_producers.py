@@ -1,19 +1,15 @@
-"""DescribeProducers (key 61), version 0; flexible (KIP-664)."""
+"""DescribeProducers (key 61): lists the active producers of partitions (KIP-664)."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Int16, Int32, Int64, String
 
 
 class DescribeProducersTopic(Structure):
-    """Partitions of one topic."""
-
     name: String = ""
     partition_indexes: tuple[Int32, ...] = ()
 
 
 class DescribeProducersRequest(Message):
-    """The partitions asked about."""
-
     api_key = 61
     versions = "0"
     flexible = "0+"
@@ -22,7 +18,7 @@ class DescribeProducersRequest(Message):
 
 
 class ActiveProducer(Structure):
-    """One producer; -1 as start of its transaction is none open."""
+    """`current_txn_start_offset` is -1 if the producer has no open transaction."""
 
     producer_id: Int64 = 0
     producer_epoch: Int32 = 0
@@ -33,8 +29,6 @@ class ActiveProducer(Structure):
 
 
 class DescribeProducersPartitionResponse(Structure):
-    """Who produces to one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
     error_message: String | None = None
@@ -42,15 +36,11 @@ class DescribeProducersPartitionResponse(Structure):
 
 
 class DescribeProducersTopicResponse(Structure):
-    """Who produces to one topic."""
-
     name: String = ""
     partitions: tuple[DescribeProducersPartitionResponse, ...] = ()
 
 
 class DescribeProducersResponse(Message):
-    """Who produces to the partitions."""
-
     api_key = 61
     versions = "0"
     flexible = "0+"

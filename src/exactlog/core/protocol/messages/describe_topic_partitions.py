@@ -1,4 +1,4 @@
-"""DescribeTopicPartitions (key 75), version 0; flexible (KIP-966)."""
+"""DescribeTopicPartitions (key 75): returns topic metadata in pages (KIP-966)."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Int16, Int32, String, Uuid
@@ -6,21 +6,17 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class DescribeTopicPartitionsTopic(Structure):
-    """A topic asked about."""
-
     name: String = ""
 
 
 class Cursor(Structure):
-    """The partition an answer goes on with."""
+    """The first partition of the next page."""
 
     topic_name: String = ""
     partition_index: Int32 = 0
 
 
 class DescribeTopicPartitionsRequest(Message):
-    """The topics asked about, and from where to go on."""
-
     api_key = 75
     versions = "0"
     flexible = "0+"
@@ -31,8 +27,6 @@ class DescribeTopicPartitionsRequest(Message):
 
 
 class DescribeTopicPartitionsResponsePartition(Structure):
-    """One partition."""
-
     error_code: Int16 = 0
     partition_index: Int32 = 0
     leader_id: Int32 = 0
@@ -45,8 +39,6 @@ class DescribeTopicPartitionsResponsePartition(Structure):
 
 
 class DescribeTopicPartitionsResponseTopic(Structure):
-    """One topic."""
-
     error_code: Int16 = 0
     name: String | None = ""
     topic_id: Uuid = ZERO_UUID
@@ -56,7 +48,7 @@ class DescribeTopicPartitionsResponseTopic(Structure):
 
 
 class DescribeTopicPartitionsResponse(Message):
-    """The topics, in the order of their names; a cursor where there is more."""
+    """Topics are sorted by name. `next_cursor` is set if more pages follow."""
 
     api_key = 75
     versions = "0"

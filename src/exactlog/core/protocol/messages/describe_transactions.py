@@ -1,12 +1,10 @@
-"""DescribeTransactions (key 65), version 0; flexible (KIP-664)."""
+"""DescribeTransactions (key 65, KIP-664)."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Int16, Int32, Int64, String
 
 
 class DescribeTransactionsRequest(Message):
-    """The transactions asked about."""
-
     api_key = 65
     versions = "0"
     flexible = "0+"
@@ -15,14 +13,12 @@ class DescribeTransactionsRequest(Message):
 
 
 class TransactionTopic(Structure):
-    """Partitions of one topic that it has written to."""
-
     topic: String = ""
     partitions: tuple[Int32, ...] = ()
 
 
 class DescribedTransaction(Structure):
-    """One transaction, its state by name; -1 as start is none."""
+    """`transaction_state` is the state's name. The start time is -1 if no transaction has started."""
 
     error_code: Int16 = 0
     transactional_id: String = ""
@@ -35,8 +31,6 @@ class DescribedTransaction(Structure):
 
 
 class DescribeTransactionsResponse(Message):
-    """The transactions."""
-
     api_key = 65
     versions = "0"
     flexible = "0+"

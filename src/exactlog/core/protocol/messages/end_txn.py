@@ -1,7 +1,9 @@
-"""EndTxn (key 26), versions 0 to 5; flexible from 3.
+"""EndTxn (key 26): commits or aborts a transaction.
 
-2 PRODUCER_FENCED (KIP-588). 3 flexible. 4 TRANSACTION_ABORTABLE (KIP-890). 5 the producer id and epoch of the next
-transaction (KIP-890, second part). Version 1 changed throttling only.
+- v1: changes throttling only.
+- v2: PRODUCER_FENCED (KIP-588).
+- v4: TRANSACTION_ABORTABLE (KIP-890).
+- v5: returns the producer id and epoch for the next transaction (KIP-890, part 2).
 """
 
 from typing import Annotated
@@ -11,8 +13,6 @@ from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, Str
 
 
 class EndTxnRequest(Message):
-    """Commits or aborts the transaction."""
-
     api_key = 26
     versions = "0-5"
     flexible = "3+"
@@ -24,8 +24,6 @@ class EndTxnRequest(Message):
 
 
 class EndTxnResponse(Message):
-    """Whether the outcome is decided."""
-
     api_key = 26
     versions = "0-5"
     flexible = "3+"

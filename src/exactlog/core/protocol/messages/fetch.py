@@ -1,10 +1,17 @@
-"""Fetch (key 1), versions 4 to 18; flexible from 12.
+"""Fetch (key 1).
 
-4 isolation level, last stable offset and aborted transactions (KIP-98). 5 log start offset. 7 fetch sessions
-(KIP-227). 9 leader epoch of the reader (KIP-320). 10 zstd (KIP-110). 11 rack and preferred read replica (KIP-392). 12
-flexible; diverging epoch (KIP-595). 13 topic ids in place of names (KIP-516). 15 the replica's state in a tagged field
-(KIP-903). 16 addresses of new leaders (KIP-951). 17 directory id (KIP-853). 18 the replica's high watermark
-(KIP-1166). Versions 6, 8 and 14 changed errors and throttling only.
+- v4: isolation level, last stable offset and aborted transactions (KIP-98).
+- v6, v8, v14: change errors and throttling only.
+- v7: fetch sessions (KIP-227).
+- v9: the client's leader epoch (KIP-320).
+- v10: zstd (KIP-110).
+- v11: rack and preferred read replica (KIP-392).
+- v12: diverging epoch (KIP-595).
+- v13: topic ids replace names (KIP-516).
+- v15: the replica's state moves to a tagged field (KIP-903).
+- v16: endpoints of new leaders (KIP-951).
+- v17: directory id (KIP-853).
+- v18: the replica's high watermark (KIP-1166).
 """
 
 from typing import Annotated
@@ -15,15 +22,13 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class ReplicaState(Structure):
-    """Which replica reads, where a replica does."""
+    """Identifies the follower, if the request comes from one."""
 
     replica_id: Int32 = -1
     replica_epoch: Int64 = -1
 
 
 class FetchPartition(Structure):
-    """From where to read one partition."""
-
     partition: Int32 = 0
     current_leader_epoch: Annotated[Int32, Field("9+", ignorable=True)] = -1
     fetch_offset: Int64 = 0
@@ -35,15 +40,13 @@ class FetchPartition(Structure):
 
 
 class FetchTopic(Structure):
-    """What to read of one topic."""
-
     topic: Annotated[String, Field("4-12", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("13+", ignorable=True)] = ZERO_UUID
     partitions: tuple[FetchPartition, ...] = ()
 
 
 class ForgottenTopic(Structure):
-    """Partitions to drop from the fetch session."""
+    """Partitions to remove from the fetch session."""
 
     topic: Annotated[String, Field("7-12", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("13+", ignorable=True)] = ZERO_UUID
@@ -51,7 +54,7 @@ class ForgottenTopic(Structure):
 
 
 class FetchRequest(Message):
-    """What to read, and how long to wait for how much of it; `replica_id` is -1 for a consumer."""
+    """`replica_id` is -1 for a consumer."""
 
     api_key = 1
     versions = "4-18"
@@ -72,36 +75,32 @@ class FetchRequest(Message):
 
 
 class EpochEndOffset(Structure):
-    """Where the reader's log parts from the leader's."""
+    """The point at which the client's log diverges from the leader's."""
 
     epoch: Int32 = -1
     end_offset: Int64 = -1
 
 
 class LeaderIdAndEpoch(Structure):
-    """Who leads a partition now."""
-
     leader_id: Int32 = -1
     leader_epoch: Int32 = -1
 
 
 class SnapshotId(Structure):
-    """The snapshot to load in place of records."""
+    """The snapshot to load instead of records."""
 
     end_offset: Int64 = -1
     epoch: Int32 = -1
 
 
 class AbortedTransaction(Structure):
-    """A producer whose records from there to its abort marker are to be left out."""
+    """The consumer must skip this producer's records from `first_offset` to its abort marker."""
 
     producer_id: Int64 = 0
     first_offset: Int64 = 0
 
 
 class PartitionData(Structure):
-    """What was read of one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
     high_watermark: Int64 = 0
@@ -116,16 +115,12 @@ class PartitionData(Structure):
 
 
 class FetchableTopicResponse(Structure):
-    """What was read of one topic."""
-
     topic: Annotated[String, Field("4-12", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("13+", ignorable=True)] = ZERO_UUID
     partitions: tuple[PartitionData, ...] = ()
 
 
 class NodeEndpoint(Structure):
-    """Where a leader named in the answer is found."""
-
     node_id: Int32 = 0
     host: String = ""
     port: Int32 = 0
@@ -133,7 +128,7 @@ class NodeEndpoint(Structure):
 
 
 class FetchResponse(Message):
-    """Records, whole batches; the first may begin before the offset asked for."""
+    """Records are returned in whole batches, so the first batch may start before the requested offset."""
 
     api_key = 1
     versions = "4-18"

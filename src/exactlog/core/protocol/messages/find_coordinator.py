@@ -1,7 +1,10 @@
-"""FindCoordinator (key 10), versions 0 to 6; flexible from 3.
+"""FindCoordinator (key 10).
 
-1 type of the key (0 group, 1 transactional id, KIP-98), error message, throttle time. 3 flexible. 4 many keys at once
-(KIP-699). 5 TRANSACTION_ABORTABLE (KIP-890). 6 type 2, share group (KIP-932). Version 2 changed throttling only.
+- v1: key type (0 for a group, 1 for a transactional id; KIP-98) and error messages.
+- v2: changes throttling only.
+- v4: several keys per request (KIP-699).
+- v5: TRANSACTION_ABORTABLE (KIP-890).
+- v6: key type 2, share group (KIP-932).
 """
 
 from typing import Annotated
@@ -11,8 +14,6 @@ from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, String
 
 
 class FindCoordinatorRequest(Message):
-    """Whose coordinator is asked for: `key`, or from version 4 `coordinator_keys`."""
-
     api_key = 10
     versions = "0-6"
     flexible = "3+"
@@ -23,8 +24,6 @@ class FindCoordinatorRequest(Message):
 
 
 class Coordinator(Structure):
-    """The coordinator of one key."""
-
     key: String = ""
     node_id: Int32 = 0
     host: String = ""
@@ -34,8 +33,6 @@ class Coordinator(Structure):
 
 
 class FindCoordinatorResponse(Message):
-    """The coordinator, or from version 4 `coordinators`."""
-
     api_key = 10
     versions = "0-6"
     flexible = "3+"

@@ -1,6 +1,7 @@
-"""Heartbeat (key 12), versions 0 to 4; flexible from 4.
+"""Heartbeat (key 12): keeps a group membership alive and signals rebalances.
 
-1 throttle time. 3 group instance id (KIP-345). 4 flexible. Version 2 changed throttling only.
+- v2: changes throttling only.
+- v3: group instance id (KIP-345).
 """
 
 from typing import Annotated
@@ -10,8 +11,6 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, String
 
 
 class HeartbeatRequest(Message):
-    """Says that a member is there."""
-
     api_key = 12
     versions = "0-4"
     flexible = "4+"
@@ -23,8 +22,6 @@ class HeartbeatRequest(Message):
 
 
 class HeartbeatResponse(Message):
-    """Whether it still is one, and whether it has to rejoin."""
-
     api_key = 12
     versions = "0-4"
     flexible = "4+"

@@ -1,14 +1,11 @@
-"""IncrementalAlterConfigs (key 44), versions 0 to 1; flexible from 1 (KIP-339).
-
-1 flexible.
-"""
+"""IncrementalAlterConfigs (key 44): changes individual configuration keys (KIP-339)."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Int8, Int16, Int32, String
 
 
 class AlterableConfig(Structure):
-    """One change: 0 set, 1 delete, 2 append, 3 subtract."""
+    """`config_operation` is 0 (set), 1 (delete), 2 (append) or 3 (subtract)."""
 
     name: String = ""
     config_operation: Int8 = 0
@@ -16,7 +13,7 @@ class AlterableConfig(Structure):
 
 
 class AlterConfigsResource(Structure):
-    """Changes to those of one resource: 2 topic, 4 broker."""
+    """`resource_type` is 2 for a topic and 4 for a broker."""
 
     resource_type: Int8 = 0
     resource_name: String = ""
@@ -24,8 +21,6 @@ class AlterConfigsResource(Structure):
 
 
 class IncrementalAlterConfigsRequest(Message):
-    """Changes to the settings of resources."""
-
     api_key = 44
     versions = "0-1"
     flexible = "1+"
@@ -35,8 +30,6 @@ class IncrementalAlterConfigsRequest(Message):
 
 
 class AlterConfigsResourceResponse(Structure):
-    """What became of one resource."""
-
     error_code: Int16 = 0
     error_message: String | None = ""
     resource_type: Int8 = 0
@@ -44,8 +37,6 @@ class AlterConfigsResourceResponse(Structure):
 
 
 class IncrementalAlterConfigsResponse(Message):
-    """What became of the resources."""
-
     api_key = 44
     versions = "0-1"
     flexible = "1+"

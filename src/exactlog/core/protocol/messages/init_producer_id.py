@@ -1,8 +1,11 @@
-"""InitProducerId (key 22), versions 0 to 5; flexible from 2.
+"""InitProducerId (key 22).
 
-2 flexible. 3 the id and epoch the producer has, so that it can go on with the next epoch (KIP-360). 4 PRODUCER_FENCED
-(KIP-588). 5 TRANSACTION_ABORTABLE (KIP-890). Version 1 changed throttling only. Version 6 (two-phase commit, KIP-939)
-is not stable.
+- v1: changes throttling only.
+- v3: the producer sends its current id and epoch to get the next epoch (KIP-360).
+- v4: PRODUCER_FENCED (KIP-588).
+- v5: TRANSACTION_ABORTABLE (KIP-890).
+
+Version 6 (two-phase commit, KIP-939) is unstable and is not declared.
 """
 
 from typing import Annotated
@@ -12,7 +15,7 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
 
 
 class InitProducerIdRequest(Message):
-    """Asks for a producer id; null as transactional id asks for one without transactions."""
+    """`transactional_id` is null for a producer that is only idempotent."""
 
     api_key = 22
     versions = "0-5"
@@ -25,8 +28,6 @@ class InitProducerIdRequest(Message):
 
 
 class InitProducerIdResponse(Message):
-    """The producer id and its epoch."""
-
     api_key = 22
     versions = "0-5"
     flexible = "2+"

@@ -1,8 +1,12 @@
-"""JoinGroup (key 11), versions 0 to 9; flexible from 6.
+"""JoinGroup (key 11).
 
-1 a time limit for the others to rejoin (KIP-62). 2 throttle time. 4 a first join is sent back with the member's id
-(KIP-394). 5 group instance id (KIP-345). 6 flexible. 7 the type and name of the protocol in the answer (KIP-559). 8
-the reason (KIP-800). 9 the leader may skip the assignment (KIP-814). Version 3 changed throttling only.
+- v1: rebalance timeout (KIP-62).
+- v3: changes throttling only.
+- v4: a first join gets MEMBER_ID_REQUIRED and a member id (KIP-394).
+- v5: group instance id (KIP-345).
+- v7: returns the protocol type (KIP-559).
+- v8: the reason for joining (KIP-800).
+- v9: the leader may skip the assignment (KIP-814).
 """
 
 from typing import Annotated
@@ -12,15 +16,13 @@ from exactlog.core.codec.wire_types import Bool, Bytes, Field, Int16, Int32, Str
 
 
 class JoinGroupRequestProtocol(Structure):
-    """A protocol the member can work with, the best first."""
+    """A protocol that the member supports. They are listed in order of preference."""
 
     name: String = ""
     metadata: Bytes = b""
 
 
 class JoinGroupRequest(Message):
-    """Asks to be a member of a group."""
-
     api_key = 11
     versions = "0-9"
     flexible = "6+"
@@ -36,15 +38,13 @@ class JoinGroupRequest(Message):
 
 
 class JoinGroupResponseMember(Structure):
-    """One member, as the leader sees it."""
-
     member_id: String = ""
     group_instance_id: Annotated[String | None, Field("5+", ignorable=True)] = None
     metadata: Bytes = b""
 
 
 class JoinGroupResponse(Message):
-    """The member's id, the generation, and for the leader the members."""
+    """Only the leader receives `members`."""
 
     api_key = 11
     versions = "0-9"

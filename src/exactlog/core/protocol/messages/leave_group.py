@@ -1,7 +1,8 @@
-"""LeaveGroup (key 13), versions 0 to 5; flexible from 4.
+"""LeaveGroup (key 13).
 
-1 throttle time. 3 many members at once, by member or group instance id (KIP-345). 4 flexible. 5 the reason (KIP-800).
-Version 2 changed throttling only.
+- v2: changes throttling only.
+- v3: several members per request, by member id or group instance id (KIP-345).
+- v5: the reason for leaving (KIP-800).
 """
 
 from typing import Annotated
@@ -11,16 +12,12 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, String
 
 
 class MemberIdentity(Structure):
-    """A member that leaves."""
-
     member_id: String = ""
     group_instance_id: String | None = None
     reason: Annotated[String | None, Field("5+", ignorable=True)] = None
 
 
 class LeaveGroupRequest(Message):
-    """Who leaves: `member_id`, or from version 3 `members`."""
-
     api_key = 13
     versions = "0-5"
     flexible = "4+"
@@ -31,16 +28,12 @@ class LeaveGroupRequest(Message):
 
 
 class MemberResponse(Structure):
-    """Whether one has left."""
-
     member_id: String = ""
     group_instance_id: String | None = ""
     error_code: Int16 = 0
 
 
 class LeaveGroupResponse(Message):
-    """Whether they have left."""
-
     api_key = 13
     versions = "0-5"
     flexible = "4+"

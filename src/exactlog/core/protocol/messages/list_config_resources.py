@@ -1,6 +1,7 @@
-"""ListConfigResources (key 74), versions 0 to 1; flexible from 0.
+"""ListConfigResources (key 74).
 
-0 client metrics resources only (KIP-714, then named ListClientMetricsResources). 1 any type of resource (KIP-1142).
+- v0: client metrics resources only, under the name ListClientMetricsResources (KIP-714).
+- v1: any resource type (KIP-1142).
 """
 
 from typing import Annotated
@@ -10,7 +11,7 @@ from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, String
 
 
 class ListConfigResourcesRequest(Message):
-    """Which types of resources to list; none is all of them."""
+    """Empty `resource_types` selects all types."""
 
     api_key = 74
     versions = "0-1"
@@ -20,15 +21,11 @@ class ListConfigResourcesRequest(Message):
 
 
 class ConfigResource(Structure):
-    """One resource."""
-
     resource_name: String = ""
     resource_type: Annotated[Int8, Field("1+", ignorable=True)] = 16
 
 
 class ListConfigResourcesResponse(Message):
-    """The resources."""
-
     api_key = 74
     versions = "0-1"
     flexible = "0+"

@@ -1,6 +1,8 @@
-"""ListGroups (key 16), versions 0 to 5; flexible from 3.
+"""ListGroups (key 16).
 
-1 throttle time. 3 flexible. 4 states (KIP-518). 5 types (KIP-848). Version 2 changed throttling only.
+- v2: changes throttling only.
+- v4: group states (KIP-518).
+- v5: group types (KIP-848).
 """
 
 from typing import Annotated
@@ -10,7 +12,7 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, String
 
 
 class ListGroupsRequest(Message):
-    """Which groups to list; an empty filter lets all pass."""
+    """An empty filter matches all groups."""
 
     api_key = 16
     versions = "0-5"
@@ -21,8 +23,6 @@ class ListGroupsRequest(Message):
 
 
 class ListedGroup(Structure):
-    """One group."""
-
     group_id: String = ""
     protocol_type: String = ""
     group_state: Annotated[String, Field("4+", ignorable=True)] = ""
@@ -30,8 +30,6 @@ class ListedGroup(Structure):
 
 
 class ListGroupsResponse(Message):
-    """The groups."""
-
     api_key = 16
     versions = "0-5"
     flexible = "3+"

@@ -1,10 +1,14 @@
-"""ListOffsets (key 2), versions 0 to 11; flexible from 6.
+"""ListOffsets (key 2): finds offsets by timestamp. Timestamp -1 selects the log end, and -2 the log start.
 
-1 one offset with its timestamp in place of a list of offsets. 2 isolation level (KIP-98). 4 leader epochs (KIP-320). 6
-flexible. 7 timestamp -3: the record of the largest timestamp (KIP-734). 8 timestamp -4: the local log start (KIP-405).
-9 timestamp -5: the last offset in tiered storage (KIP-1005). 10 a time limit (KIP-1075). 11 timestamp -6: the earliest
-offset not yet in tiered storage (KIP-1023). Timestamps -1 and -2 are the end and the start of the log. Versions 3 and
-5 changed errors and throttling only.
+- v1: returns one offset and its timestamp instead of a list of offsets.
+- v2: isolation level (KIP-98).
+- v3, v5: change errors and throttling only.
+- v4: leader epochs (KIP-320).
+- v7: timestamp -3 selects the record with the largest timestamp (KIP-734).
+- v8: timestamp -4 selects the local log start (KIP-405).
+- v9: timestamp -5 selects the last offset in tiered storage (KIP-1005).
+- v10: a timeout (KIP-1075).
+- v11: timestamp -6 selects the earliest offset not yet in tiered storage (KIP-1023).
 """
 
 from typing import Annotated
@@ -14,8 +18,6 @@ from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, Int64, Str
 
 
 class ListOffsetsPartition(Structure):
-    """What is asked about one partition."""
-
     partition_index: Int32 = 0
     current_leader_epoch: Annotated[Int32, Field("4+", ignorable=True)] = -1
     timestamp: Int64 = 0
@@ -23,14 +25,12 @@ class ListOffsetsPartition(Structure):
 
 
 class ListOffsetsTopic(Structure):
-    """What is asked about one topic."""
-
     name: String = ""
     partitions: tuple[ListOffsetsPartition, ...] = ()
 
 
 class ListOffsetsRequest(Message):
-    """Timestamps whose offsets are asked for; `replica_id` is -1 for a consumer."""
+    """`replica_id` is -1 for a consumer."""
 
     api_key = 2
     versions = "0-11"
@@ -43,7 +43,7 @@ class ListOffsetsRequest(Message):
 
 
 class ListOffsetsPartitionResponse(Structure):
-    """The offset of one partition."""
+    """`offset` is -1 if no record is at or after the timestamp."""
 
     partition_index: Int32 = 0
     error_code: Int16 = 0
@@ -54,15 +54,11 @@ class ListOffsetsPartitionResponse(Structure):
 
 
 class ListOffsetsTopicResponse(Structure):
-    """The offsets of one topic."""
-
     name: String = ""
     partitions: tuple[ListOffsetsPartitionResponse, ...] = ()
 
 
 class ListOffsetsResponse(Message):
-    """The offsets; -1 where no record is that young."""
-
     api_key = 2
     versions = "0-11"
     flexible = "6+"

@@ -1,6 +1,7 @@
-"""ListTransactions (key 66), versions 0 to 2; flexible from 0 (KIP-664).
+"""ListTransactions (key 66, KIP-664).
 
-1 only those that have been open for some milliseconds (KIP-994). 2 only those whose id matches a pattern (KIP-1152).
+- v1: filters by how long a transaction has been open (KIP-994).
+- v2: filters by a pattern on the transactional id (KIP-1152).
 """
 
 from typing import Annotated
@@ -10,7 +11,7 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
 
 
 class ListTransactionsRequest(Message):
-    """Which transactions to list; an empty filter lets all pass."""
+    """An empty filter matches all transactions."""
 
     api_key = 66
     versions = "0-2"
@@ -23,16 +24,12 @@ class ListTransactionsRequest(Message):
 
 
 class ListedTransaction(Structure):
-    """One transaction, its state by name."""
-
     transactional_id: String = ""
     producer_id: Int64 = 0
     transaction_state: String = ""
 
 
 class ListTransactionsResponse(Message):
-    """The transactions."""
-
     api_key = 66
     versions = "0-2"
     flexible = "0+"

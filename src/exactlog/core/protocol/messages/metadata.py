@@ -1,9 +1,16 @@
-"""Metadata (key 3), versions 0 to 13; flexible from 9.
+"""Metadata (key 3).
 
-0 an empty list of topics means all of them. 1 null means all, an empty list none; racks, the controller. 2 cluster id.
-3 throttle time. 4 whether topics may be created. 5 offline replicas (KIP-112). 7 leader epochs (KIP-320). 8 authorized
-operations (KIP-430). 9 flexible. 10 topic ids (KIP-516). 11 the cluster's authorized operations are DescribeCluster's
-(KIP-700). 12 topics asked for by id. 13 an error for the whole answer (KIP-1102). Version 6 changed throttling only.
+- v0: an empty topic list selects all topics.
+- v1: null selects all topics and an empty list none; adds racks and the controller id.
+- v4: `allow_auto_topic_creation`.
+- v5: offline replicas (KIP-112).
+- v6: changes throttling only.
+- v7: leader epochs (KIP-320).
+- v8: authorized operations (KIP-430).
+- v10: topic ids (KIP-516).
+- v11: the cluster's authorized operations move to DescribeCluster (KIP-700).
+- v12: topics can be requested by id.
+- v13: a top-level error code (KIP-1102).
 """
 
 from typing import Annotated
@@ -14,15 +21,11 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class MetadataRequestTopic(Structure):
-    """A topic asked about, by name or id."""
-
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
     name: Annotated[String | None, Field(nullable="10+")] = ""
 
 
 class MetadataRequest(Message):
-    """The topics asked about; null is all of them."""
-
     api_key = 3
     versions = "0-13"
     flexible = "9+"
@@ -34,8 +37,6 @@ class MetadataRequest(Message):
 
 
 class MetadataResponseBroker(Structure):
-    """One broker."""
-
     node_id: Int32 = 0
     host: String = ""
     port: Int32 = 0
@@ -43,8 +44,6 @@ class MetadataResponseBroker(Structure):
 
 
 class MetadataResponsePartition(Structure):
-    """One partition."""
-
     error_code: Int16 = 0
     partition_index: Int32 = 0
     leader_id: Int32 = 0
@@ -55,8 +54,6 @@ class MetadataResponsePartition(Structure):
 
 
 class MetadataResponseTopic(Structure):
-    """One topic."""
-
     error_code: Int16 = 0
     name: Annotated[String | None, Field(nullable="12+")] = ""
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
@@ -66,8 +63,6 @@ class MetadataResponseTopic(Structure):
 
 
 class MetadataResponse(Message):
-    """The brokers and the topics."""
-
     api_key = 3
     versions = "0-13"
     flexible = "9+"

@@ -1,8 +1,13 @@
-"""OffsetCommit (key 8), versions 0 to 10; flexible from 8.
+"""OffsetCommit (key 8).
 
-1 members and generations, a timestamp for each offset. 2 a retention time for all in its place. 3 throttle time. 5 no
-retention time. 6 leader epochs (KIP-320). 7 group instance id (KIP-345). 8 flexible. 9 member epochs (KIP-848). 10
-topic ids in place of names (KIP-848). Version 4 changed throttling only.
+- v1: member id, generation and a timestamp per offset.
+- v2: one retention time replaces the timestamps.
+- v4: changes throttling only.
+- v5: removes the retention time.
+- v6: leader epochs (KIP-320).
+- v7: group instance id (KIP-345).
+- v9: member epochs (KIP-848).
+- v10: topic ids replace names (KIP-848).
 """
 
 from typing import Annotated
@@ -13,7 +18,7 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class OffsetCommitRequestPartition(Structure):
-    """The offset in one partition: that of the next record to read."""
+    """`committed_offset` is the offset of the next record to read."""
 
     partition_index: Int32 = 0
     committed_offset: Int64 = 0
@@ -23,16 +28,12 @@ class OffsetCommitRequestPartition(Structure):
 
 
 class OffsetCommitRequestTopic(Structure):
-    """The offsets in one topic."""
-
     name: Annotated[String, Field("0-9", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
     partitions: tuple[OffsetCommitRequestPartition, ...] = ()
 
 
 class OffsetCommitRequest(Message):
-    """The offsets a group has reached."""
-
     api_key = 8
     versions = "0-10"
     flexible = "8+"
@@ -46,23 +47,17 @@ class OffsetCommitRequest(Message):
 
 
 class OffsetCommitResponsePartition(Structure):
-    """What became of the offset in one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
 
 
 class OffsetCommitResponseTopic(Structure):
-    """What became of the offsets in one topic."""
-
     name: Annotated[String, Field("0-9", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
     partitions: tuple[OffsetCommitResponsePartition, ...] = ()
 
 
 class OffsetCommitResponse(Message):
-    """What became of the offsets."""
-
     api_key = 8
     versions = "0-10"
     flexible = "8+"

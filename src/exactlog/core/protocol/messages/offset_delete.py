@@ -1,25 +1,19 @@
-"""OffsetDelete (key 47), version 0; never flexible (KIP-496)."""
+"""OffsetDelete (key 47): deletes a group's committed offsets (KIP-496)."""
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Int16, Int32, String
 
 
 class OffsetDeleteRequestPartition(Structure):
-    """That in one partition."""
-
     partition_index: Int32 = 0
 
 
 class OffsetDeleteRequestTopic(Structure):
-    """Those in one topic."""
-
     name: String = ""
     partitions: tuple[OffsetDeleteRequestPartition, ...] = ()
 
 
 class OffsetDeleteRequest(Message):
-    """The offsets a group shall forget."""
-
     api_key = 47
     versions = "0"
     flexible = "none"
@@ -29,22 +23,16 @@ class OffsetDeleteRequest(Message):
 
 
 class OffsetDeleteResponsePartition(Structure):
-    """What became of that in one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
 
 
 class OffsetDeleteResponseTopic(Structure):
-    """What became of those in one topic."""
-
     name: String = ""
     partitions: tuple[OffsetDeleteResponsePartition, ...] = ()
 
 
 class OffsetDeleteResponse(Message):
-    """What became of the offsets."""
-
     api_key = 47
     versions = "0"
     flexible = "none"

@@ -1,9 +1,13 @@
-"""OffsetFetch (key 9), versions 0 to 10; flexible from 6.
+"""OffsetFetch (key 9).
 
-2 null means all topics; an error for the whole answer. 3 throttle time. 5 leader epochs (KIP-320). 6 flexible. 7
-whether offsets of open transactions make the answer fail (KIP-447). 8 many groups at once (KIP-709). 9 members
-(KIP-848). 10 topic ids in place of names (KIP-848). Version 0 once meant offsets in ZooKeeper; version 4 changed
-throttling only.
+- v0: originally read offsets from ZooKeeper.
+- v2: null selects all topics; adds a top-level error code.
+- v4: changes throttling only.
+- v5: leader epochs (KIP-320).
+- v7: `require_stable` fails partitions that have offsets in open transactions (KIP-447).
+- v8: several groups per request (KIP-709).
+- v9: member id and epoch (KIP-848).
+- v10: topic ids replace names (KIP-848).
 """
 
 from typing import Annotated
@@ -14,22 +18,18 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class OffsetFetchRequestTopic(Structure):
-    """The partitions of one topic."""
-
     name: String = ""
     partition_indexes: tuple[Int32, ...] = ()
 
 
 class OffsetFetchRequestTopics(Structure):
-    """The partitions of one topic."""
-
     name: Annotated[String, Field("8-9", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
     partition_indexes: tuple[Int32, ...] = ()
 
 
 class OffsetFetchRequestGroup(Structure):
-    """One group; null as topics is all of them."""
+    """Null `topics` selects all topics."""
 
     group_id: String = ""
     member_id: Annotated[String | None, Field("9+", ignorable=True)] = None
@@ -38,8 +38,6 @@ class OffsetFetchRequestGroup(Structure):
 
 
 class OffsetFetchRequest(Message):
-    """Whose offsets are asked for: `group_id` and `topics`, or from version 8 `groups`."""
-
     api_key = 9
     versions = "0-10"
     flexible = "6+"
@@ -51,7 +49,7 @@ class OffsetFetchRequest(Message):
 
 
 class OffsetFetchResponsePartition(Structure):
-    """The offset in one partition; -1 is none."""
+    """`committed_offset` is -1 if no offset is committed."""
 
     partition_index: Int32 = 0
     committed_offset: Int64 = 0
@@ -61,14 +59,12 @@ class OffsetFetchResponsePartition(Structure):
 
 
 class OffsetFetchResponseTopic(Structure):
-    """The offsets in one topic."""
-
     name: String = ""
     partitions: tuple[OffsetFetchResponsePartition, ...] = ()
 
 
 class OffsetFetchResponsePartitions(Structure):
-    """The offset in one partition; -1 is none."""
+    """`committed_offset` is -1 if no offset is committed."""
 
     partition_index: Int32 = 0
     committed_offset: Int64 = 0
@@ -78,24 +74,18 @@ class OffsetFetchResponsePartitions(Structure):
 
 
 class OffsetFetchResponseTopics(Structure):
-    """The offsets in one topic."""
-
     name: Annotated[String, Field("8-9", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("10+", ignorable=True)] = ZERO_UUID
     partitions: tuple[OffsetFetchResponsePartitions, ...] = ()
 
 
 class OffsetFetchResponseGroup(Structure):
-    """The offsets of one group."""
-
     group_id: String = ""
     topics: tuple[OffsetFetchResponseTopics, ...] = ()
     error_code: Int16 = 0
 
 
 class OffsetFetchResponse(Message):
-    """The offsets: `topics`, or from version 8 `groups`."""
-
     api_key = 9
     versions = "0-10"
     flexible = "6+"

@@ -1,16 +1,20 @@
-"""Produce (key 0), versions 3 to 13; flexible from 9.
+"""Produce (key 0).
 
-3 transactional id (KIP-98). 5 log start offset in the answer. 7 zstd (KIP-110). 8 errors of single records (KIP-467).
-9 flexible. 10 the new leader and its address with NOT_LEADER_OR_FOLLOWER (KIP-951). 11 TRANSACTION_ABORTABLE
-(KIP-890). 12 adds the partition to the transaction (KIP-890, second part). 13 topic ids in place of names (KIP-516).
-Versions 4 and 6 changed errors and throttling only.
+- v3: transactional id (KIP-98).
+- v4, v6: change errors and throttling only.
+- v7: zstd (KIP-110).
+- v8: errors for individual records (KIP-467).
+- v10: NOT_LEADER_OR_FOLLOWER includes the new leader and its endpoint (KIP-951).
+- v11: TRANSACTION_ABORTABLE (KIP-890).
+- v12: implicitly adds the partition to the transaction (KIP-890, part 2).
+- v13: topic ids replace names (KIP-516).
 
-Versions 0 to 2 carry older record formats. They are advertised, because librdkafka takes their lack for a broker
-without compression (KAFKA-18659), but not served.
+Versions 0 to 2 carry older record formats and are not served. They are still advertised, because librdkafka otherwise
+assumes that the broker does not support compression (KAFKA-18659).
 
-Not Kafka's, in tagged fields that everybody else skips (KIP-482): the terms of an append, and the delta version it
-became. A client sends terms only to a broker that lists the feature `exactlog.append` (KIP-584) in ApiVersions; a
-message without terms has Kafka's bytes.
+exactlog adds two tagged fields (KIP-482), which other implementations skip: `terms` holds the conditions of a
+conditional append, and `delta_version` returns the resulting version. A client sends conditions only to a broker that
+lists the feature `exactlog.append` (KIP-584) in ApiVersions. Without conditions, the bytes are the same as Kafka's.
 """
 
 from typing import Annotated, Final
@@ -20,22 +24,22 @@ from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, Records, 
 from exactlog.core.model.ids import ZERO_UUID
 
 APPEND_FEATURE: Final = "exactlog.append"
-"""The supported feature of a broker that takes terms."""
+"""The feature that a broker lists if it supports conditional appends."""
 
 APPEND_FEATURE_LEVEL: Final = 1
-"""The level of it that is declared here."""
+"""The level of that feature that this module declares."""
 
 FIRST_TAG_OF_OUR_OWN: Final = 10_000
-"""Tags from here on are not Kafka's, which counts from 0."""
+"""The first tag of exactlog's extensions. Kafka numbers its tags from 0."""
 
 NO_DELTA_VERSION: Final = -1
-"""A delta version that is not said."""
+"""Means that no delta version is given."""
 
 
 class ProduceTerms(Structure):
-    """What an append rests on, and who it is; to be there at all is to ask for the delta version it becomes.
+    """The conditions and idempotency key of an append. Sending this field also requests the resulting delta version.
 
-    `payload_crc` is the CRC-32C of the records as they were given (`core.record.payload_crc`).
+    `payload_crc` is the CRC-32C of the records as the application supplied them (`core.record.payload_crc`).
     """
 
     expected_version: Int64 = NO_DELTA_VERSION
@@ -44,23 +48,19 @@ class ProduceTerms(Structure):
 
 
 class PartitionProduceData(Structure):
-    """The records for one partition."""
-
     index: Int32 = 0
     records: Records | None = b""
     terms: Annotated[ProduceTerms | None, Field("9+", tag=FIRST_TAG_OF_OUR_OWN)] = None
 
 
 class TopicProduceData(Structure):
-    """The records for one topic."""
-
     name: Annotated[String, Field("3-12", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("13+", ignorable=True)] = ZERO_UUID
     partition_data: tuple[PartitionProduceData, ...] = ()
 
 
 class ProduceRequest(Message):
-    """Records to append; `acks` is 0, 1, or -1 for all in-sync replicas."""
+    """`acks` is 0, 1, or -1 for all in-sync replicas."""
 
     api_key = 0
     versions = "3-13"
@@ -73,22 +73,16 @@ class ProduceRequest(Message):
 
 
 class BatchIndexAndErrorMessage(Structure):
-    """What is wrong with one record of a batch."""
-
     batch_index: Int32 = 0
     batch_index_error_message: String | None = None
 
 
 class LeaderIdAndEpoch(Structure):
-    """Who leads a partition now."""
-
     leader_id: Int32 = -1
     leader_epoch: Int32 = -1
 
 
 class PartitionProduceResponse(Structure):
-    """What became of the records for one partition."""
-
     index: Int32 = 0
     error_code: Int16 = 0
     base_offset: Int64 = 0
@@ -101,16 +95,12 @@ class PartitionProduceResponse(Structure):
 
 
 class TopicProduceResponse(Structure):
-    """What became of the records for one topic."""
-
     name: Annotated[String, Field("3-12", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("13+", ignorable=True)] = ZERO_UUID
     partition_responses: tuple[PartitionProduceResponse, ...] = ()
 
 
 class NodeEndpoint(Structure):
-    """Where a leader named in the answer is found."""
-
     node_id: Int32 = 0
     host: String = ""
     port: Int32 = 0
@@ -118,8 +108,6 @@ class NodeEndpoint(Structure):
 
 
 class ProduceResponse(Message):
-    """The offsets given to the records, or why there are none."""
-
     api_key = 0
     versions = "3-13"
     flexible = "9+"

@@ -1,7 +1,8 @@
-"""SyncGroup (key 14), versions 0 to 5; flexible from 4.
+"""SyncGroup (key 14): distributes the leader's assignment to the members.
 
-1 throttle time. 3 group instance id (KIP-345). 4 flexible. 5 the type and name of the protocol (KIP-559). Version 2
-changed throttling only.
+- v2: changes throttling only.
+- v3: group instance id (KIP-345).
+- v5: protocol type and name (KIP-559).
 """
 
 from typing import Annotated
@@ -11,14 +12,12 @@ from exactlog.core.codec.wire_types import Bytes, Field, Int16, Int32, String
 
 
 class SyncGroupRequestAssignment(Structure):
-    """What the leader gives one member."""
-
     member_id: String = ""
     assignment: Bytes = b""
 
 
 class SyncGroupRequest(Message):
-    """Asks for the member's assignment; the leader brings all of them."""
+    """Only the leader sends `assignments`."""
 
     api_key = 14
     versions = "0-5"
@@ -34,8 +33,6 @@ class SyncGroupRequest(Message):
 
 
 class SyncGroupResponse(Message):
-    """The member's assignment."""
-
     api_key = 14
     versions = "0-5"
     flexible = "4+"

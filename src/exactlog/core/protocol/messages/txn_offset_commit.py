@@ -1,8 +1,11 @@
-"""TxnOffsetCommit (key 28), versions 0 to 6; flexible from 3.
+"""TxnOffsetCommit (key 28): commits a group's offsets as part of a transaction.
 
-2 leader epochs (KIP-320). 3 flexible; members, so that only the group's present members commit (KIP-447). 4
-TRANSACTION_ABORTABLE (KIP-890). 5 adds the group to the transaction (KIP-890, second part). 6 topic ids in place of
-names, member epochs (KIP-1319). Version 1 changed throttling only.
+- v1: changes throttling only.
+- v2: leader epochs (KIP-320).
+- v3: member id and generation, so that only current members can commit (KIP-447).
+- v4: TRANSACTION_ABORTABLE (KIP-890).
+- v5: implicitly adds the group to the transaction (KIP-890, part 2).
+- v6: member epochs, and topic ids replace names (KIP-1319).
 """
 
 from typing import Annotated
@@ -13,7 +16,7 @@ from exactlog.core.model.ids import ZERO_UUID
 
 
 class TxnOffsetCommitRequestPartition(Structure):
-    """The offset in one partition: that of the next record to read."""
+    """`committed_offset` is the offset of the next record to read."""
 
     partition_index: Int32 = 0
     committed_offset: Int64 = 0
@@ -22,16 +25,12 @@ class TxnOffsetCommitRequestPartition(Structure):
 
 
 class TxnOffsetCommitRequestTopic(Structure):
-    """The offsets in one topic."""
-
     name: Annotated[String, Field("0-5", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("6+", ignorable=True)] = ZERO_UUID
     partitions: tuple[TxnOffsetCommitRequestPartition, ...] = ()
 
 
 class TxnOffsetCommitRequest(Message):
-    """The offsets a group has reached if the transaction commits."""
-
     api_key = 28
     versions = "0-6"
     flexible = "3+"
@@ -47,23 +46,17 @@ class TxnOffsetCommitRequest(Message):
 
 
 class TxnOffsetCommitResponsePartition(Structure):
-    """What became of the offset in one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
 
 
 class TxnOffsetCommitResponseTopic(Structure):
-    """What became of the offsets in one topic."""
-
     name: Annotated[String, Field("0-5", ignorable=True)] = ""
     topic_id: Annotated[Uuid, Field("6+", ignorable=True)] = ZERO_UUID
     partitions: tuple[TxnOffsetCommitResponsePartition, ...] = ()
 
 
 class TxnOffsetCommitResponse(Message):
-    """What became of the offsets."""
-
     api_key = 28
     versions = "0-6"
     flexible = "3+"

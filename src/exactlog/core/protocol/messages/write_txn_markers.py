@@ -1,7 +1,7 @@
-"""WriteTxnMarkers (key 27), versions 0 to 2; flexible from 1.
+"""WriteTxnMarkers (key 27): writes commit or abort markers to partitions.
 
-1 flexible. 2 the version of transactions that the markers belong to (KIP-1228). From coordinators to the leaders of
-partitions, and from administrators who abort a hanging transaction.
+Coordinators send it to partition leaders, and administrators send it to abort a hanging transaction. Version 2 adds the
+transaction version (KIP-1228).
 """
 
 from typing import Annotated
@@ -11,14 +11,12 @@ from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, Int6
 
 
 class WritableTxnMarkerTopic(Structure):
-    """The partitions of one topic."""
-
     name: String = ""
     partition_indexes: tuple[Int32, ...] = ()
 
 
 class WritableTxnMarker(Structure):
-    """The outcome of one transaction (true is commit) and where to write it."""
+    """`transaction_result` is true for a commit."""
 
     producer_id: Int64 = 0
     producer_epoch: Int16 = 0
@@ -29,8 +27,6 @@ class WritableTxnMarker(Structure):
 
 
 class WriteTxnMarkersRequest(Message):
-    """Markers to write."""
-
     api_key = 27
     versions = "0-2"
     flexible = "1+"
@@ -39,29 +35,21 @@ class WriteTxnMarkersRequest(Message):
 
 
 class WritableTxnMarkerPartitionResult(Structure):
-    """What became of that in one partition."""
-
     partition_index: Int32 = 0
     error_code: Int16 = 0
 
 
 class WritableTxnMarkerTopicResult(Structure):
-    """What became of those in one topic."""
-
     name: String = ""
     partitions: tuple[WritableTxnMarkerPartitionResult, ...] = ()
 
 
 class WritableTxnMarkerResult(Structure):
-    """What became of those of one producer."""
-
     producer_id: Int64 = 0
     topics: tuple[WritableTxnMarkerTopicResult, ...] = ()
 
 
 class WriteTxnMarkersResponse(Message):
-    """What became of the markers."""
-
     api_key = 27
     versions = "0-2"
     flexible = "1+"
