@@ -57,16 +57,16 @@ both = pytest.mark.parametrize(
     ("content", "reason"),
     [
         (b"", "the file is empty"),
-        (b"\n", "not a JSON document"),
-        (b" \n\n", "not a JSON document"),
-        (b"\0" * 484, "not a JSON document"),  # what a file is after a crash that lost its content, not its size
-        (b"{", "not a JSON document"),
-        (b"{}\n", "no crc"),
+        (b"\n", "not valid JSON"),
+        (b" \n\n", "not valid JSON"),
+        (b"\0" * 484, "not valid JSON"),  # what a file is after a crash that lost its content, not its size
+        (b"{", "not valid JSON"),
+        (b"{}\n", "crc"),
         (b"[]\n", "not a JSON object"),
         (b"null\n", "not a JSON object"),
         (b'"crc"\n', "not a JSON object"),
         (b"11\n", "not a JSON object"),
-        (b"\xff\xfe{\0}\0", "not a JSON document"),
+        (b"\xff\xfe{\0}\0", "not valid JSON"),
         (b"[" * 1_000_000, "nested too deeply"),
         (b'{"crc":' * 100_000, "nested too deeply"),
         (b'{"crc":"00000000"}\n', "missing required field"),
@@ -93,24 +93,24 @@ def test_every_single_flipped_bit_is_noticed(refuse, document):
 
 @both
 def test_a_document_without_its_newline_is_cut_short(refuse, document):
-    assert "cut short" in refuse(document[:-1])
+    assert "truncated" in refuse(document[:-1])
 
 
 @both
 def test_anything_behind_the_document_is_refused(refuse, document):
-    assert "not a JSON document" in refuse(document + b"{}")
-    assert "not a JSON document" in refuse(document + document)
-    assert "not a JSON document" in refuse(document + b"\0")
+    assert "not valid JSON" in refuse(document + b"{}")
+    assert "not valid JSON" in refuse(document + document)
+    assert "not valid JSON" in refuse(document + b"\0")
 
 
 @both
 def test_a_byte_order_mark_is_refused(refuse, document):
-    assert "not a JSON document" in refuse(b"\xef\xbb\xbf" + document)
+    assert "not valid JSON" in refuse(b"\xef\xbb\xbf" + document)
 
 
 @both
 def test_text_that_is_not_utf_8_is_refused(refuse, document):
-    assert "not a JSON document" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
+    assert "not valid JSON" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
 
 
 @both
@@ -119,7 +119,7 @@ def test_a_crc_of_something_else_is_refused_with_both_named(refuse, document, cr
     found = json.loads(document)
     right = found["crc"]
 
-    assert refuse(spell(found | {"crc": crc})) == f"the document says crc {crc!r}, its content has {right!r}"
+    assert refuse(spell(found | {"crc": crc})) == f"the stored crc is {crc!r}, but the content has crc {right!r}"
 
 
 @both
@@ -130,19 +130,19 @@ def test_a_crc_in_upper_case_is_refused(refuse, document):
         number += 1
         found = json.loads(seal(found, unknown={"note": number}))
 
-    assert "its content has" in refuse(spell(found | {"crc": found["crc"].upper()}))
+    assert found["crc"] in refuse(spell(found | {"crc": found["crc"].upper()}))
 
 
 @both
 def test_a_key_that_stands_twice_is_refused(refuse, document):
-    assert "stands twice" in refuse(document.replace(b'{"version":1,', b'{"version":0,"version":1,', 1))
-    assert "stands twice" in refuse(document.replace(b'{"version":1,', b'{"version":1,"version":1,', 1))
+    assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":0,"version":1,', 1))
+    assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":1,"version":1,', 1))
 
 
 @both
 def test_a_value_spelled_another_way_is_refused(refuse, document):
-    assert "not spelled as" in refuse(document.replace(b'"payment-93"', b'"\\u0070ayment-93"', 1))
-    assert "not spelled as" in refuse(document.replace(b'"offset_start":0', b'"offset_start":-0', 1))
+    assert "canonical" in refuse(document.replace(b'"payment-93"', b'"\\u0070ayment-93"', 1))
+    assert "canonical" in refuse(document.replace(b'"offset_start":0', b'"offset_start":-0', 1))
 
 
 @both
@@ -229,7 +229,7 @@ def test_a_timestamp_that_is_none_is_refused(timestamp):
 
 
 def test_a_commit_under_another_versions_name_is_refused():
-    with pytest.raises(DamageError, match=r"00000000000000000002\.json: the document is of version 1, its name says 2"):
+    with pytest.raises(DamageError, match=r"00000000000000000002\.json: .*version 1\b.* 2$"):
         decode_commit(a_commit(), path_hint="_delta_log/00000000000000000002.json")
 
 

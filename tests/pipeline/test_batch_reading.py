@@ -359,7 +359,7 @@ def test_records_that_retention_has_taken_are_not_there_and_their_versions_are_r
         told = refusal(read(spark, tmp_path, versionAsOf=10))
         assert told.code == "offset-out-of-range"
         assert str(told).startswith(
-            "topic orders, partition 0, offset 0 as of version 10: those offsets have been removed"
+            "topic orders, partition 0, offset 0 as of version 10: the requested offsets were deleted"
         )
         behind = read(spark, tmp_path, schema="offset bigint", versionAsOf=30, pushDown=True).where("offset >= 25")
         assert [row["offset"] for row in rows_of(behind)] == list(range(25, 30))
@@ -387,7 +387,11 @@ def refusal(frame):
             "invalid-option",
             "endingVersion 4 lies before startingVersion 5",
         ),
-        ({"versionAsOf": "7"}, "version-unknown", "topic orders, partition 0, version 7: there is no such version; "),
+        (
+            {"versionAsOf": "7"},
+            "version-unknown",
+            "topic orders, partition 0, version 7: the requested version does not exist",
+        ),
         (
             {"timestampAsOf": "1970-01-02"},
             "version-expired",
@@ -456,7 +460,7 @@ def test_a_version_that_has_expired_is_told(spark, tmp_path):
     told = refusal(read(spark, tmp_path, versionAsOf=3))
 
     assert told.code == "version-expired"
-    assert str(told).startswith("topic orders, partition 0, version 3: so old a version cannot be read")
+    assert str(told).startswith("topic orders, partition 0, version 3: the requested version has expired")
     assert read(spark, tmp_path).count() == 20
 
 

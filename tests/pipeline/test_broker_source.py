@@ -133,7 +133,9 @@ def test_removed_records_and_missing_topics_are_told(bootstrap, topic):
     with_client(bootstrap, write)
     source = BrokerSource(ReadOptions(bootstrap=bootstrap, topics=(topic,)))
     assert source.extents()[TopicPartition(topic, 0)].start_offset == 2
-    with pytest.raises(OffsetOutOfRangeError, match=f"topic {topic}, partition 0, offset 0.* the first one left is 2"):
+    with pytest.raises(
+        OffsetOutOfRangeError, match=f"topic {topic}, partition 0, offset 0.* the first remaining offset is 2"
+    ):
         list(source.batches(Slice(topic, 0, 0, 3)))
     source.close()
     source = BrokerSource(ReadOptions(bootstrap=bootstrap, topics=("there-is-none",)))

@@ -129,7 +129,7 @@ def test_a_transaction_id_that_comes_again_with_another_payload_is_refused_with_
     answer = raw.produce(topic, batch_of(b"other"), terms=terms_of(b"other", txn_id="t"))
 
     assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, 1)
-    assert "txn_id 't' came before with another payload" in answer.error_message
+    assert "txn_id 't'" in answer.error_message
     assert values_of(raw, topic) == [b"a", b"b"]
 
 

@@ -62,7 +62,7 @@ def test_what_is_only_validated_changes_nothing(raw, topic):
             (),
             (ErrorCode.INVALID_PARTITIONS, "The topic {} currently has 2 partition(s); -1 would not be an increase."),
         ),
-        (10_001, (), (ErrorCode.INVALID_PARTITIONS, "A topic can have 1 to 10000 partitions, not more.")),
+        (10_001, (), (ErrorCode.INVALID_PARTITIONS, "A topic can have at most 10000 partitions.")),
         (20_000, (), (ErrorCode.POLICY_VIOLATION, "Excessively large number of additional partitions per request.")),
         (
             4,

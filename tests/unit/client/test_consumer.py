@@ -162,7 +162,9 @@ async def test_an_offset_that_was_removed_is_told_with_the_first_that_is_left():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].log_start = 2
     async with running(cluster) as client:
-        with pytest.raises(OffsetOutOfRangeError, match=r"orders-0 at offset 1: .*; the first one left is 2") as error:
+        with pytest.raises(
+            OffsetOutOfRangeError, match=r"orders-0 at offset 1: .*; the first remaining offset is 2"
+        ) as error:
             await values_of(client.consume({PLACE: 1}, ends={PLACE: 3}))
     assert error.value.oldest == 2
 

@@ -436,5 +436,5 @@ def test_an_order_for_no_request_or_no_time_is_refused(broker):
 def test_waiting_for_a_fault_that_does_not_happen_ends(broker):
     fault = broker.faults.drop("ListGroups")
 
-    with pytest.raises(TimeoutError, match="met 0 requests"):
+    with pytest.raises(TimeoutError, match="matched 0 requests"):
         fault.wait_for_hits(timeout_s=0)

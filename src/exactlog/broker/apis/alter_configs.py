@@ -8,7 +8,7 @@ Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INV
 null value, a broker key that needs a restart, another broker's id), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED,
 CLUSTER_AUTHORIZATION_FAILED.
 
-Loggers, client metrics and groups are not supported and get INVALID_REQUEST.
+Not done: the configuration of loggers, client metrics and groups (INVALID_REQUEST).
 """
 
 from exactlog.broker.handling.config_alteration import Alteration, alter_all

@@ -7,7 +7,7 @@ under the requested name. Version 0 reports only whether a value is the default.
 Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (another broker's id),
 TOPIC_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED.
 
-Loggers, client metrics and groups are not supported and get INVALID_REQUEST.
+Not done: the configuration of loggers, client metrics and groups (INVALID_REQUEST).
 """
 
 from collections.abc import Iterable, Sequence

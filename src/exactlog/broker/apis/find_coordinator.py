@@ -1,10 +1,12 @@
 """FindCoordinator (key 10), versions 0 to 6.
 
 Returns the coordinator of a group (type 0) or a transactional id (type 1), which is always this broker. From version 4,
-a request has several keys, each with its own error code. Share groups (type 2) are not supported.
+a request has several keys, each with its own error code.
 
 Errors: GROUP_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id,
 unknown key type), COORDINATOR_NOT_AVAILABLE (transactions are disabled, or the internal topic cannot be created).
+
+Not done: share groups (type 2).
 """
 
 import logging

@@ -1,10 +1,11 @@
 """ListConfigResources (key 74), versions 0 to 1.
 
-Lists this broker and all topics, optionally filtered by resource type (KIP-1142). Loggers, client metrics and groups
-have no configuration here and are never listed. Version 0 asks only for client metrics (KIP-714), so its result is
-empty.
+Lists this broker and all topics, optionally filtered by resource type (KIP-1142). Version 0 asks only for client
+metrics (KIP-714), so its result is empty.
 
 Errors: UNSUPPORTED_VERSION (unknown resource type), CLUSTER_AUTHORIZATION_FAILED.
+
+Not done: loggers, client metrics and groups, which are never listed.
 """
 
 from exactlog.broker.request_context import RequestContext

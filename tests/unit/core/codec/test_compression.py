@@ -69,12 +69,12 @@ def test_content_of_the_largest_size_allowed_is_decompressed(codec):
 
 @pytest.mark.parametrize("codec", REAL_CODECS)
 def test_content_that_opens_to_more_than_allowed_is_refused(codec):
-    with pytest.raises(DecodeError, match="more"):
+    with pytest.raises(DecodeError, match=r"more than|limit"):
         decompress(codec, compress(codec, bytes(100_000)), bytes_max=99_999)
 
 
 def test_a_raw_snappy_block_that_claims_gigabytes_is_refused_before_any_are_taken():
-    with pytest.raises(DecodeError, match="more bytes than allowed"):
+    with pytest.raises(DecodeError, match="limit"):
         decompress(Compression.SNAPPY, bytes.fromhex("ffffffff0f00"))
 
 
@@ -101,7 +101,7 @@ def test_a_snappy_block_that_lies_about_its_size_is_malformed(size):
     compressed = bytearray(compress(Compression.SNAPPY, b"content"))
     compressed[16:20] = size.to_bytes(4, signed=True)
 
-    with pytest.raises(DecodeError, match="claims"):
+    with pytest.raises(DecodeError, match="snappy block"):
         decompress(Compression.SNAPPY, compressed)
 
 

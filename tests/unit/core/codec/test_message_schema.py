@@ -135,11 +135,11 @@ class TwoTypes(Structure):
     ("structure", "reason"),
     [
         (NoDefault, "NoDefault.name has no default"),
-        (NotOfTheProtocol, "NotOfTheProtocol.name has no type of the protocol"),
-        (ListInPlaceOfTuple, "ListInPlaceOfTuple.names has no type of the protocol"),
+        (NotOfTheProtocol, "NotOfTheProtocol.name .* wire type"),
+        (ListInPlaceOfTuple, "ListInPlaceOfTuple.names .* wire type"),
         (NullInKafkaOnly, "NullInKafkaOnly.name may be null"),
         (TaggedWithoutTag, "TaggedWithoutTag.name is tagged"),
-        (TwoTypes, "TwoTypes.name has no type of the protocol"),
+        (TwoTypes, "TwoTypes.name .* wire type"),
     ],
 )
 def test_a_declaration_that_makes_no_sense_is_refused_by_name(structure, reason):

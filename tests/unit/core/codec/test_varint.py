@@ -34,7 +34,7 @@ def test_a_varint_is_read_where_it_stands(value, before, behind):
 
 @pytest.mark.parametrize("encoded", [b"", b"\x80", b"\xff\xff\xff\xff"])
 def test_a_varint_that_is_cut_short_is_malformed(encoded):
-    with pytest.raises(DecodeError, match="cut short"):
+    with pytest.raises(DecodeError, match="truncated"):
         decode_uvarint(encoded, 0)
 
 

@@ -1,5 +1,5 @@
 from tools.configuration_page import PAGE, render
 
 
-def test_the_page_about_configuration_is_up_to_date():
-    assert PAGE.read_text(encoding="utf-8") == render(), "python -m tools.configuration_page writes it anew"
+def test_configuration_page_matches_the_key_definitions():
+    assert PAGE.read_text(encoding="utf-8") == render(), "run python -m tools.configuration_page"

@@ -146,8 +146,8 @@ def test_what_was_set_on_the_broker_while_it_runs_is_described_as_such():
 def test_a_key_that_does_not_act_says_so_in_its_description():
     entries = described(KAFKA_TOPIC_DEFAULTS)
 
-    assert entries["preallocate"].documentation.endswith("(Kept and shown; does not act yet.)")
-    assert "does not act" not in entries["segment.bytes"].documentation
+    assert "no effect" in entries["preallocate"].documentation
+    assert "no effect" not in entries["segment.bytes"].documentation
 
 
 @given(st.data())

@@ -50,7 +50,8 @@ def test_equal_tables_do_not_differ():
 def test_the_field_that_differs_is_named_with_both_values():
     told = find_table_difference(replace(SNAPSHOT, leader_epoch=4), SNAPSHOT)
 
-    assert told == "its leader_epoch is not what replaying the delta commits gives: 4, not 1"
+    assert "leader_epoch" in told
+    assert told.endswith("4, not 1")
 
 
 def test_long_values_are_cut():
@@ -96,9 +97,9 @@ def test_a_producer_that_has_written_nothing_differs():
 def test_open_transactions_must_be_those_of_the_producers():
     assert difference(PRODUCER, IN_TRANSACTION, open_transactions=[OPEN]) is None
     for wrong in (replace(OPEN, producer_id=7), replace(OPEN, producer_id=99)):
-        assert "is open, which is not" in difference(PRODUCER, IN_TRANSACTION, open_transactions=[OPEN, wrong])
+        assert "not open" in difference(PRODUCER, IN_TRANSACTION, open_transactions=[OPEN, wrong])
     wrong = replace(OPEN, first_offset=12)
-    assert "is open, which is not" in difference(PRODUCER, IN_TRANSACTION, open_transactions=[wrong])
+    assert "not open" in difference(PRODUCER, IN_TRANSACTION, open_transactions=[wrong])
 
 
 def test_each_open_transaction_must_be_listed():

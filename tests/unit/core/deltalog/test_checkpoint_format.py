@@ -122,10 +122,10 @@ def test_unknown_keys_are_kept_at_every_level():
     ("changes", "reason"),
     [
         ({"last_offset": 6}, "last_offset 6 is not one below next_offset 6"),
-        ({"log_start_offset": 7}, "lies above next_offset 6"),
-        ({"last_stable_offset": 7}, "lies above next_offset 6"),
-        ({"segments": ()}, "log_start_offset 0 lies below the first segment, 6"),
-        ({"next_offset": 7, "last_offset": 6}, "the segments end at 6, the table at 7"),
+        ({"log_start_offset": 7}, "above next_offset 6"),
+        ({"last_stable_offset": 7}, "above next_offset 6"),
+        ({"segments": ()}, "log_start_offset 0 .* 6$"),
+        ({"next_offset": 7, "last_offset": 6}, "segments .* 6, .* 7$"),
         ({"timestamp": "yesterday"}, "is not a timestamp"),
     ],
 )
@@ -141,9 +141,9 @@ def test_a_checkpoint_that_contradicts_itself_is_damage(changes, reason):
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"name": "00000000000000000003.log"}, "is not the name of one with base 4"),
-        ({"name": "00000000000000000004.index"}, "is not the name of one with base 4"),
-        ({"name": "4.log"}, "is not the name of one with base 4"),
+        ({"name": "00000000000000000003.log"}, "name .* base offset 4"),
+        ({"name": "00000000000000000004.index"}, "name .* base offset 4"),
+        ({"name": "4.log"}, "name .* base offset 4"),
         ({"name": "00000000000000000005.log", "base": 5}, "does not begin at 4, or is empty"),
         ({"name": "00000000000000000003.log", "base": 3}, "does not begin at 4, or is empty"),
         ({"next_offset": 4}, "does not begin at 4, or is empty"),
@@ -163,5 +163,5 @@ def test_segments_that_do_not_follow_each_other_are_damage(changes, reason):
 def test_a_checkpoint_under_another_versions_name_is_damage():
     document = encode_checkpoint(a_checkpoint())
 
-    with pytest.raises(DamageError, match="is of version 2, its name of 10"):
+    with pytest.raises(DamageError, match=r"version 2, .* 10$"):
         decode_checkpoint(document, path_hint="00000000000000000010.checkpoint.json")

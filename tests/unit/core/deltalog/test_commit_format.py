@@ -200,7 +200,7 @@ def test_a_directory_in_a_newer_format_is_refused_by_name():
     metadata = msgspec.structs.replace(History().build().metadata, format_version=2)
     document = encode_commit(History().build(metadata=metadata)).document
 
-    with pytest.raises(DamageError, match="format version 2, this exactlog reads versions up to 1") as refused:
+    with pytest.raises(DamageError, match=r"format version 2, .* 1$") as refused:
         decode_commit(document, path_hint="00000000000000000000.json")
 
     assert "newer exactlog" in refused.value.hint

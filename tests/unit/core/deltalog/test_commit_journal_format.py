@@ -192,7 +192,7 @@ def test_any_flipped_bit_in_a_record_with_whole_ones_behind_is_damage() -> None:
     for bit in range(second * 8, end * 8):
         damaged = bytearray(content)
         damaged[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(DamageError, match=rf"record 43 at byte {second} is damaged, and record 44 at byte {third}"):
+        with pytest.raises(DamageError, match=rf"record 43 at byte {second} .* record 44 at byte {third}"):
             found_in(bytes(damaged))
 
 
@@ -202,7 +202,7 @@ def test_damage_is_found_however_many_records_it_has_taken() -> None:
     start, end = len(file_of(*written[:2])), len(file_of(*written[:19]))
     content[start:end] = bytes(end - start)
 
-    with pytest.raises(DamageError, match=r"record 44 .* is damaged, and record 61 .* is whole") as caught:
+    with pytest.raises(DamageError, match=r"record 44 .* record 61 ") as caught:
         found_in(bytes(content))
     assert caught.value.hint
 
@@ -237,7 +237,7 @@ def test_a_record_with_its_checksum_and_no_head_is_damage() -> None:
     crc = crc32c(payload, crc32c(HEADER.salt.to_bytes(4, "big") + HEADER.first_sequence.to_bytes(8, "big")))
     record = len(payload).to_bytes(4, "big") + crc.to_bytes(4, "big") + HEADER.first_sequence.to_bytes(8, "big")
 
-    with pytest.raises(DamageError, match="record 42 at byte 32 has its checksum and no head"):
+    with pytest.raises(DamageError, match=r"record 42 at byte 32 .* descriptor"):
         found_in(encode_file_header(HEADER) + record + payload)
 
 
@@ -270,7 +270,7 @@ def test_what_looks_like_a_record_among_the_bytes_of_a_client_is_none_when_their
 
 @pytest.mark.parametrize("size", range(HEADER_BYTES))
 def test_a_header_that_is_cut_short_is_none(size: int) -> None:
-    with pytest.raises(DecodeError, match=f"32 bytes, {size} are there"):
+    with pytest.raises(DecodeError, match=f"32 bytes, .* {size}$"):
         decode_file_header(encode_file_header(HEADER)[:size], number=7)
 
 
@@ -279,12 +279,12 @@ def test_any_flipped_bit_in_a_header_is_found() -> None:
     for bit in range(HEADER_BYTES * 8):
         damaged = bytearray(header)
         damaged[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(DecodeError, match="does not begin with the header of a journal"):
+        with pytest.raises(DecodeError, match="commit journal header"):
             decode_file_header(bytes(damaged), number=7)
 
 
 def test_the_header_of_another_file_is_refused() -> None:
-    with pytest.raises(DecodeError, match="it says that it is file 7"):
+    with pytest.raises(DecodeError, match="file number 7"):
         decode_file_header(encode_file_header(HEADER), number=8)
 
 
@@ -292,7 +292,7 @@ def test_a_later_format_version_is_refused_by_its_number() -> None:
     header = bytearray(encode_file_header(HEADER)[:28])
     header[5] = 2
 
-    with pytest.raises(DecodeError, match="format version 2; only 1 is known"):
+    with pytest.raises(DecodeError, match=r"format version 2, .* 1$"):
         decode_file_header(bytes(header) + crc32c(header).to_bytes(4, "big"), number=7)
 
 

@@ -106,7 +106,7 @@ def test_version_is_a_sequential_number_of_the_partition():
     history = history_of(versions=3)
 
     assert [decoded.commit.version for decoded in history.commits] == [0, 1, 2, 3]
-    with pytest.raises(DamageError, match="version 2 was to be next"):
+    with pytest.raises(DamageError, match="expected version 2"):
         replayed([*history.commits[:2], history.commits[3]])
 
 

@@ -185,7 +185,7 @@ def test_a_foreign_directory_is_none_of_ours(name):
 
 @pytest.mark.parametrize(("topic", "partition"), [("", 0), ("../up", 0), ("a b", 0), ("a=b", 0), ("ü", 0), ("a", -1)])
 def test_no_directory_is_named_after_what_no_topic_is_called(topic, partition):
-    with pytest.raises(InvariantError, match="no directory"):
+    with pytest.raises(InvariantError, match="directory name"):
         print_partition_directory_name(topic, partition)
 
 

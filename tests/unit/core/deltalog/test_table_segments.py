@@ -63,15 +63,15 @@ def test_one_segment_takes_the_place_of_neighbours_and_others_of_others():
         ([operation("remove", segment(7, 9)), operation("add", JOINED)], "not in the table"),
         ([*REMOVES, *REMOVES, operation("add", JOINED)], "not in the table"),
         ([operation("remove", ACTIVE), operation("add", segment(30, 35, 9, generation=1))], "the active segment"),
-        ([operation("remove", FIRST, size=99), operation("add", segment(5, 10, generation=1))], "a part of"),
-        ([*REMOVES, operation("add", segment(5, 10, generation=1))], "is to follow offset 9"),
-        ([*REMOVES, operation("add", segment(5, 25, generation=1))], "is to follow offset 24"),
-        ([*REMOVES, operation("add", segment(6, 20, generation=1))], "is to follow offset 4"),
-        ([*REMOVES, operation("add", JOINED), operation("add", JOINED)], "which is in the table"),
+        ([operation("remove", FIRST, size=99), operation("add", segment(5, 10, generation=1))], "part of"),
+        ([*REMOVES, operation("add", segment(5, 10, generation=1))], "follow offset 9"),
+        ([*REMOVES, operation("add", segment(5, 25, generation=1))], "follow offset 24"),
+        ([*REMOVES, operation("add", segment(6, 20, generation=1))], "follow offset 4"),
+        ([*REMOVES, operation("add", JOINED), operation("add", JOINED)], "already in the table"),
         ([*REMOVES, operation("add", JOINED, segment=name_of(5))], "not the name of a rewritten segment"),
         ([*REMOVES, operation("add", JOINED, segment="5.g1.log")], "not the name of a rewritten segment"),
         ([*REMOVES, operation("add", JOINED, segment=name_of(5, 1).replace(".log", ".index"))], "not the name"),
-        ([*REMOVES, operation("add", JOINED, position=7)], "begins at byte 0"),
+        ([*REMOVES, operation("add", JOINED, position=7)], "byte 0"),
         ([*REMOVES, operation("add", JOINED, segment=name_of(6, 1))], "named after its first offset"),
         ([*REMOVES, operation("add", JOINED, offset_end=4)], "named after its first offset"),
     ],
@@ -120,7 +120,7 @@ def test_a_rewriting_version_changes_the_segments_and_nothing_else_of_the_table(
 
 def test_a_rewriting_version_that_does_not_fit_is_damage_and_named():
     history, operations, _ = rewriting_history()
-    with pytest.raises(DamageError, match="version 4 does not follow: with it"):
+    with pytest.raises(DamageError, match=r"version 4 .* gap or overlap"):
         replayed([*history.commits, history.commit(operations[0], operations[2])])
 
 

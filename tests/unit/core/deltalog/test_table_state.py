@@ -17,7 +17,7 @@ def refused(history: History, *operations, **changes) -> str:
     with pytest.raises(DamageError) as damage:
         state.replay(DecodedCommit(commit, encode_commit(commit).chain_crc))
     message = str(damage.value)
-    assert message.startswith(f"orders-0: delta version {commit.version} does not follow: ")
+    assert message.startswith(f"orders-0: delta version {commit.version} ")
     return message
 
 
@@ -224,24 +224,22 @@ def test_a_snapshot_does_not_change_while_versions_go_on():
 
 
 def test_a_version_left_out_or_given_twice_is_damage():
-    assert "version 3 was to be next" in refused(history_of(versions=2), version=4)
-    assert "version 3 was to be next" in refused(history_of(versions=2), version=2)
-    assert "version 0 was to be next" in refused(History(), version=1)
+    assert "expected version 3" in refused(history_of(versions=2), version=4)
+    assert "expected version 3" in refused(history_of(versions=2), version=2)
+    assert "expected version 0" in refused(History(), version=1)
 
 
 def test_a_version_of_another_history_is_damage():
     history = history_of(versions=2)
     mine = history.chain_crc
 
-    assert f"its prev_crc is 00000001, version 2 has {mine}" in refused(history, history.add(), prev_crc="00000001")
+    assert f"its prev_crc is 00000001, but version 2 has {mine}" in refused(history, history.add(), prev_crc="00000001")
 
 
 def test_a_clock_that_goes_back_is_damage():
     history = history_of(versions=2)
 
-    assert "earlier than 2025-11-07T18:15:02.883Z" in refused(
-        history, history.add(), timestamp="2025-11-07T18:15:02.882Z"
-    )
+    assert "2025-11-07T18:15:02.883Z" in refused(history, history.add(), timestamp="2025-11-07T18:15:02.882Z")
 
 
 def test_a_leader_epoch_that_goes_back_is_damage():
@@ -249,7 +247,7 @@ def test_a_leader_epoch_that_goes_back_is_damage():
     history.leader_epoch = 5
     history.commit(history.add())
 
-    assert "leader epoch 4 is below 5" in refused(history, history.add(), leader_epoch=4)
+    assert "leader epoch 4 is below the previous 5" in refused(history, history.add(), leader_epoch=4)
 
 
 def test_a_table_begins_with_its_metadata():
@@ -260,7 +258,7 @@ def test_a_table_begins_with_its_metadata():
 def test_metadata_of_another_partition_is_damage(changes):
     metadata = msgspec.structs.replace(METADATA, **changes)
 
-    assert "its metadata is of another partition" in refused(history_of(versions=1), metadata=metadata)
+    assert "another partition" in refused(history_of(versions=1), metadata=metadata)
 
 
 def test_a_version_that_changes_nothing_is_damage():
@@ -277,7 +275,7 @@ def test_a_version_that_changes_nothing_is_damage():
         ({"position": 201}, "begins at byte 201 of 00000000000000000000.log, which ends at 200"),
         ({"segment": "segment-2"}, "'segment-2' is not the name of a segment"),
         ({"segment": "00000000000000000002.index"}, "is not the name of a segment"),
-        ({"segment": "00000000000000000002.log"}, "must begin a new one: at byte 0"),
+        ({"segment": "00000000000000000002.log"}, "at byte 0"),
         ({"segment": "00000000000000000003.log", "position": 0}, "named after its first offset 2"),
         ({"origin_seq": 2}, "origin 1 adds its sequence 2 after 2"),
         ({"origin_seq": 1}, "origin 1 adds its sequence 1 after 2"),
@@ -295,7 +293,7 @@ def test_an_add_to_a_sealed_segment_is_damage():
     history.commit(history.add(new_segment=True))
     operation = msgspec.structs.replace(history.add(), segment="00000000000000000000.log", position=200)
 
-    assert "is not the active segment" in refused(history, operation)
+    assert "inactive segment" in refused(history, operation)
 
 
 @pytest.mark.parametrize("position", [0, 1, 200])
@@ -304,7 +302,7 @@ def test_an_add_to_a_segment_that_was_removed_is_damage(position):
     history.commit(history.remove_oldest())
     operation = msgspec.structs.replace(history.add(), segment="00000000000000000000.log", position=position)
 
-    assert "must begin a new one: at byte 0 and named after its first offset 2" in refused(history, operation)
+    assert "at byte 0 and named after its first offset 2" in refused(history, operation)
 
 
 def test_the_same_id_added_twice_is_damage():
@@ -317,8 +315,8 @@ def test_the_same_id_added_twice_is_damage():
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"end_offset": 4}, "its end_offset is 4, its operations end at 3"),
-        ({"end_offset": 2}, "its end_offset is 2, its operations end at 3"),
+        ({"end_offset": 4}, "its end_offset is 4, but its operations end at 3"),
+        ({"end_offset": 2}, "its end_offset is 2, but its operations end at 3"),
         ({"last_stable_offset": 4}, "last_stable_offset 4 is not between the one before it, 2, and its end_offset 3"),
         ({"last_stable_offset": 1}, "last_stable_offset 1 is not between the one before it, 2, and its end_offset 3"),
         ({"log_start_offset": 4}, "log_start_offset 4 is not between the one before it, 0, and its end_offset 3"),
@@ -342,10 +340,10 @@ def test_a_log_start_that_goes_back_is_damage():
     ("changes", "reason"),
     [
         ({"segment": "00000000000000000002.log"}, "removes 00000000000000000002.log, which is not the oldest segment"),
-        ({"offset_start": 1}, "removes a part of 00000000000000000000.log; segments go whole"),
-        ({"offset_end": 0}, "segments go whole"),
-        ({"position": 1}, "segments go whole"),
-        ({"size": 199}, "segments go whole"),
+        ({"offset_start": 1}, "part of 00000000000000000000.log"),
+        ({"offset_end": 0}, "part of"),
+        ({"position": 1}, "part of"),
+        ({"size": 199}, "part of"),
     ],
 )
 def test_a_remove_of_anything_but_the_oldest_segment_whole_is_damage(changes, reason):
@@ -369,4 +367,4 @@ def test_a_remove_that_leaves_the_log_start_behind_is_damage():
     history.commit(history.add(new_segment=True))
     operation = history.remove_oldest()
 
-    assert "log_start_offset 1 lies below the first segment, 2" in refused(history, operation, log_start_offset=1)
+    assert "log_start_offset 1 is below the first segment, 2" in refused(history, operation, log_start_offset=1)

@@ -172,7 +172,7 @@ def test_a_record_that_would_forget_somebody_who_waits_is_refused():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     group.join()
 
-    with pytest.raises(InvariantError, match="1 wait"):
+    with pytest.raises(InvariantError, match="1 requests"):
         group.shard.replay(group.shard._groups["g"].record({}))
 
 

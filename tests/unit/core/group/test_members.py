@@ -26,7 +26,7 @@ def test_a_member_votes_for_what_it_prefers_among_the_candidates():
 
 
 def test_a_member_cannot_vote_where_it_can_work_with_nothing():
-    with pytest.raises(InvariantError, match="m can work with none of"):
+    with pytest.raises(InvariantError, match=r"^m supports none"):
         member("a").vote({"b"})
 
 

@@ -170,7 +170,7 @@ def test_a_floor_looks_at_no_more_rows_than_it_is_told_are_good():
 def test_an_index_row_that_does_not_rise_or_does_not_fit_is_refused(relative_offset, position):
     index = offset_index((10, 100))
 
-    with pytest.raises(InvariantError, match="cannot stand behind"):
+    with pytest.raises(InvariantError, match="index row"):
         index.append(relative_offset=relative_offset, position=position)
 
     assert len(index) == 1
@@ -183,7 +183,7 @@ def test_an_index_row_that_does_not_rise_or_does_not_fit_is_refused(relative_off
 def test_a_time_index_row_that_does_not_rise_or_does_not_fit_is_refused(timestamp, relative_offset):
     index = time_index((1_000, 10))
 
-    with pytest.raises(InvariantError, match="cannot stand behind"):
+    with pytest.raises(InvariantError, match="index row"):
         index.append(timestamp=timestamp, relative_offset=relative_offset)
 
     assert len(index) == 1
@@ -211,13 +211,13 @@ def test_rows_behind_a_truncation_are_gone():
 @pytest.mark.parametrize(
     ("decode", "rows", "reason"),
     [
-        (OffsetIndex.decode, b"\0" * 9, "9 bytes of index are no whole number of 8-byte rows"),
-        (OffsetIndex.decode, b"\0" * 16, "do not rise"),
-        (OffsetIndex.decode, offset_index((5, 50), (6, 60)).encode()[::-1], "do not rise"),
-        (TimeIndex.decode, b"\0" * 11, "11 bytes of index are no whole number of 12-byte rows"),
-        (TimeIndex.decode, b"\0" * 24, "do not rise"),
-        (TimeIndex.decode, time_index((5, 1)).encode() + time_index((4, 2)).encode(), "do not rise"),
-        (TimeIndex.decode, time_index((5, 2)).encode() + time_index((6, 1)).encode(), "do not rise"),
+        (OffsetIndex.decode, b"\0" * 9, "9 bytes, .* 8$"),
+        (OffsetIndex.decode, b"\0" * 16, "ascending"),
+        (OffsetIndex.decode, offset_index((5, 50), (6, 60)).encode()[::-1], "ascending"),
+        (TimeIndex.decode, b"\0" * 11, "11 bytes, .* 12$"),
+        (TimeIndex.decode, b"\0" * 24, "ascending"),
+        (TimeIndex.decode, time_index((5, 1)).encode() + time_index((4, 2)).encode(), "ascending"),
+        (TimeIndex.decode, time_index((5, 2)).encode() + time_index((6, 1)).encode(), "ascending"),
     ],
 )
 def test_rows_that_are_none_are_damage(decode, rows, reason):
@@ -263,7 +263,7 @@ def test_a_file_without_a_trailer_has_none():
 
 
 def test_a_part_of_a_row_is_not_sealed():
-    with pytest.raises(DamageError, match="no whole number"):
+    with pytest.raises(DamageError, match="row size"):
         encode_trailer(b"\0" * 9, row_size=INDEX_ROW_SIZE)
 
 
@@ -291,9 +291,9 @@ def test_the_row_of_an_aborted_transaction_is_as_the_page_shows_it():
 @pytest.mark.parametrize(
     ("row", "reason"),
     [
-        (b"", "has 34 bytes, not 0"),
-        (encode_aborted_transaction(aborted(1, 2, 3, 4))[:-1], "has 34 bytes, not 33"),
-        (b"\0\1" + encode_aborted_transaction(aborted(1, 2, 3, 4))[2:], "has version 1; this exactlog reads 0"),
+        (b"", "34 bytes, not 0"),
+        (encode_aborted_transaction(aborted(1, 2, 3, 4))[:-1], "34 bytes, not 33"),
+        (b"\0\1" + encode_aborted_transaction(aborted(1, 2, 3, 4))[2:], "version 1; .* 0$"),
         (encode_aborted_transaction(aborted(1, 3, 2, 4)), "offsets 3 to 2"),
         (encode_aborted_transaction(aborted(-1, 2, 3, 4)), "producer -1"),
         (encode_aborted_transaction(aborted(1, -2, 3, 4)), "offsets -2 to 3"),
@@ -309,9 +309,9 @@ def test_rows_are_read_in_the_order_of_their_markers():
     transactions = (aborted(1, 5, 9, 6), aborted(2, 6, 10, 11))
 
     assert decode_aborted_transactions(rows_of(*transactions).rows) == transactions
-    with pytest.raises(DamageError, match="order of their markers"):
+    with pytest.raises(DamageError, match="sorted"):
         decode_aborted_transactions(rows_of(*reversed(transactions)).rows)
-    with pytest.raises(DamageError, match="has 34 bytes, not 1"):
+    with pytest.raises(DamageError, match="34 bytes, not 1"):
         decode_aborted_transactions(rows_of(*transactions).rows + b"\0")
 
 

@@ -74,7 +74,7 @@ def test_an_unknown_producer_starts_at_zero_in_a_log_that_never_held_a_record():
 
     assert decide(states, batch(0), log_is_empty_forever=True) == Fresh()
     decision = decide(states, batch(1), log_is_empty_forever=True)
-    assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, "sequence 1")
+    assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, "received 1")
 
 
 @pytest.mark.parametrize("log_is_empty_forever", [True, False])
@@ -96,14 +96,16 @@ def test_the_next_sequence_is_fresh():
 def test_any_other_sequence_is_out_of_order(sequence):
     decision = decide(states_after(batch(0, 3)), batch(sequence))
 
-    assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, f"sequence {sequence}", "3 was due")
+    assert_refused(
+        decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, f"received {sequence}", "expected sequence 3"
+    )
 
 
 def test_zero_follows_the_highest_sequence():
     states = states_after(batch(SEQUENCE_MAX - 1, 2))
 
     assert decide(states, batch(0)) == Fresh()
-    assert_refused(decide(states, batch(1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "0 was due")
+    assert_refused(decide(states, batch(1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
 def test_a_batch_may_straddle_the_highest_sequence():
@@ -180,7 +182,7 @@ def test_a_higher_epoch_starts_at_zero():
 
     assert decide(states, batch(0, epoch=6)) == Fresh()
     assert decide(states, batch(0, epoch=32767)) == Fresh()
-    assert_refused(decide(states, batch(3, epoch=6)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "0 was due")
+    assert_refused(decide(states, batch(3, epoch=6)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
 def test_a_new_epoch_forgets_the_batches_of_the_old_one():
@@ -228,7 +230,7 @@ def test_a_marker_of_a_higher_epoch_fences_and_starts_at_zero():
     assert states.get(PRODUCER).batches == ()
     late = batch(3, is_transactional=True)
     assert_refused(decide(states, late, is_verified=True), ErrorCode.INVALID_PRODUCER_EPOCH)
-    assert_refused(decide(states, batch(3, epoch=1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "0 was due")
+    assert_refused(decide(states, batch(3, epoch=1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
     assert decide(states, batch(0, epoch=1)) == Fresh()
 
 

@@ -75,12 +75,12 @@ def test_families_tell_kind_and_description():
 @pytest.mark.parametrize(
     ("ask", "message"),
     [
-        (lambda r: r.gauge("a_total", "A."), "a_total is a counter, asked for as a gauge"),
-        (lambda r: r.counter("a b", "A."), "not a metric name"),
-        (lambda r: r.counter("b_total", "B.", {"1st": "x"}), "not a metric name"),
+        (lambda r: r.gauge("a_total", "A."), "a_total is a counter, .* gauge"),
+        (lambda r: r.counter("a b", "A."), "invalid metric"),
+        (lambda r: r.counter("b_total", "B.", {"1st": "x"}), "invalid metric"),
         (lambda r: r.histogram("h", "H.", []), "not strictly ascending"),
         (lambda r: r.histogram("h", "H.", [1, 1]), "not strictly ascending"),
-        (lambda r: r.histogram("used", "Used.", [1, 2, 3]), "has \\[1, 2\\]"),
+        (lambda r: r.histogram("used", "Used.", [1, 2, 3]), "has bounds \\[1, 2\\]"),
     ],
 )
 def test_a_mistaken_registration_is_refused(ask, message):

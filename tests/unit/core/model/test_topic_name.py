@@ -16,7 +16,7 @@ def test_a_name_of_legal_characters_is_valid(name):
         ("", "the empty string is not allowed"),
         (".", "'.' is not allowed"),
         ("..", "'..' is not allowed"),
-        ("x" * 250, "its 250 characters are more than the 249 allowed"),
+        ("x" * 250, "it has 250 characters, and the limit is 249"),
         ("a b", "'a b' has characters other than ASCII letters, digits, '.', '_' and '-'"),
     ],
 )

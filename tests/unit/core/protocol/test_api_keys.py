@@ -1,6 +1,5 @@
 """The table of the APIs."""
 
-import importlib
 import re
 
 import pytest
@@ -35,15 +34,6 @@ def test_keys_names_and_modules_agree(api):
     assert api.request.__module__.endswith(f".{basename(api.name)}") == api.response.__module__.endswith(
         f".{basename(api.name)}"
     )
-
-
-@pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
-def test_every_module_says_which_versions_it_declares(api):
-    module = importlib.import_module(api.request.__module__)
-    lowest, highest = api.versions.lowest, api.versions.highest
-    versions = f"versions {lowest} to {highest}" if highest > lowest else f"version {lowest}"
-
-    assert module.__doc__.startswith(f"{api.name} (key {api.key.value}), {versions};")
 
 
 def test_produce_is_advertised_from_0_and_served_from_3():

@@ -68,7 +68,7 @@ def test_what_is_malformed_is_refused(blob):
 
 
 def test_a_subscription_of_no_bytes_is_malformed():
-    with pytest.raises(DecodeError, match="no subscription of the consumer protocol: no bytes"):
+    with pytest.raises(DecodeError, match=r"subscription: .* missing"):
         decode_subscription(b"")
 
 

@@ -83,14 +83,14 @@ def test_an_api_that_never_became_flexible_has_the_shorter_headers_for_ever():
 def test_an_api_that_is_not_in_the_table_is_refused_by_number(api_key):
     encoded = api_key.to_bytes(2, "big", signed=True) + b"\x00\x01" + bytes(10)
 
-    with pytest.raises(DecodeError, match=f"no API with the key {api_key}$"):
+    with pytest.raises(DecodeError, match=f"API key {api_key}$"):
         decode_request_header(encoded)
 
 
 @pytest.mark.parametrize(
     ("encoded", "reason"),
     [
-        (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x03me", "client id .* size of 3, with 2 bytes left"),
+        (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x03me", "client id .* size of 3, .* 2 bytes"),
         (b"\x00\x03\x00\x08\x00\x00\x00\x05\xff\xfeme", "client id .* size of -2"),
         (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x01\xff", "client id that is not UTF-8"),
         (b"\x00\x03\x00\x09\x00\x00\x00\x05\x00\x00" + b"\xff" * 6, "varint longer than 32 bits"),

@@ -180,7 +180,7 @@ def test_an_unwhole_batch_does_not_excuse_a_malformed_header():
 
 @pytest.mark.parametrize("size", [0, 1, BATCH_OVERHEAD - 1])
 def test_too_few_bytes_hold_no_header(size):
-    with pytest.raises(DecodeError, match=f"{size} are left"):
+    with pytest.raises(DecodeError, match=f"{size} remain"):
         decode_header(build_batch(TWO_RECORDS)[:size])
 
 

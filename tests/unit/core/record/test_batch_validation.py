@@ -79,7 +79,7 @@ def test_a_length_without_room_for_the_header_is_corrupt(length):
     assert judge(batch).error_code is ErrorCode.CORRUPT_MESSAGE
 
 
-@pytest.mark.parametrize(("length_off", "said"), [(1, "have only"), (1000, "have only"), (-1, "1 bytes follow")])
+@pytest.mark.parametrize(("length_off", "said"), [(1, "were sent"), (1000, "were sent"), (-1, "1 bytes follow")])
 def test_a_length_that_lies_is_invalid(length_off, said):
     batch = build_batch(RECORDS)
     batch[8:12] = (len(batch) - 12 + length_off).to_bytes(4)
@@ -146,7 +146,7 @@ def test_no_records_are_invalid_even_if_the_offsets_agree(count):
     batch = patched(build_batch(RECORDS), 57, "i", count)
     patched(batch, 23, "i", max(count - 1, -(2**31)))
 
-    assert judge(batch) == InvalidRecords(ErrorCode.INVALID_RECORD, f"the batch claims {count} records")
+    assert judge(batch) == InvalidRecords(ErrorCode.INVALID_RECORD, f"the batch declares {count} records")
 
 
 def test_a_transactional_batch_needs_a_producer():

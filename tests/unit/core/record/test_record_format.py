@@ -112,16 +112,16 @@ WELL_FORMED = encode_record(offset_delta=0, timestamp_delta=0, key=b"key", value
         pytest.param(WELL_FORMED, 2, "ends inside record 1 of 2", id="fewer records than counted"),
         pytest.param(WELL_FORMED * 2, 1, "follow the last of 1", id="more records than counted"),
         pytest.param(WELL_FORMED, 0, "follow the last of 0", id="records where none are counted"),
-        pytest.param(WELL_FORMED, -1, "claims -1 records", id="a negative count"),
+        pytest.param(WELL_FORMED, -1, "declares -1 records", id="a negative count"),
         pytest.param(WELL_FORMED, 2**31 - 1, "ends inside record 1", id="a count in the billions"),
-        pytest.param(WELL_FORMED[:-1], 1, "ends inside|does not end|claims", id="cut short"),
-        pytest.param(b"\x02" + WELL_FORMED[1:], 1, "does not end", id="a record longer than its length"),
-        pytest.param(b"\x40" + WELL_FORMED[1:], 1, "does not end", id="a record shorter than its length"),
-        pytest.param(b"\x01" + WELL_FORMED[1:], 1, "does not end", id="a negative length"),
+        pytest.param(WELL_FORMED[:-1], 1, "ends inside|declare", id="cut short"),
+        pytest.param(b"\x02" + WELL_FORMED[1:], 1, "declared length", id="a record longer than its length"),
+        pytest.param(b"\x40" + WELL_FORMED[1:], 1, "declared length", id="a record shorter than its length"),
+        pytest.param(b"\x01" + WELL_FORMED[1:], 1, "declared length", id="a negative length"),
         pytest.param(b"\xff" * 9, 1, "longer than 32 bits", id="an endless number"),
         pytest.param(record_of(b"\x00\x00\x00\xfe\xff\xff\xff\x0f"), 1, "ends inside", id="a key of 2 GiB"),
         pytest.param(record_of(b"\x00\x00\x00\x01\xfe\xff\xff\xff\x0f"), 1, "ends inside", id="a value of 2 GiB"),
-        pytest.param(record_of(b"\x00\x00\x00\x01\x01\x01"), 1, "claims -1 headers", id="a negative header count"),
+        pytest.param(record_of(b"\x00\x00\x00\x01\x01\x01"), 1, "declares -1 headers", id="a negative header count"),
         pytest.param(
             record_of(b"\x00\x00\x00\x01\x01\xfe\xff\xff\xff\x0f"),
             1,
@@ -139,7 +139,7 @@ def test_records_that_lie_are_malformed(codec, content, count, message):
 def test_a_batch_that_is_not_whole_is_malformed():
     batch = build_batch([NewRecord(b"value")])
 
-    with pytest.raises(DecodeError, match="are left"):
+    with pytest.raises(DecodeError, match="remain"):
         list(decode_records(batch[:-1]))
 
 

@@ -372,7 +372,7 @@ def test_a_negative_length_is_damage_even_where_all_else_fits():
     assert record[0] == (len(record) - 1) * 2
     spelled = bytes([record[0] | 1]) + record[1:]  # its other half goes as far: only its sign is wrong
 
-    with pytest.raises(DamageError, match="does not end where its length says"):
+    with pytest.raises(DamageError, match="declared length"):
         rows_of([msgspec.structs.replace(plain_batch(1), records=spelled)])
 
 

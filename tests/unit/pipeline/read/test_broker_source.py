@@ -194,7 +194,7 @@ async def test_records_that_are_gone_are_told_with_where_they_were_and_what_to_d
     cluster = cluster_with(batch(b"0"), batch(b"1"), batch(b"2"))
     cluster.topics["orders"].logs[0].log_start = 2
     with pytest.raises(
-        OffsetOutOfRangeError, match=r"topic orders, partition 0, offset 0.* first one left is 2"
+        OffsetOutOfRangeError, match=r"topic orders, partition 0, offset 0.* first remaining offset is 2"
     ) as told:
         await asked(cluster, lambda source: values(source, 0, 3))
     assert "read from offset 2 on" in told.value.hint

@@ -324,7 +324,10 @@ def test_a_version_of_the_future_is_refused_by_the_partition_that_lacks_it(tmp_p
 
     message, hint = refusal(VersionUnknownError, tmp_path, version_as_of=2)
 
-    assert message == "topic payments, partition 0, version 2: there is no such version; the newest one is 1"
+    assert (
+        message
+        == "topic payments, partition 0, version 2: the requested version does not exist; the newest version is 1"
+    )
     assert hint == "each partition counts its versions alone: timestampAsOf goes for all"
     for option in ("starting_version", "ending_version"):
         assert refusal(VersionUnknownError, tmp_path, **{option: 9})[0].startswith(
@@ -340,10 +343,10 @@ def test_a_version_that_has_been_vacuumed_is_refused(tmp_path):
 
     for option in ("version_as_of", "starting_version", "ending_version"):
         message, hint = refusal(VersionExpiredError, tmp_path, **{option: 3})
-        assert message.startswith("topic orders, partition 0, version 3: so old a version cannot be read; ")
-        assert hint == f"ask for version {oldest} or a later one"
+        assert message.startswith("topic orders, partition 0, version 3: the requested version has expired; ")
+        assert hint == f"read version {oldest} or later"
     assert refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0].startswith(
-        "topic orders, partition 0 at the time of timestampAsOf: so old a version cannot be read"
+        "topic orders, partition 0 at the time of timestampAsOf: the requested version has expired"
     )
 
 
@@ -359,8 +362,8 @@ def test_a_range_begins_with_the_first_version_whose_adds_are_known(tmp_path):
 
     message, hint = refusal(VersionExpiredError, tmp_path, starting_version=oldest)
 
-    assert message.endswith(f"the oldest one that can is {oldest + 1}")
-    assert hint == f"ask for version {oldest + 1} or a later one"
+    assert message.endswith(f"the oldest readable version is {oldest + 1}")
+    assert hint == f"read version {oldest + 1} or later"
     assert [row["offset"] for row in read(tmp_path, starting_version=oldest + 1)] == list(range(oldest, 20))
     assert [row["offset"] for row in read(tmp_path, version_as_of=oldest)] == list(range(oldest))
 
@@ -385,8 +388,8 @@ def test_a_time_before_all_partitions_is_refused(tmp_path):
     message, hint = refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
 
     assert message == (
-        "topic orders, partition 0 at the time of timestampAsOf: so old a version cannot be read; the oldest one that "
-        "can is 0"
+        "topic orders, partition 0 at the time of timestampAsOf: the requested version has expired; the oldest "
+        "readable version is 0"
     )
     assert hint == "ask for 2025-11-07T18:15:02.883Z, when it was made, or a later time"
 
@@ -399,10 +402,10 @@ def test_a_version_whose_records_have_been_removed_is_refused_whole_and_read_beh
 
     message, hint = refusal(OffsetOutOfRangeError, tmp_path, version_as_of=6)
     assert message == (
-        "topic orders, partition 0, offset 0 as of version 6: those offsets have been removed; the first one left is "
-        "4, the oldest version that can be read is 10"
+        "topic orders, partition 0, offset 0 as of version 6: the requested offsets were deleted; "
+        "the first remaining offset is 4, and the oldest readable version is 10"
     )
-    assert hint == "ask for version 10 or a later one"
+    assert hint == "read version 10 or later"
     source = PathSource(ReadOptions(path=str(tmp_path), version_as_of=6))
     piece = replace(slices_of(source)[0], start_offset=4)
     assert [batch.header.base_offset for batch in source.batches(piece)] == [4, 5]

@@ -180,10 +180,10 @@ def test_as_of_a_version_whose_records_were_removed_is_an_error_that_names_the_o
         if version >= first_whole:
             assert numbers_of(table.read(as_of_version=version)) == expected
             continue
-        with pytest.raises(OffsetOutOfRangeError, match="the first one left is 13") as removed:
+        with pytest.raises(OffsetOutOfRangeError, match="the first remaining offset is 13") as removed:
             table.read(as_of_version=version)
         assert (removed.value.oldest, removed.value.oldest_version) == (13, first_whole)
-        assert f"the oldest version that can be read is {first_whole}" in str(removed.value)
+        assert f"the oldest readable version is {first_whole}" in str(removed.value)
         assert numbers_of(table.read(13, as_of_version=version)) == [number for number in expected if number >= 13]
     assert numbers_of(table.read()) == list(range(13, 25))
 
@@ -321,7 +321,7 @@ def test_with_the_first_versions_gone_all_others_are_read_and_those_are_said_to_
     for version in range(3, 9):
         assert numbers_of(table.read(as_of_version=version)) == list(range(version))
     for version in range(3):
-        with pytest.raises(VersionExpiredError, match="the oldest one that can is 3"):
+        with pytest.raises(VersionExpiredError, match="the oldest readable version is 3"):
             table.read(as_of_version=version)
 
 

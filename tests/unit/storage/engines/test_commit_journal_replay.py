@@ -537,7 +537,7 @@ def test_a_damaged_record_with_good_ones_behind_is_damage_and_the_file_is_named(
     filesystem = FailingFilesystem(written())
     filesystem.flip_bit(journal_path(1), HEADER_BYTES + 25, 3)
 
-    with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: record 1 at byte 32 is damaged"):
+    with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: record 1 at byte 32 is corrupt"):
         redo_journal(filesystem, ROOT)
 
 
@@ -555,7 +555,7 @@ def test_a_file_under_another_name_is_damage():
     filesystem = several_files()
     filesystem.rename(journal_path(3), journal_path(4))
 
-    with pytest.raises(DamageError, match="it says that it is file 3"):
+    with pytest.raises(DamageError, match="file number 3"):
         redo_journal(filesystem, ROOT)
 
 
