@@ -23,7 +23,7 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
     """
 
     async def run() -> Result:
-        _let_termination_interrupt()
+        _cancel_on_sigterm()
         async with _connect(settings.bootstrap) as client:
             return await work(client)
 
@@ -45,7 +45,7 @@ def _connect(bootstrap: str) -> Client:
         ) from error
 
 
-def _let_termination_interrupt() -> None:
+def _cancel_on_sigterm() -> None:
     """Make SIGTERM cancel the command as Ctrl-C does, so that a consumer leaves its group cleanly."""
     task = asyncio.current_task()
     assert task is not None, "a command runs in a task"

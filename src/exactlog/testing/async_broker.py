@@ -53,7 +53,7 @@ class AsyncBroker:
         self._broker = Broker(data_dir, port, config, make_node=make_node)
         self.clock: MovableClock = self._broker.clock
         self.faults: Faults = self._broker.faults
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         try:
@@ -92,7 +92,7 @@ class AsyncBroker:
         return self._broker.data_dir
 
     async def _in_a_thread(self, work: Callable[[], Result]) -> Result:
-        async with self._turn:
+        async with self._lock:
             working = asyncio.ensure_future(asyncio.to_thread(work))
             try:
                 return await asyncio.shield(working)

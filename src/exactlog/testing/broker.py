@@ -87,14 +87,14 @@ class Broker:
         overrides = [(name, format_config_value(value)) for name, value in (config or {}).items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
         self._given_data_dir = None if data_dir is None else Path(data_dir)
-        self._make_node = make_node or self._make_whole_node
+        self._make_node = make_node or self._make_default_node
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
         self._thread: LoopThread | None = None
         self._node: HostedNode | None = None
         self._port = port
         self._bootstrap_servers: str | None = None
-        self.clock = MovableClock(SystemClock(), look=self._look_at_clock)
-        self.faults = Faults(lambda work: self._ask(lambda node: work(node.services)))
+        self.clock = MovableClock(SystemClock(), look=self._run_due_timers)
+        self.faults = Faults(lambda work: self._query_node(lambda node: work(node.services)))
 
     # Lifecycle
 
@@ -116,7 +116,7 @@ class Broker:
         try:
             self._node = self._thread.call(lambda: self._start_node(config))
         except BaseException:
-            self._leave_thread()
+            self._close_thread()
             self._remove_temporary()
             raise
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
@@ -130,7 +130,7 @@ class Broker:
         try:
             self._stop_node()
         finally:
-            self._leave_thread()
+            self._close_thread()
             self._remove_temporary()
 
     def kill(self) -> None:
@@ -139,14 +139,14 @@ class Broker:
         Acknowledged records are as durable as the flush mode guarantees, and `restart` recovers them.
         """
         self._call(self._kill_in_loop)
-        self._leave_thread()
+        self._close_thread()
 
     def restart(self) -> None:
         """Start the broker on the same port and directory, stopping it first if it is running."""
         try:
             self._stop_node()
         finally:
-            self._leave_thread()
+            self._close_thread()
         self.start()
 
     # Access to the running broker
@@ -188,15 +188,15 @@ class Broker:
 
     def metrics(self) -> dict[str, float]:
         """Return the broker's metrics, keyed in Prometheus style: `name{label="value"}`."""
-        return self._ask(lambda node: node.metrics())
+        return self._query_node(lambda node: node.metrics())
 
     def describe(self) -> str:
         """Return a short summary of the topics and groups, for debugging a failed test."""
 
-        async def look() -> str:
+        async def summarize() -> str:
             return await describe(self._running_node().services)
 
-        return self._call(look)
+        return self._call(summarize)
 
     # Internals
 
@@ -217,15 +217,15 @@ class Broker:
             raise _not_running()
         return self._thread.call(work)
 
-    def _ask(self, question: Callable[[HostedNode], Result]) -> Result:
-        async def ask() -> Result:
-            return question(self._running_node())
+    def _query_node(self, query: Callable[[HostedNode], Result]) -> Result:
+        async def run_query() -> Result:
+            return query(self._running_node())
 
-        return self._call(ask)
+        return self._call(run_query)
 
-    def _look_at_clock(self) -> None:
+    def _run_due_timers(self) -> None:
         with suppress(BrokerNotRunningError, LoopDiedError):  # a stopped broker has no timers
-            self._ask(lambda node: node.look_at_clock())
+            self._query_node(lambda node: node.look_at_clock())
 
     async def _start_node(self, config: BrokerConfig) -> HostedNode:
         node = self._make_node(config, self.clock)
@@ -249,10 +249,10 @@ class Broker:
     async def _kill_in_loop(self) -> None:
         self._kill_node()
 
-    def _make_whole_node(self, config: BrokerConfig, clock: Clock) -> HostedNode:
+    def _make_default_node(self, config: BrokerConfig, clock: Clock) -> HostedNode:
         return Node(config, clock=clock, faults=self.faults)
 
-    def _leave_thread(self) -> None:
+    def _close_thread(self) -> None:
         if self._thread is not None:
             self._thread.close()
         self._thread = self._node = None

@@ -14,10 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
 
-from exactlog.testing.checker import offsets as check_offsets
-from exactlog.testing.checker import reads as check_reads
-from exactlog.testing.checker import records as check_records
-from exactlog.testing.checker import transactions as check_transactions
+from exactlog.testing.checker import offsets, reads, records, transactions
 from exactlog.testing.checker.facts import Facts, gather
 from exactlog.testing.checker.findings import Finding, Kind, Report
 from exactlog.testing.history import History, load
@@ -26,32 +23,32 @@ from exactlog.testing.history_format import HistoryError
 __all__ = ["CHECKS", "Finding", "HistoryError", "Kind", "Report", "events", "history"]
 
 CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
-    check_reads.aborted_reads,
-    check_records.lost_writes,
-    check_transactions.torn_transactions,
-    check_records.duplicates,
-    check_records.phantom_records,
-    check_records.refused_writes,
-    check_records.wrong_offsets,
-    check_records.reordered_records,
-    check_records.replay_differences,
-    check_records.offsets_of_batches,
-    check_transactions.contradicting_ends,
-    check_transactions.fenced_producers,
-    check_transactions.missing_markers,
-    check_transactions.extra_markers,
-    check_transactions.wrong_markers,
-    check_transactions.epochs_and_sequences,
-    check_reads.unstable_reads,
-    check_reads.skipped_records,
-    check_reads.nonmonotonic_reads,
-    check_reads.values_read,
-    check_reads.offsets_going_back,
-    check_reads.stable_offsets,
-    check_reads.aborted_lists,
-    check_reads.aborted_list_order,
-    check_offsets.group_offsets,
-    check_offsets.copies,
+    reads.aborted_reads,
+    records.lost_writes,
+    transactions.torn_transactions,
+    records.duplicates,
+    records.phantom_records,
+    records.rejected_writes,
+    records.wrong_offsets,
+    records.reordered_records,
+    records.replay_differences,
+    records.offsets_of_batches,
+    transactions.contradicting_ends,
+    transactions.fenced_producers,
+    transactions.missing_markers,
+    transactions.extra_markers,
+    transactions.wrong_markers,
+    transactions.epochs_and_sequences,
+    reads.unstable_reads,
+    reads.skipped_records,
+    reads.nonmonotonic_reads,
+    reads.values_read,
+    reads.offsets_going_back,
+    reads.stable_offsets,
+    reads.aborted_lists,
+    reads.aborted_list_order,
+    offsets.group_offsets,
+    offsets.copies,
 )
 """All checks, with the easiest findings to understand first."""
 

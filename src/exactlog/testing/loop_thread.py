@@ -63,7 +63,7 @@ class LoopThread:
             raise InvariantError(f"the thread {self._name} called itself, which would deadlock")
         with self._guard:
             if self._ending.is_set() or self._loop is None:
-                raise self._death_notice()
+                raise self._died_error()
             future = asyncio.run_coroutine_threadsafe(work(), self._loop)
             self._waiting.add(future)
         try:
@@ -75,7 +75,7 @@ class LoopThread:
             if not self._ending.is_set():
                 raise  # the coroutine cancelled itself
             self._thread.join()
-            raise self._death_notice() from self._death
+            raise self._died_error() from self._death
         finally:
             self._waiting.discard(future)
 
@@ -117,19 +117,19 @@ class LoopThread:
             self._on_death()
             raise
         finally:
-            self._refuse_work()
+            self._reject_new_work()
 
-    def _refuse_work(self) -> None:
+    def _reject_new_work(self) -> None:
         with self._guard:
             self._ending.set()
 
     def _notify_of_end(self) -> None:
-        self._refuse_work()
+        self._reject_new_work()
         self._running.set()
         for future in list(self._waiting):
             future.cancel()
 
-    def _death_notice(self) -> LoopDiedError:
+    def _died_error(self) -> LoopDiedError:
         notice = LoopDiedError(f"the thread {self._name} has ended", hint="Call restart() to start the broker again.")
         notice.__cause__ = self._death
         return notice

@@ -67,9 +67,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]"
     outcome = yield
     report: pytest.TestReport = outcome.get_result()
     if report.failed and report.when == "call":
-        asked_for = getattr(item, "fixturenames", ())
+        requested = getattr(item, "fixturenames", ())
         running = item.config.stash.get(_running, {})
-        report.sections += [(name, _description(broker)) for name, broker in running.items() if name in asked_for]
+        report.sections += [(name, _description(broker)) for name, broker in running.items() if name in requested]
 
 
 def _broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":

@@ -76,7 +76,7 @@ class _Turn:
     def begin(self) -> None:
         """Advance the worker to its next call, and send that call."""
         if self.call is None:
-            self._go_on(None)
+            self._advance(None)
         if self.call is not None:
             self.session.start(self.call)
 
@@ -85,9 +85,9 @@ class _Turn:
         if self.call is not None:
             if is_lost:
                 self.session.drop()
-            self._go_on(self.session.finish())
+            self._advance(self.session.finish())
 
-    def _go_on(self, answer: Answer | None) -> None:
+    def _advance(self, answer: Answer | None) -> None:
         try:
             step = next(self.steps) if self.call is None else self.steps.send(answer)
         except StopIteration:
@@ -114,7 +114,7 @@ class _Run:
         for topic in (self._workload.topic, f"{self._workload.topic}-copy"):
             self._system.create_topic(topic, self._workload.partition_count)
         self._take_turns(self._workers(), crashes=self._workload.crashes)
-        self._alone(
+        self._run_alone(
             take_over(
                 self._transactional_ids,
                 self._recorder,
@@ -129,8 +129,8 @@ class _Run:
 
     def _read_all(self) -> None:
         internal = INTERNAL if self._workload.reads_internal and self._workload.copiers else ()
-        self._alone(self._auditor.wait_for_stable_ends(tries_max=100))
-        self._alone(self._auditor.read_all(self._source, internal))
+        self._run_alone(self._auditor.wait_for_stable_ends(tries_max=100))
+        self._run_alone(self._auditor.read_all(self._source, internal))
 
     def _workers(self) -> list[Steps[None]]:
         workload, recorder = self._workload, self._recorder
@@ -189,7 +189,7 @@ class _Run:
                 turn.begin()
             if number in crash_in:
                 self._crash()
-                self._alone(self._auditor.read_logs([*self._source, *self._target]))
+                self._run_alone(self._auditor.read_logs([*self._source, *self._target]))
             self._choose.shuffle(chosen)
             for turn in chosen:
                 turn.finish(is_lost=self._choose.random() < self._workload.lost_answers)
@@ -201,7 +201,7 @@ class _Run:
         span = max(10, 8 * self._workload.rounds)
         return {self._choose.randint(5, span) for _ in range(crashes)}
 
-    def _alone(self, steps: Steps[None]) -> None:
+    def _run_alone(self, steps: Steps[None]) -> None:
         turn = _Turn(steps, self._system.connect())
         while not turn.is_done:
             turn.begin()

@@ -82,7 +82,7 @@ class WireSession:
         self._socket: socket.socket | None = None
         self._correlation_ids = itertools.count(1)
         self._reply: Reply | None = None
-        self._asked = (0, 0)
+        self._last_request = (0, 0)
         self._coordinators: set[tuple[int, str]] = set()
 
     def start(self, call: Call) -> None:
@@ -138,13 +138,13 @@ class WireSession:
             client_id="exactlog-workload",
         )
         frame = encode_request_header(header) + encode_bytes(request, version)
-        self._asked = (request.api_key, version)
+        self._last_request = (request.api_key, version)
         self._socket.sendall(_SIZE.pack(len(frame)) + frame)
 
     def _receive(self) -> bytes:
         (size,) = _SIZE.unpack(self._exactly(_SIZE.size))
         frame = self._exactly(size)
-        _, body = decode_response_header(frame, header_version=response_header_version(*self._asked))
+        _, body = decode_response_header(frame, header_version=response_header_version(*self._last_request))
         return frame[body:]
 
     def _exactly(self, size: int) -> bytes:

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import Manner, Terms, append_lines
+from exactlog.cli.commands.produce import AppendConditions, RecordOptions, append_lines
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError
@@ -155,14 +155,14 @@ def test_a_version_that_is_none_is_wrong_usage(run, exactlog_topic, version):
 class FullClient:
     """A client of a broker whose disk is full."""
 
-    async def append(self, topic, partition, records, **terms):
+    async def append(self, topic, partition, records, **conditions):
         return Unavailable("no space left")
 
 
 async def test_a_disk_that_refuses_is_unavailable():
-    manner = Manner("t", 0, None, (), Compression.NONE, is_json=False)
-    terms = Terms(expected_version=None, txn_id="t")
+    options = RecordOptions("t", 0, None, (), Compression.NONE, is_json=False)
+    conditions = AppendConditions(expected_version=None, txn_id="t")
 
     with pytest.raises(UnavailableError, match="no space left") as caught:
-        await append_lines(FullClient(), manner, terms, io.BytesIO(b"a\n"))
+        await append_lines(FullClient(), options, conditions, io.BytesIO(b"a\n"))
     assert caught.value.retryable

@@ -89,4 +89,4 @@ def test_nobody_who_answers_is_nothing_to_complete(bootstrap):
 
 
 def test_whoever_types_does_not_wait():
-    assert completion_names.PATIENCE_MS <= 200
+    assert completion_names.COMPLETION_TIMEOUT_MS <= 200

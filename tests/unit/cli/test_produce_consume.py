@@ -5,7 +5,7 @@ import uuid
 import pytest
 
 from exactlog.cli import client as client_module
-from exactlog.cli.commands.produce import Manner, acknowledged_rows, produce_lines
+from exactlog.cli.commands.produce import RecordOptions, acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import RowPrinter
 from exactlog.client.ports import ProducedRecord
@@ -152,11 +152,11 @@ class FailingClient:
 
 
 async def test_an_error_after_some_records_says_how_many_are_written():
-    manner = Manner("t", None, None, (), Compression.NONE, is_json=True)
+    options = RecordOptions("t", None, None, (), Compression.NONE, is_json=True)
     lines = io.BytesIO(b'{"partition":0}\n{"partition":0}\n{"partition":1}\n')
 
     with pytest.raises(PartlyDoneError, match=r"2 records.*the broker has gone") as caught:
-        await produce_lines(FailingClient(), manner, lines, RowPrinter("jsonl", heading="", line_of=str))
+        await produce_lines(FailingClient(), options, lines, RowPrinter("jsonl", heading="", line_of=str))
     assert (caught.value.retryable, caught.value.hint) == (True, "Wait.")
 
 

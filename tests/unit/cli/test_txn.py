@@ -4,8 +4,8 @@ import pytest
 
 from exactlog.cli import client as client_module
 from exactlog.cli.commands import txn_watch
-from exactlog.cli.commands.txn_watch import changes, follow, picture
-from exactlog.cli.formats.transaction_rows import shown_transaction, transaction_row
+from exactlog.cli.commands.txn_watch import changes, follow, table_of_open
+from exactlog.cli.formats.transaction_rows import format_transaction, transaction_row
 from exactlog.client.groups import CommittedOffset, GroupListing
 from exactlog.client.ports import IsolationLevel, ListedOffset, TopicListing
 from exactlog.client.produced import ProducerIdentity
@@ -160,7 +160,7 @@ def test_an_open_transaction_has_times_and_one_that_is_over_has_none():
 
 
 def test_people_see_how_long_it_is_open_and_how_much_is_left():
-    shown = shown_transaction(transaction_row(transaction(), now_ms=NOW))
+    shown = format_transaction(transaction_row(transaction(), now_ms=NOW))
     assert (shown["open_for"], shown["time_left"], shown["timeout"], shown["partitions"]) == (
         "14m3s",
         "-13m3s",
@@ -168,7 +168,7 @@ def test_people_see_how_long_it_is_open_and_how_much_is_left():
         1,
     )
     assert shown["started_at"] == "1970-01-01T00:02:37.000Z"
-    over = shown_transaction(transaction_row(finished(), now_ms=NOW))
+    over = format_transaction(transaction_row(finished(), now_ms=NOW))
     assert (over["open_for"], over["time_left"], over["partitions"]) == (None, None, 0)
 
 
@@ -414,11 +414,11 @@ def test_a_terminal_shows_the_open_ones_the_oldest_first():
         )
     }
 
-    summary, _, *lines = picture(seen, now_ms=NOW)
+    summary, _, *lines = table_of_open(seen, now_ms=NOW)
 
     assert summary == "1970-01-01T00:16:40.000Z  3 open, 1 not"
     assert [line.split()[0] for line in lines] == ["older", "pay", "x"]
-    assert picture({}, now_ms=NOW) == ["1970-01-01T00:16:40.000Z  0 open, 0 not"]
+    assert table_of_open({}, now_ms=NOW) == ["1970-01-01T00:16:40.000Z  0 open, 0 not"]
 
 
 class SeenEnoughError(Exception):

@@ -10,7 +10,7 @@ from exactlog.cli.settings import Settings
 if TYPE_CHECKING:
     from exactlog.client.ports import Client
 
-PATIENCE_MS: Final = 200  # short, because the user is waiting at the prompt
+COMPLETION_TIMEOUT_MS: Final = 200  # short, because the user is waiting at the prompt
 
 
 def complete_topics(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
@@ -19,7 +19,7 @@ def complete_topics(context: click.Context, parameter: click.Parameter, incomple
     async def names(client: "Client") -> Iterable[str]:
         return [topic.name for topic in await client.list_topics()]
 
-    return _names_that_begin(incomplete, context, names)
+    return _complete(incomplete, context, names)
 
 
 def complete_groups(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
@@ -28,7 +28,7 @@ def complete_groups(context: click.Context, parameter: click.Parameter, incomple
     async def names(client: "Client") -> Iterable[str]:
         return [group.group_id for group in await client.list_groups()]
 
-    return _names_that_begin(incomplete, context, names)
+    return _complete(incomplete, context, names)
 
 
 def complete_transactional_ids(
@@ -41,10 +41,10 @@ def complete_transactional_ids(
     async def names(client: "Client") -> Iterable[str]:
         return [listing.transactional_id for listing in await client.list_transactions()]
 
-    return _names_that_begin(incomplete, context, names)
+    return _complete(incomplete, context, names)
 
 
-def _names_that_begin(
+def _complete(
     incomplete: str, context: click.Context, names: "Callable[[Client], Awaitable[Iterable[str]]]"
 ) -> list[str]:
     import asyncio  # noqa: PLC0415  imported lazily to keep startup fast
@@ -56,7 +56,9 @@ def _names_that_begin(
     settings = context.ensure_object(Settings)
 
     async def ask() -> Iterable[str]:
-        async with connect(f"kafka://{settings.bootstrap}", ClientSettings(deadline_ms=PATIENCE_MS)) as client:
+        async with connect(
+            f"kafka://{settings.bootstrap}", ClientSettings(deadline_ms=COMPLETION_TIMEOUT_MS)
+        ) as client:
             return await names(client)
 
     try:

@@ -8,7 +8,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
-async def find_places(client: Client, topic: str, partitions: Collection[int]) -> list[TopicPartition]:
+async def find_partitions(client: Client, topic: str, partitions: Collection[int]) -> list[TopicPartition]:
     """Return the given partitions of a topic, or all of them if `partitions` is empty.
 
     Raises:
@@ -25,16 +25,16 @@ async def find_places(client: Client, topic: str, partitions: Collection[int]) -
     return [TopicPartition(topic, partition) for partition in partitions or known]
 
 
-async def starts_of(client: Client, places: Collection[TopicPartition]) -> dict[TopicPartition, Offset]:
+async def starts_of(client: Client, topic_partitions: Collection[TopicPartition]) -> dict[TopicPartition, Offset]:
     """Return the log start offset of each partition."""
-    return await _offsets_at(client, EARLIEST, places)
+    return await _offsets_at(client, EARLIEST, topic_partitions)
 
 
 async def ends_of(
-    client: Client, places: Collection[TopicPartition], *, isolation: IsolationLevel
+    client: Client, topic_partitions: Collection[TopicPartition], *, isolation: IsolationLevel
 ) -> dict[TopicPartition, Offset]:
     """Return the offset after the last readable record of each partition."""
-    return await _offsets_at(client, LATEST, places, isolation=isolation)
+    return await _offsets_at(client, LATEST, topic_partitions, isolation=isolation)
 
 
 async def resolve(
@@ -50,15 +50,21 @@ async def resolve(
             return dict.fromkeys(ends, offset)
         case AtTime(timestamp_ms=timestamp_ms):
             found = await client.list_offsets(dict.fromkeys(ends, timestamp_ms))
-            return {place: ends[place] if listed.offset is None else listed.offset for place, listed in found.items()}
+            return {
+                topic_partition: ends[topic_partition] if listed.offset is None else listed.offset
+                for topic_partition, listed in found.items()
+            }
 
 
 async def _offsets_at(
     client: Client,
     time: TimestampMs,
-    places: Collection[TopicPartition],
+    topic_partitions: Collection[TopicPartition],
     *,
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
 ) -> dict[TopicPartition, Offset]:
-    found = await client.list_offsets(dict.fromkeys(places, time), isolation=isolation)
-    return {place: Offset(0) if listed.offset is None else listed.offset for place, listed in found.items()}
+    found = await client.list_offsets(dict.fromkeys(topic_partitions, time), isolation=isolation)
+    return {
+        topic_partition: Offset(0) if listed.offset is None else listed.offset
+        for topic_partition, listed in found.items()
+    }

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
 from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
-from exactlog.cli.arguments.offsets import ends_of, find_places, resolve
+from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve
 from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
@@ -19,7 +19,7 @@ from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
-class Extent(Struct, frozen=True):
+class ReadRange(Struct, frozen=True):
     """The records to read.
 
     Attributes:
@@ -54,10 +54,13 @@ class Extent(Struct, frozen=True):
     "start",
     default="start",
     help="Where to start: start (default), end, an offset or @TIME.",
-    metavar="PLACE",
+    metavar="POSITION",
 )
 @click.option(
-    "--to", "end", help="Where to stop (exclusive): end, an offset or @TIME. Default: the current end.", metavar="PLACE"
+    "--to",
+    "end",
+    help="Where to stop (exclusive): end, an offset or @TIME. Default: the current end.",
+    metavar="POSITION",
 )
 @click.option("-n", "--count", "count_max", type=click.IntRange(1), help="Stop after this many records.")
 @click.option("-f", "--follow", is_flag=True, help="Keep waiting for new records.")
@@ -103,7 +106,7 @@ def consume(
             hint=f"Read the partition's directory: exactlog log read DATA_DIR/topic={topic}-part=N --as-of {as_of}",
         )
     now_ms = TimestampMs(time.time_ns() // 1_000_000)
-    extent = Extent(
+    read_range = ReadRange(
         topic=topic,
         partitions=partitions,
         start=parse_position(start, now_ms=now_ms),
@@ -115,24 +118,24 @@ def consume(
     )
     with record_printer(settings.output_of_records()) as printer:
         if group is None:
-            run_with_client(settings, lambda client: consume_extent(client, extent, printer))
+            run_with_client(settings, lambda client: consume_range(client, read_range, printer))
         else:
-            run_with_client(settings, lambda client: consume_in_group(client, group, extent, printer))
+            run_with_client(settings, lambda client: consume_in_group(client, group, read_range, printer))
 
 
-async def consume_extent(client: Client, extent: Extent, printer: RowPrinter) -> None:
+async def consume_range(client: Client, read_range: ReadRange, printer: RowPrinter) -> None:
     """Print the selected records without joining a group."""
-    places = await find_places(client, extent.topic, extent.partitions)
-    starts, ends = await find_bounds(client, extent, places)
-    records = client.consume(starts, ends=ends, isolation=extent.isolation, include_control=extent.has_control)
-    await print_records(records, extent, printer)
+    topic_partitions = await find_partitions(client, read_range.topic, read_range.partitions)
+    starts, ends = await find_bounds(client, read_range, topic_partitions)
+    records = client.consume(starts, ends=ends, isolation=read_range.isolation, include_control=read_range.has_control)
+    await print_records(records, read_range, printer)
 
 
-async def consume_in_group(client: Client, group_id: str, extent: Extent, printer: RowPrinter) -> None:
+async def consume_in_group(client: Client, group_id: str, read_range: ReadRange, printer: RowPrinter) -> None:
     """Join a group, print the records of the assigned partitions, and commit the offsets of the printed records."""
-    places = await find_places(client, extent.topic, ())
-    starts, ends = await find_bounds(client, extent, places)
-    is_bounded = not extent.is_followed or extent.end is not None
+    topic_partitions = await find_partitions(client, read_range.topic, ())
+    starts, ends = await find_bounds(client, read_range, topic_partitions)
+    is_bounded = not read_range.is_followed or read_range.end is not None
     is_output_closed = False
 
     def flush_all() -> None:
@@ -142,47 +145,47 @@ async def consume_in_group(client: Client, group_id: str, extent: Extent, printe
 
     async with client.join_group(
         group_id,
-        extent.topic,
+        read_range.topic,
         starts=starts,
         ends=ends if is_bounded else None,
-        isolation=extent.isolation,
-        include_control=extent.has_control,
+        isolation=read_range.isolation,
+        include_control=read_range.has_control,
         before_commit=flush_all,
     ) as member:
         try:
-            await print_records(member.records(), extent, printer)
+            await print_records(member.records(), read_range, printer)
         except OutputClosed:
             is_output_closed = True
             raise
         member.done()
 
 
-async def print_records(records: AsyncIterator[ConsumedRecord], extent: Extent, printer: RowPrinter) -> None:
+async def print_records(records: AsyncIterator[ConsumedRecord], read_range: ReadRange, printer: RowPrinter) -> None:
     """Print records until the stream ends or `count_max` is reached."""
     count = 0
     async for found in records:
         printer.write(record_row(found.place, found.record, batch=found.batch))
-        if extent.is_followed:
+        if read_range.is_followed:
             flush_output()
         count += 1
-        if count == extent.count_max:
+        if count == read_range.count_max:
             return
 
 
 async def find_bounds(
-    client: Client, extent: Extent, places: Sequence[TopicPartition]
+    client: Client, read_range: ReadRange, topic_partitions: Sequence[TopicPartition]
 ) -> tuple[dict[TopicPartition, Offset], dict[TopicPartition, Offset]]:
     """Return the start offset and the exclusive end offset of each partition.
 
     A partition that is followed without `--to` has no end. End offsets respect the isolation level, so an open
     transaction does not block the reader.
     """
-    ends_now = await ends_of(client, places, isolation=extent.isolation)
-    starts = await resolve(client, extent.start, ends_now)
-    if extent.end is None:
-        ends = {} if extent.is_followed else dict(ends_now)
+    ends_now = await ends_of(client, topic_partitions, isolation=read_range.isolation)
+    starts = await resolve(client, read_range.start, ends_now)
+    if read_range.end is None:
+        ends = {} if read_range.is_followed else dict(ends_now)
     else:
-        ends = await resolve(client, extent.end, ends_now)
-    if not extent.is_followed:
-        ends = {place: min(end, ends_now[place]) for place, end in ends.items()}
+        ends = await resolve(client, read_range.end, ends_now)
+    if not read_range.is_followed:
+        ends = {topic_partition: min(end, ends_now[topic_partition]) for topic_partition, end in ends.items()}
     return starts, ends

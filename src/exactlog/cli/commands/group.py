@@ -9,7 +9,7 @@ import click
 from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
-from exactlog.cli.arguments.offsets import ends_of, find_places, resolve, starts_of
+from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of
 from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
@@ -76,22 +76,22 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
     for rows, columns in ((described.members, _MEMBER_COLUMNS), (described.offsets, _OFFSET_COLUMNS)):
         if rows:
             write_line("")
-            write_rows(map(_shown, rows), columns=columns, output=output)
+            write_rows(map(_format_assignments, rows), columns=columns, output=output)
 
 
 @group.command("reset-offsets")
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
 @click.argument("targets", metavar="TOPIC[:PARTITION]...", nargs=-1, required=True, shell_complete=complete_topics)
-@click.option("--to", "place", required=True, metavar="PLACE", help="New position: start, end, an offset or @TIME.")
+@click.option("--to", "to", required=True, metavar="POSITION", help="New position: start, end, an offset or @TIME.")
 @click.option("--dry-run", is_flag=True, help="Show the new offsets without committing them.")
 @click.pass_obj
-def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, ...], place: str, dry_run: bool) -> None:
+def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, ...], to: str, dry_run: bool) -> None:
     """Set the committed offsets of GROUP for each TOPIC or PARTITION. The group must have no members.
 
     An out-of-range offset is clamped to the partition's range. TIME is relative (@-1h30m), RFC 3339
     (@2026-11-27T10:00:00Z) or epoch milliseconds.
     """
-    position = parse_position(place, now_ms=TimestampMs(time.time_ns() // 1_000_000))
+    position = parse_position(to, now_ms=TimestampMs(time.time_ns() // 1_000_000))
     wanted = [split_target(target) for target in targets]
     work = partial(reset_group, group_id=group_id, targets=wanted, position=position, is_applied=not dry_run)
     rows = run_with_client(settings, work)
@@ -125,21 +125,27 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     """Fetch a group's state, members and offsets, and compute its lag."""
     described = await client.describe_group(group_id)
     committed = await client.list_committed_offsets(group_id)
-    readers = {place: member.member_id for member in described.members for place in member.assigned or ()}
-    places = sorted(committed.keys() | readers)
+    readers = {
+        topic_partition: member.member_id for member in described.members for topic_partition in member.assigned or ()
+    }
+    topic_partitions = sorted(committed.keys() | readers)
     partition_counts = {topic.name: topic.partition_count for topic in await client.list_topics(include_internal=True)}
-    there = [place for place in places if place.partition < partition_counts.get(place.topic, 0)]
-    stable_ends = await ends_of(client, there, isolation=IsolationLevel.READ_COMMITTED)
-    ends = await ends_of(client, there, isolation=IsolationLevel.READ_UNCOMMITTED)
+    present = [
+        topic_partition
+        for topic_partition in topic_partitions
+        if topic_partition.partition < partition_counts.get(topic_partition.topic, 0)
+    ]
+    stable_ends = await ends_of(client, present, isolation=IsolationLevel.READ_COMMITTED)
+    ends = await ends_of(client, present, isolation=IsolationLevel.READ_UNCOMMITTED)
     offsets = [
         _offset_row(
-            place,
-            committed.get(place),
-            stable_end=stable_ends.get(place),
-            end=ends.get(place),
-            reader=readers.get(place),
+            topic_partition,
+            committed.get(topic_partition),
+            stable_end=stable_ends.get(topic_partition),
+            end=ends.get(topic_partition),
+            reader=readers.get(topic_partition),
         )
-        for place in places
+        for topic_partition in topic_partitions
     ]
     lags = [row["lag"] for row in offsets if isinstance(row["lag"], int)]
     members = [
@@ -148,7 +154,9 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
             "instance_id": member.group_instance_id,
             "client_id": member.client_id,
             "host": member.client_host,
-            "assigned": None if member.assigned is None else [_place(place) for place in member.assigned],
+            "assigned": None
+            if member.assigned is None
+            else [_partition_row(topic_partition) for topic_partition in member.assigned],
         }
         for member in described.members
     ]
@@ -170,17 +178,23 @@ async def reset_group(
         NotFoundError: a topic or partition does not exist.
     """
     await _check_is_empty(client, group_id)
-    places: set[TopicPartition] = set()
+    topic_partitions: set[TopicPartition] = set()
     for topic, partition in targets:
-        places.update(await find_places(client, topic, () if partition is None else (partition,)))
-    starts = await starts_of(client, places)
-    ends = await ends_of(client, places, isolation=IsolationLevel.READ_UNCOMMITTED)
+        topic_partitions.update(await find_partitions(client, topic, () if partition is None else (partition,)))
+    starts = await starts_of(client, topic_partitions)
+    ends = await ends_of(client, topic_partitions, isolation=IsolationLevel.READ_UNCOMMITTED)
     wanted = await resolve(client, position, ends)
-    new = {place: min(max(wanted[place], starts[place]), ends[place]) for place in sorted(places)}
+    new = {
+        topic_partition: min(max(wanted[topic_partition], starts[topic_partition]), ends[topic_partition])
+        for topic_partition in sorted(topic_partitions)
+    }
     committed = await client.list_committed_offsets(group_id)
     if is_applied:
         await client.commit_offsets(group_id, new)
-    return [_reset_row(place, committed, new[place], end=ends[place], is_applied=is_applied) for place in new]
+    return [
+        _reset_row(topic_partition, committed, new[topic_partition], end=ends[topic_partition], is_applied=is_applied)
+        for topic_partition in new
+    ]
 
 
 async def _check_is_empty(client: Client, group_id: str) -> None:
@@ -209,7 +223,7 @@ def _summary(described: GroupDescription) -> dict[str, object]:
 
 
 def _offset_row(
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     committed: CommittedOffset | None,
     *,
     stable_end: Offset | None,
@@ -218,8 +232,8 @@ def _offset_row(
 ) -> Row:
     lag = None if committed is None or stable_end is None else max(0, stable_end - committed.offset)
     return {
-        "topic": place.topic,
-        "partition": place.partition,
+        "topic": topic_partition.topic,
+        "partition": topic_partition.partition,
         "committed_offset": None if committed is None else committed.offset,
         "last_stable_offset": stable_end,
         "end_offset": end,
@@ -230,7 +244,7 @@ def _offset_row(
 
 
 def _reset_row(
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     committed: Mapping[TopicPartition, CommittedOffset],
     new_offset: Offset,
     *,
@@ -238,22 +252,25 @@ def _reset_row(
     is_applied: bool,
 ) -> Row:
     return {
-        "topic": place.topic,
-        "partition": place.partition,
-        "committed_offset": committed[place].offset if place in committed else None,
+        "topic": topic_partition.topic,
+        "partition": topic_partition.partition,
+        "committed_offset": committed[topic_partition].offset if topic_partition in committed else None,
         "new_offset": new_offset,
         "end_offset": end,
         "applied": is_applied,
     }
 
 
-def _place(place: TopicPartition) -> Row:
-    return {"topic": place.topic, "partition": place.partition}
+def _partition_row(topic_partition: TopicPartition) -> Row:
+    return {"topic": topic_partition.topic, "partition": topic_partition.partition}
 
 
-def _shown(row: Row) -> Row:
+def _format_assignments(row: Row) -> Row:
     """Format assigned partitions as TOPIC:PARTITION for table output."""
     assigned = row.get("assigned")
     if not isinstance(assigned, list):
         return row
-    return {**row, "assigned": [f"{place['topic']}:{place['partition']}" for place in assigned]}
+    return {
+        **row,
+        "assigned": [f"{topic_partition['topic']}:{topic_partition['partition']}" for topic_partition in assigned],
+    }

@@ -51,7 +51,7 @@ _VACUUM_COLUMNS = (
 path_argument = click.argument("path", type=click.Path(path_type=Path))
 
 
-class Extent(Struct, frozen=True):
+class ReadRange(Struct, frozen=True):
     """The records to read from a table.
 
     Attributes:
@@ -130,7 +130,7 @@ def read(
     With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
     transaction that was open at that version stays hidden, even if it committed later.
     """
-    extent = Extent(
+    read_range = ReadRange(
         moment=None if as_of is None else parse_as_of(as_of),
         from_offset=from_offset,
         to_offset=to_offset,
@@ -140,7 +140,7 @@ def read(
     tables = tables_at(path)
     with record_printer(settings.output_of_records()) as printer:
         for table in tables:
-            for row in read_table(table, extent):
+            for row in read_table(table, read_range):
                 printer.write(row)
 
 
@@ -273,17 +273,17 @@ def vacuum_row(path: Path, *, versions_keep: int, dry_run: bool) -> dict[str, ob
     }
 
 
-def read_table(table: TableReader, extent: Extent) -> Iterator[dict[str, object]]:
+def read_table(table: TableReader, read_range: ReadRange) -> Iterator[dict[str, object]]:
     """Yield an output row for each selected record of a table."""
-    place = TopicPartition(table.metadata.topic, table.metadata.partition)
-    moment = extent.moment
+    topic_partition = TopicPartition(table.metadata.topic, table.metadata.partition)
+    moment = read_range.moment
     stored = table.read_stored(
-        extent.from_offset,
-        extent.to_offset,
+        read_range.from_offset,
+        read_range.to_offset,
         as_of_version=moment.version if isinstance(moment, AsOfVersion) else None,
         as_of_timestamp=moment.timestamp_ms if isinstance(moment, AsOfTime) else None,
-        isolation=extent.isolation,
-        include_control=extent.has_control,
+        isolation=read_range.isolation,
+        include_control=read_range.has_control,
     )
     for found in stored:
-        yield record_row(place, found.record, batch=found.batch, delta_version=found.delta_version)
+        yield record_row(topic_partition, found.record, batch=found.batch, delta_version=found.delta_version)

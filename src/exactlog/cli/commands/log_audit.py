@@ -21,7 +21,7 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import audit_data_directory, audit_partition
 from exactlog.storage.verify.findings import AuditReport, Finding, TableReport
 from exactlog.storage.verify.repair import RepairReport, TableRepair
-from exactlog.storage.verify.repair import repair as repair_found
+from exactlog.storage.verify.repair import repair as repair_findings
 
 _TABLE_COLUMNS = (
     "topic",
@@ -70,12 +70,12 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
     """
     if settings.verbose:
         settings.start_logging()
-    refuse_other_paths(path)
+    require_log_path(path)
     data_dir = os.fspath(path.resolve().parent if is_partition(path) else path)
     with nullcontext() if dry_run else DirectoryLock(data_dir):
         if not dry_run:
             redo_journal(OsFilesystem(), data_dir)
-        report = repair_found(OsFilesystem(), audit(path, is_deep=False), dry_run=dry_run)
+        report = repair_findings(OsFilesystem(), audit(path, is_deep=False), dry_run=dry_run)
     if settings.output_of_list() == "table":
         write_repair(report, path)
     else:
@@ -89,10 +89,10 @@ def audit(path: Path, *, is_deep: bool) -> AuditReport:
     Raises:
         NotFoundError: the path is neither.
     """
-    refuse_other_paths(path)
+    require_log_path(path)
     if is_partition(path):
-        place = path.resolve()
-        report = audit_partition(OsFilesystem(), os.fspath(place.parent), place.name, is_deep=is_deep)
+        location = path.resolve()
+        report = audit_partition(OsFilesystem(), os.fspath(location.parent), location.name, is_deep=is_deep)
         return replace(report, tables=tuple(replace(table, path=os.fspath(path)) for table in report.tables))
     return audit_data_directory(OsFilesystem(), os.fspath(path), is_deep=is_deep)
 
@@ -102,7 +102,7 @@ def is_partition(path: Path) -> bool:
     return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(path.resolve().name) is not None
 
 
-def refuse_other_paths(path: Path) -> None:
+def require_log_path(path: Path) -> None:
     """Raise NotFoundError unless `path` is a partition, or contains partitions or a topic catalog."""
     if path.is_dir():
         names = [entry.name for entry in path.iterdir()]
@@ -160,12 +160,12 @@ def _step_rows(table: TableRepair) -> Iterable[dict[str, object]]:
 
 def _write_findings(findings: Iterable[Finding], directory: Path) -> None:
     for finding in findings:
-        place = str(directory / finding.file)
+        location = str(directory / finding.file)
         if finding.position is not None:
-            place += f", byte {finding.position}"
+            location += f", byte {finding.position}"
         if finding.version is not None:
-            place += f", version {finding.version}"
-        write_line(f"\n{finding.severity}: {finding.kind}: {cell(place)}")
+            location += f", version {finding.version}"
+        write_line(f"\n{finding.severity}: {finding.kind}: {cell(location)}")
         write_line(f"  {cell(finding.message)}")
         write_line(f"  next: {cell(finding.next_step)}")
 

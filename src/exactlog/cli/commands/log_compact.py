@@ -48,9 +48,9 @@ def compact(settings: Settings, /, *, path: Path, topics: tuple[str, ...], dry_r
     root, names = partitions_at(path)
     rows, failures = [], []
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        for place in run.places:
+        for partition in run.places:
             try:
-                rows.append(msgspec.to_builtins(compact_partition(place)))
+                rows.append(msgspec.to_builtins(compact_partition(partition)))
             except ExactlogError as error:
                 failures.append(error)
     if failures and not rows:

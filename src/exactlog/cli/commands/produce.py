@@ -29,7 +29,7 @@ _TRANSACTION_HEADING: Final = f"{_HEADING}  {'OUTCOME':<9}"
 _CODECS: Final = tuple(codec.name.lower() for codec in Compression)
 
 
-class Manner(Struct, frozen=True):
+class RecordOptions(Struct, frozen=True):
     """The options that turn input lines into records and route them.
 
     Attributes:
@@ -53,7 +53,7 @@ class Manner(Struct, frozen=True):
         return ProducibleRecord(NewRecord(value=line, key=self.key, headers=self.headers), None)
 
 
-class Transactions(Struct, frozen=True, kw_only=True):
+class TransactionOptions(Struct, frozen=True, kw_only=True):
     """The options that split the input into Kafka transactions.
 
     Attributes:
@@ -65,13 +65,13 @@ class Transactions(Struct, frozen=True, kw_only=True):
     batch: int | None
     abort_after: int | None
 
-    def room(self, *, in_transaction: int, in_all: int) -> int | None:
+    def remaining(self, *, in_transaction: int, in_all: int) -> int | None:
         """Return how many more records fit in the open transaction, or None if there is no limit."""
         limits = ((self.batch, in_transaction), (self.abort_after, in_all))
         return min((limit - count for limit, count in limits if limit is not None), default=None)
 
 
-class Terms(Struct, frozen=True, kw_only=True):
+class AppendConditions(Struct, frozen=True, kw_only=True):
     """The expected version and the idempotency key of a conditional append. Each is optional."""
 
     expected_version: int | None
@@ -95,7 +95,7 @@ class Terms(Struct, frozen=True, kw_only=True):
 )
 @click.option(
     "--txn-id",
-    metavar="ID",
+    metavar="KEY",
     help="Idempotency key: append all lines atomically, and only once for this key. Unrelated to --txn.",
 )
 @click.option(
@@ -135,7 +135,7 @@ def produce(
         raise InvalidUsageError(
             "--key and --header cannot be used with --json", hint="Put the key and headers in each JSON line."
         )
-    manner = Manner(
+    options = RecordOptions(
         topic=topic,
         partition=partition,
         key=None if key is None else key.encode(),
@@ -150,20 +150,20 @@ def produce(
             raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
         with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:
             run_with_client(
-                settings, lambda client: produce_in_transactions(client, manner, transactions, file, printer)
+                settings, lambda client: produce_in_transactions(client, options, transactions, file, printer)
             )
         return
     if expect_version is not None or txn_id is not None:
-        terms = Terms(expected_version=expect_version, txn_id=txn_id)
-        row = run_with_client(settings, lambda client: append_lines(client, manner, terms, file))
+        conditions = AppendConditions(expected_version=expect_version, txn_id=txn_id)
+        row = run_with_client(settings, lambda client: append_lines(client, options, conditions, file))
         with RowPrinter(output, heading=_APPEND_HEADING, line_of=_append_line_of) as printer:
             printer.write(row)
         return
     with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
-        run_with_client(settings, lambda client: produce_lines(client, manner, file, printer))
+        run_with_client(settings, lambda client: produce_lines(client, options, file, printer))
 
 
-async def produce_lines(client: Client, manner: Manner, source: BinaryIO, printer: RowPrinter) -> None:
+async def produce_lines(client: Client, options: RecordOptions, source: BinaryIO, printer: RowPrinter) -> None:
     """Write a record for each line of `source`, and print a row for each acknowledged offset range.
 
     Raises:
@@ -171,14 +171,14 @@ async def produce_lines(client: Client, manner: Manner, source: BinaryIO, printe
     """
     acknowledged_count = 0
     try:
-        async for records in read_records(manner, source):
-            for partition, run in groupby(records, key=lambda record: _first_of(manner.partition, record.partition)):
+        async for records in read_records(options, source):
+            for partition, run in groupby(records, key=lambda record: _first_of(options.partition, record.partition)):
                 batch = [record.record for record in run]
                 produced = await client.produce(
-                    manner.topic, batch, partition=partition, compression=manner.compression
+                    options.topic, batch, partition=partition, compression=options.compression
                 )
                 acknowledged_count += len(produced)
-                for row in acknowledged_rows(manner.topic, produced):
+                for row in acknowledged_rows(options.topic, produced):
                     printer.write(row)
                 flush_output()
     except ExactlogError as error:
@@ -195,11 +195,15 @@ class TransactionalLines:
     """
 
     def __init__(
-        self, producer: TransactionalProducer, manner: Manner, transactions: Transactions, printer: RowPrinter
+        self,
+        producer: TransactionalProducer,
+        options: RecordOptions,
+        transactions: TransactionOptions,
+        printer: RowPrinter,
     ) -> None:
         self.committed_count = 0
         self._producer = producer
-        self._manner = manner
+        self._manner = options
         self._transactions = transactions
         self._printer = printer
         self._written: list[ProducedRecord] = []
@@ -210,9 +214,9 @@ class TransactionalLines:
             if not self._written:
                 await self._producer.begin()
             count = len(self._written)
-            room = self._transactions.room(in_transaction=count, in_all=self.committed_count + count)
-            share, records = records[:room], records[room:] if room is not None else ()
-            self._written += await _produce_runs(self._producer, self._manner, share)
+            remaining = self._transactions.remaining(in_transaction=count, in_all=self.committed_count + count)
+            chunk, records = records[:remaining], records[remaining:] if remaining is not None else ()
+            self._written += await _produce_runs(self._producer, self._manner, chunk)
             if self.committed_count + len(self._written) == self._transactions.abort_after:
                 await self._end(is_commit=False)
                 return False
@@ -235,7 +239,7 @@ class TransactionalLines:
 
 
 async def produce_in_transactions(
-    client: Client, manner: Manner, transactions: Transactions, source: BinaryIO, printer: RowPrinter
+    client: Client, options: RecordOptions, transactions: TransactionOptions, source: BinaryIO, printer: RowPrinter
 ) -> None:
     """Write a record for each line of `source` in transactions. An interrupt aborts the open transaction.
 
@@ -243,9 +247,9 @@ async def produce_in_transactions(
         PartlyDoneError: an error occurred after some transactions were committed.
     """
     async with client.transactional_producer(transactions.transactional_id) as producer:
-        lines = TransactionalLines(producer, manner, transactions, printer)
+        lines = TransactionalLines(producer, options, transactions, printer)
         try:
-            async for records in read_records(manner, source):
+            async for records in read_records(options, source):
                 if not await lines.write(records):
                     return
             await lines.finish()
@@ -258,17 +262,17 @@ async def produce_in_transactions(
 
 
 async def _produce_runs(
-    producer: TransactionPart, manner: Manner, records: Sequence[ProducibleRecord]
+    producer: TransactionPart, options: RecordOptions, records: Sequence[ProducibleRecord]
 ) -> list[ProducedRecord]:
     """Write records in the open transaction, with one call for each run of records for the same partition."""
     produced: list[ProducedRecord] = []
-    for partition, run in groupby(records, key=lambda record: _first_of(manner.partition, record.partition)):
+    for partition, run in groupby(records, key=lambda record: _first_of(options.partition, record.partition)):
         batch = [record.record for record in run]
-        produced += await producer.produce(manner.topic, batch, partition=partition, compression=manner.compression)
+        produced += await producer.produce(options.topic, batch, partition=partition, compression=options.compression)
     return produced
 
 
-async def append_lines(client: Client, manner: Manner, terms: Terms, source: BinaryIO) -> Row:
+async def append_lines(client: Client, options: RecordOptions, conditions: AppendConditions, source: BinaryIO) -> Row:
     """Append all lines of `source` as one delta version, and return their offset range.
 
     Raises:
@@ -277,26 +281,26 @@ async def append_lines(client: Client, manner: Manner, terms: Terms, source: Bin
         InvalidUsageError: the input is empty or too large, or the partition is ambiguous.
     """
     records: list[ProducibleRecord] = []
-    async for chunk in read_records(manner, source, bytes_max=FRAME_BYTES_MAX):
+    async for chunk in read_records(options, source, bytes_max=FRAME_BYTES_MAX):
         records += chunk
     if not records:
         raise InvalidUsageError("the input is empty, so there is nothing to append")
-    partition = await choose_partition(client, manner, records)
-    ending = await client.append(
-        manner.topic,
+    partition = await choose_partition(client, options, records)
+    result = await client.append(
+        options.topic,
         partition,
         [record.record for record in records],
-        expected_version=terms.expected_version,
-        txn_id=terms.txn_id,
-        compression=manner.compression,
+        expected_version=conditions.expected_version,
+        txn_id=conditions.txn_id,
+        compression=options.compression,
     )
-    match ending:
+    match result:
         case Committed(version=version, offset_start=first, offset_end=last):
-            row = _range_row(manner.topic, partition, first=first, last=last, count=last - first + 1)
+            row = _range_row(options.topic, partition, first=first, last=last, count=last - first + 1)
             return {**row, "delta_version": version}
         case Conflicted(expected=expected, actual=actual):
             raise VersionConflictError(
-                f"{manner.topic}-{partition} is at version {actual}, not {expected}: nothing was appended",
+                f"{options.topic}-{partition} is at version {actual}, not {expected}: nothing was appended",
                 hint=f"Read the newer records, then retry with --expect-version {actual} if the append is still valid.",
             )
         case PayloadDiffers(message=message):
@@ -310,28 +314,28 @@ async def append_lines(client: Client, manner: Manner, terms: Terms, source: Bin
             assert_never(unreachable)
 
 
-async def choose_partition(client: Client, manner: Manner, records: Sequence[ProducibleRecord]) -> int:
+async def choose_partition(client: Client, options: RecordOptions, records: Sequence[ProducibleRecord]) -> int:
     """Return the partition given by `-p`, or named by the lines, or else the topic's only partition.
 
     Raises:
         InvalidUsageError: more than one partition is possible.
     """
-    if manner.partition is not None:
-        return manner.partition
+    if options.partition is not None:
+        return options.partition
     named = {record.partition for record in records if record.partition is not None}
     if not named:
-        named = {found.partition for found in (await client.describe_topic(manner.topic)).partitions}
+        named = {found.partition for found in (await client.describe_topic(options.topic)).partitions}
     partition, *others = sorted(named)
     if others:
         raise InvalidUsageError(
-            f"an atomic append writes to one partition, but {len(named)} partitions of {manner.topic} are possible",
+            f"an atomic append writes to one partition, but {len(named)} partitions of {options.topic} are possible",
             hint="Choose the partition with -p.",
         )
     return partition
 
 
 async def read_records(
-    manner: Manner, source: BinaryIO, *, bytes_max: int | None = None
+    options: RecordOptions, source: BinaryIO, *, bytes_max: int | None = None
 ) -> AsyncIterator[list[ProducibleRecord]]:
     """Parse the input lines into records, and yield them in chunks as they arrive.
 
@@ -345,14 +349,16 @@ async def read_records(
         line_bytes += sum(map(len, lines))
         if bytes_max is not None and line_bytes > bytes_max:
             raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
-        yield [manner.record_of(line, number=number) for number, line in numbered if line.strip() or not manner.is_json]
+        yield [
+            options.record_of(line, number=number) for number, line in numbered if line.strip() or not options.is_json
+        ]
 
 
 def acknowledged_rows(topic: str, produced: Sequence[ProducedRecord]) -> Iterator[Row]:
     """Yield a row for each contiguous offset range."""
-    by_place = sorted(produced, key=lambda record: (record.partition, -1 if record.offset is None else record.offset))
+    by_offset = sorted(produced, key=lambda record: (record.partition, -1 if record.offset is None else record.offset))
     for (partition, _), run in groupby(
-        enumerate(by_place), key=lambda item: (item[1].partition, (item[1].offset or 0) - item[0])
+        enumerate(by_offset), key=lambda item: (item[1].partition, (item[1].offset or 0) - item[0])
     ):
         offsets = [record.offset for _, record in run]
         yield _range_row(topic, partition, first=offsets[0], last=offsets[-1], count=len(offsets))
@@ -362,10 +368,12 @@ def _range_row(topic: str, partition: int, *, first: int | None, last: int | Non
     return {"topic": topic, "partition": partition, "first_offset": first, "last_offset": last, "records": count}
 
 
-def _transactions(transactional_id: str | None, batch: int | None, abort_after: int | None) -> Transactions | None:
+def _transactions(
+    transactional_id: str | None, batch: int | None, abort_after: int | None
+) -> TransactionOptions | None:
     """Validate `--txn` and its related options. Return None without `--txn`."""
     if transactional_id is not None:
-        return Transactions(transactional_id=transactional_id, batch=batch, abort_after=abort_after)
+        return TransactionOptions(transactional_id=transactional_id, batch=batch, abort_after=abort_after)
     if batch is not None or abort_after is not None:
         raise InvalidUsageError("--batch and --abort-after require --txn")
     return None

@@ -207,9 +207,11 @@ async def alter_topic(
 async def describe_topic(client: Client, name: str) -> DescribedTopic:
     """Fetch a topic's partitions, offsets and configuration."""
     found = await client.describe_topic(name)
-    places = {partition.partition: TopicPartition(name, partition.partition) for partition in found.partitions}
+    topic_partitions = {
+        partition.partition: TopicPartition(name, partition.partition) for partition in found.partitions
+    }
     starts, stable_ends, ends = [
-        await client.list_offsets(dict.fromkeys(places.values(), time), isolation=isolation)
+        await client.list_offsets(dict.fromkeys(topic_partitions.values(), time), isolation=isolation)
         for time, isolation in (
             (EARLIEST, IsolationLevel.READ_UNCOMMITTED),
             (LATEST, IsolationLevel.READ_COMMITTED),
@@ -223,9 +225,9 @@ async def describe_topic(client: Client, name: str) -> DescribedTopic:
             "leader_epoch": partition.leader_epoch,
             "replicas": partition.replicas,
             "in_sync_replicas": partition.in_sync_replicas,
-            "log_start_offset": starts[places[partition.partition]].offset,
-            "last_stable_offset": stable_ends[places[partition.partition]].offset,
-            "end_offset": ends[places[partition.partition]].offset,
+            "log_start_offset": starts[topic_partitions[partition.partition]].offset,
+            "last_stable_offset": stable_ends[topic_partitions[partition.partition]].offset,
+            "end_offset": ends[topic_partitions[partition.partition]].offset,
         }
         for partition in found.partitions
     ]

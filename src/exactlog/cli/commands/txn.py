@@ -8,7 +8,7 @@ import click
 from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_topics, complete_transactional_ids
-from exactlog.cli.arguments.offsets import find_places
+from exactlog.cli.arguments.offsets import find_partitions
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.txn_abort import abort
@@ -17,10 +17,10 @@ from exactlog.cli.formats.durations import parse_duration_ms
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.formats.transaction_rows import (
     LIST_COLUMNS,
+    format_times,
+    format_transaction,
     list_transactions,
     now_ms,
-    shown_times,
-    shown_transaction,
     transaction_row,
 )
 from exactlog.cli.settings import Group, Settings
@@ -113,10 +113,10 @@ def list_command(
         id_pattern=id_pattern,
     )
     found = run_with_client(settings, work)
-    asked_at_ms = now_ms()
-    rows: Iterable[Row] = (transaction_row(description, now_ms=asked_at_ms) for description in found)
+    listed_at_ms = now_ms()
+    rows: Iterable[Row] = (transaction_row(description, now_ms=listed_at_ms) for description in found)
     output = settings.output_of_list()
-    write_rows(map(shown_transaction, rows) if output == "table" else rows, columns=LIST_COLUMNS, output=output)
+    write_rows(map(format_transaction, rows) if output == "table" else rows, columns=LIST_COLUMNS, output=output)
 
 
 @txn.command()
@@ -133,7 +133,7 @@ def describe(settings: Settings, /, *, transactional_id: str) -> None:
     if output != "table":
         write_object({**described.transaction, "partitions": described.partitions}, output=output)
         return
-    write_object(shown_transaction(described.transaction), output=output)
+    write_object(format_transaction(described.transaction), output=output)
     if described.partitions:
         write_line("")
         write_rows(described.partitions, columns=_PARTITION_COLUMNS, output=output)
@@ -182,13 +182,13 @@ async def describe_transaction(client: Client, transactional_id: str) -> Describ
     producers_of = await client.describe_producers(await existing(client, waiting))
     held = await held_partitions(client, waiting)
     partitions: list[Row] = []
-    for place in description.partitions:
-        own = (found for found in producers_of.get(place, ()) if found.producer_id == description.producer_id)
+    for topic_partition in description.partitions:
+        own = (found for found in producers_of.get(topic_partition, ()) if found.producer_id == description.producer_id)
         partitions.append(
             {
-                **_place_row(place),
+                **_partition_row(topic_partition),
                 "start_offset": next((found.txn_start_offset for found in own), None),
-                **held_row(held.get(place)),
+                **held_row(held.get(topic_partition)),
             }
         )
     return DescribedTransaction(row, partitions)
@@ -196,21 +196,25 @@ async def describe_transaction(client: Client, transactional_id: str) -> Describ
 
 async def describe_producers(client: Client, targets: Collection[str]) -> list[Row]:
     """Return a row for each producer of each partition."""
-    places = await places_of(client, targets)
-    found = await client.describe_producers(places)
-    return [_producer_row(place, producer) for place in places for producer in found[place]]
+    topic_partitions = await target_partitions(client, targets)
+    found = await client.describe_producers(topic_partitions)
+    return [
+        _producer_row(topic_partition, producer)
+        for topic_partition in topic_partitions
+        for producer in found[topic_partition]
+    ]
 
 
 async def describe_hanging(client: Client, targets: Collection[str]) -> tuple[list[Row], int]:
     """Return a row for each hanging transaction, and the number of partitions checked."""
-    places = await places_of(client, targets)
-    hanging = await find_hanging(client, places)
+    topic_partitions = await target_partitions(client, targets)
+    hanging = await find_hanging(client, topic_partitions)
     held = await held_partitions(client, {found.place for found in hanging})
     rows = [await _hanging_row(client, found, held[found.place]) for found in hanging]
-    return rows, len(places)
+    return rows, len(topic_partitions)
 
 
-async def places_of(client: Client, targets: Collection[str]) -> list[TopicPartition]:
+async def target_partitions(client: Client, targets: Collection[str]) -> list[TopicPartition]:
     """Return the named partitions, or by default every partition that can hold a transaction.
 
     Raises:
@@ -224,11 +228,11 @@ async def places_of(client: Client, targets: Collection[str]) -> list[TopicParti
             if topic.name != WITHOUT_TRANSACTIONS
             for number in range(topic.partition_count)
         ]
-    places: set[TopicPartition] = set()
+    topic_partitions: set[TopicPartition] = set()
     for target in targets:
         topic_name, number = split_target(target)
-        places.update(await find_places(client, topic_name, () if number is None else (number,)))
-    return sorted(places)
+        topic_partitions.update(await find_partitions(client, topic_name, () if number is None else (number,)))
+    return sorted(topic_partitions)
 
 
 def held_row(held: HeldPartition | None) -> Row:
@@ -241,11 +245,11 @@ def held_row(held: HeldPartition | None) -> Row:
 
 
 async def _hanging_row(client: Client, found: OpenTransaction, held: HeldPartition) -> Row:
-    place, start_offset = found.place, found.start_offset
-    since_ms = await started_at(client, place, start_offset)
+    topic_partition, start_offset = found.place, found.start_offset
+    since_ms = await started_at(client, topic_partition, start_offset)
     is_first = held.last_stable_offset == start_offset  # only the earliest open transaction blocks consumers
     return {
-        **_place_row(place),
+        **_partition_row(topic_partition),
         "start_offset": start_offset,
         "started_at": since_ms if since_ms is not None else found.producer.last_timestamp_ms,
         "transactional_id": None if found.coordinated is None else found.coordinated.transactional_id,
@@ -256,17 +260,17 @@ async def _hanging_row(client: Client, found: OpenTransaction, held: HeldPartiti
         **held_row(held),
         "waiting_groups": list(held.waiting_groups) if is_first else [],
         "undecided": found.is_undecided,
-        "command": None if found.is_undecided else _abort_command(place, start_offset),
+        "command": None if found.is_undecided else _abort_command(topic_partition, start_offset),
     }
 
 
-def _abort_command(place: TopicPartition, start_offset: int) -> str:
-    return f"exactlog txn abort {place.topic}:{place.partition} --start-offset {start_offset}"
+def _abort_command(topic_partition: TopicPartition, start_offset: int) -> str:
+    return f"exactlog txn abort {topic_partition.topic}:{topic_partition.partition} --start-offset {start_offset}"
 
 
-def _producer_row(place: TopicPartition, producer: ActiveProducer) -> Row:
+def _producer_row(topic_partition: TopicPartition, producer: ActiveProducer) -> Row:
     return {
-        **_place_row(place),
+        **_partition_row(topic_partition),
         "producer_id": producer.producer_id,
         "producer_epoch": producer.producer_epoch,
         "last_sequence": producer.last_sequence,
@@ -276,10 +280,10 @@ def _producer_row(place: TopicPartition, producer: ActiveProducer) -> Row:
     }
 
 
-def _place_row(place: TopicPartition) -> Row:
-    return {"topic": place.topic, "partition": place.partition}
+def _partition_row(topic_partition: TopicPartition) -> Row:
+    return {"topic": topic_partition.topic, "partition": topic_partition.partition}
 
 
 def _write(rows: Iterable[Row], *, columns: tuple[str, ...], settings: Settings) -> None:
     output = settings.output_of_list()
-    write_rows(map(shown_times, rows) if output == "table" else rows, columns=columns, output=output)
+    write_rows(map(format_times, rows) if output == "table" else rows, columns=columns, output=output)

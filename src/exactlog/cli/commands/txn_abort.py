@@ -7,7 +7,7 @@ offset, an abort marker is written to that partition only. That form is for tran
 import click
 
 from exactlog.cli.arguments.completion_names import complete_transactional_ids
-from exactlog.cli.arguments.offsets import find_places
+from exactlog.cli.arguments.offsets import find_partitions
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError
@@ -38,9 +38,9 @@ def abort(settings: Settings, /, *, target: str, start_offset: int | None, yes: 
     transaction has no live producer, so aborting one fences nothing.
     """
     if start_offset is not None:
-        place = _place(target)
+        topic_partition = _partition_of(target)
         row = run_with_client(
-            settings, lambda client: abort_hanging(client, place, start_offset=start_offset, is_forced=force)
+            settings, lambda client: abort_hanging(client, topic_partition, start_offset=start_offset, is_forced=force)
         )
     elif force:
         raise InvalidUsageError("--force requires --start-offset")
@@ -75,14 +75,17 @@ async def abort_by_id(client: Client, transactional_id: str) -> Row:
     return {
         "transactional_id": transactional_id,
         "aborted": True,
-        "partitions": [{"topic": place.topic, "partition": place.partition} for place in described.partitions],
+        "partitions": [
+            {"topic": topic_partition.topic, "partition": topic_partition.partition}
+            for topic_partition in described.partitions
+        ],
         "producer_id": taken.producer_id,
         "producer_epoch": taken.producer_epoch,
         "unblocked_groups": sorted({group for held in waited.values() for group in held.waiting_groups}),
     }
 
 
-async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: int, is_forced: bool) -> Row:
+async def abort_hanging(client: Client, topic_partition: TopicPartition, *, start_offset: int, is_forced: bool) -> Row:
     """Write an abort marker for the transaction that starts at `start_offset` of a partition.
 
     Raises:
@@ -90,18 +93,19 @@ async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: 
         UnavailableError: the coordinator is unavailable, and `is_forced` is false.
         KafkaError: INVALID_TXN_STATE, if a coordinator will end the transaction and `is_forced` is false.
     """
-    await find_places(client, place.topic, (place.partition,))
-    there = await open_transactions(client, (place,))
-    found = next((transaction for transaction in there if transaction.start_offset == start_offset), None)
+    name = f"{topic_partition.topic}:{topic_partition.partition}"
+    await find_partitions(client, topic_partition.topic, (topic_partition.partition,))
+    present = await open_transactions(client, (topic_partition,))
+    found = next((transaction for transaction in present if transaction.start_offset == start_offset), None)
     if found is None:
-        starts = ", ".join(str(transaction.start_offset) for transaction in there)
+        starts = ", ".join(str(transaction.start_offset) for transaction in present)
         raise NotFoundError(
-            f"no open transaction of {place.topic}:{place.partition} begins at offset {start_offset}",
+            f"no open transaction of {name} begins at offset {start_offset}",
             hint=f"Open transactions begin at {starts}." if starts else "The partition has no open transaction.",
         )
     if found.is_undecided and not is_forced:
         raise UnavailableError(
-            f"the coordinator of the transaction at offset {start_offset} of {place.topic}:{place.partition} is "
+            f"the coordinator of the transaction at offset {start_offset} of {name} is "
             "unavailable and may still commit it",
             hint="Check the broker's log and retry when the coordinator is back, or add --force to abort anyway.",
         )
@@ -114,25 +118,25 @@ async def abort_hanging(client: Client, place: TopicPartition, *, start_offset: 
             hint=f"Use `exactlog txn abort {transactional_id} --yes` to abort all of it, or --force for only this "
             "partition.",
         )
-    waited = await held_partitions(client, (place,))
+    waited = await held_partitions(client, (topic_partition,))
     await client.write_abort_marker(
-        place,
+        topic_partition,
         producer_id=found.producer.producer_id,
         producer_epoch=found.producer.producer_epoch,
         coordinator_epoch=found.producer.coordinator_epoch or 0,
     )
     return {
-        "topic": place.topic,
-        "partition": place.partition,
+        "topic": topic_partition.topic,
+        "partition": topic_partition.partition,
         "start_offset": start_offset,
         "producer_id": found.producer.producer_id,
         "producer_epoch": found.producer.producer_epoch,
         "aborted": True,
-        "unblocked_groups": list(waited[place].waiting_groups),
+        "unblocked_groups": list(waited[topic_partition].waiting_groups),
     }
 
 
-def _place(target: str) -> TopicPartition:
+def _partition_of(target: str) -> TopicPartition:
     topic, partition = split_target(target)
     if partition is None:
         raise InvalidUsageError(f"--start-offset requires a target of the form TOPIC:PARTITION, not {target!r}")

@@ -13,9 +13,9 @@ from exactlog.cli.formats.durations import parse_duration_ms
 from exactlog.cli.formats.output import Row, RowPrinter, cell, flush_output, is_terminal, table_lines, write_line
 from exactlog.cli.formats.transaction_rows import (
     LIST_COLUMNS,
+    format_transaction,
     list_transactions,
     now_ms,
-    shown_transaction,
     transaction_row,
 )
 from exactlog.cli.settings import Command, Settings
@@ -24,7 +24,7 @@ from exactlog.client.transactions import TransactionDescription
 from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.core.model.ids import TimestampMs
 
-Seen = Mapping[str, TransactionDescription]
+TransactionsById = Mapping[str, TransactionDescription]
 
 _HEADING: Final = f"{'TIME':<24}  {'STATE':<16}  {'EPOCH':>6}  {'PARTITIONS':>10}  TRANSACTIONAL ID"
 _UP_AND_CLEAR: Final = "\x1b[{lines}A\x1b[J"
@@ -57,8 +57,8 @@ async def follow(
     client: Client, transactional_ids: Collection[str], write: Callable[[Row], None], *, interval_ms: int
 ) -> None:
     """Write a row for every change, until cancelled."""
-    before: Seen = {}
-    async for seen in looks(client, transactional_ids, interval_ms=interval_ms):
+    before: TransactionsById = {}
+    async for seen in poll_transactions(client, transactional_ids, interval_ms=interval_ms):
         for row in changes(before, seen, now_ms=now_ms()):
             write(row)
         flush_output()
@@ -68,14 +68,16 @@ async def follow(
 async def show(client: Client, transactional_ids: Collection[str], *, interval_ms: int) -> None:
     """Redraw the table of open transactions after every poll."""
     lines = 0
-    async for seen in looks(client, transactional_ids, interval_ms=interval_ms):
-        drawn = picture(seen, now_ms=now_ms())
+    async for seen in poll_transactions(client, transactional_ids, interval_ms=interval_ms):
+        drawn = table_of_open(seen, now_ms=now_ms())
         write_line((_UP_AND_CLEAR.format(lines=lines) if lines else _CLEAR) + "\n".join(drawn))
         flush_output()
         lines = len(drawn)
 
 
-async def looks(client: Client, transactional_ids: Collection[str], *, interval_ms: int) -> AsyncIterator[Seen]:
+async def poll_transactions(
+    client: Client, transactional_ids: Collection[str], *, interval_ms: int
+) -> AsyncIterator[TransactionsById]:
     """Yield the current transactions every `interval_ms`."""
     while True:
         if transactional_ids:
@@ -85,12 +87,12 @@ async def looks(client: Client, transactional_ids: Collection[str], *, interval_
         await asyncio.sleep(interval_ms / 1000)
 
 
-def changes(before: Seen, after: Seen, *, now_ms: TimestampMs) -> list[Row]:
+def changes(before: TransactionsById, after: TransactionsById, *, now_ms: TimestampMs) -> list[Row]:
     """Return a row for each transactional id that changed. The state of an expired id is None."""
     rows: list[Row] = []
     for transactional_id in sorted(before.keys() | after.keys()):
         old, new = before.get(transactional_id), after.get(transactional_id)
-        if _look_of(old) == _look_of(new):
+        if _watched_fields(old) == _watched_fields(new):
             continue
         previous = {"time": now_ms, "previous_state": None if old is None else old.state}
         if new is not None:
@@ -100,18 +102,18 @@ def changes(before: Seen, after: Seen, *, now_ms: TimestampMs) -> list[Row]:
     return rows
 
 
-def picture(seen: Seen, *, now_ms: TimestampMs) -> Sequence[str]:
+def table_of_open(seen: TransactionsById, *, now_ms: TimestampMs) -> Sequence[str]:
     """Return the lines of the live table, oldest transaction first."""
     by_age = sorted(
         (found for found in seen.values() if found.is_open),
         key=lambda found: (found.started_at_ms or now_ms, found.transactional_id),
     )
-    rows = [shown_transaction(transaction_row(found, now_ms=now_ms)) for found in by_age]
+    rows = [format_transaction(transaction_row(found, now_ms=now_ms)) for found in by_age]
     summary = f"{format_timestamp(now_ms)}  {len(rows)} open, {len(seen) - len(rows)} not open"
     return [summary, *(table_lines(rows, columns=LIST_COLUMNS) if rows else ())]
 
 
-def _look_of(found: TransactionDescription | None) -> object:
+def _watched_fields(found: TransactionDescription | None) -> object:
     """Return the fields whose change is reported. Moving to another coordinator is not a change."""
     return found and (found.state, found.producer_id, found.producer_epoch, found.started_at_ms, found.partitions)
 

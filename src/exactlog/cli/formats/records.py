@@ -62,7 +62,7 @@ class ProducibleRecord(Struct, frozen=True):
 
 
 def record_row(
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     record: Record,
     *,
     batch: BatchHeader | None,
@@ -75,8 +75,8 @@ def record_row(
         delta_version: the version that added the record, if known.
     """
     return {
-        "topic": place.topic,
-        "partition": place.partition,
+        "topic": topic_partition.topic,
+        "partition": topic_partition.partition,
         "offset": record.offset,
         "timestamp": None if record.timestamp_ms == NO_TIMESTAMP else record.timestamp_ms,
         "timestamp_type": None if batch is None else _TIMESTAMP_TYPES[batch.is_log_append_time],

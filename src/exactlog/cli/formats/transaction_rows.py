@@ -54,15 +54,18 @@ def transaction_row(description: TransactionDescription, *, now_ms: TimestampMs)
         "timeout_ms": description.timeout_ms,
         "started_at": started_at_ms,
         "open_for_ms": open_for_ms,
-        "partitions": [{"topic": place.topic, "partition": place.partition} for place in description.partitions],
+        "partitions": [
+            {"topic": topic_partition.topic, "partition": topic_partition.partition}
+            for topic_partition in description.partitions
+        ],
     }
 
 
-def shown_transaction(row: Row) -> Row:
+def format_transaction(row: Row) -> Row:
     """Format a transaction row for a table, with its age, time left and partition count."""
     open_for_ms, timeout_ms, partitions = row["open_for_ms"], row["timeout_ms"], row["partitions"]
     assert isinstance(timeout_ms, int), "every transactional id has a timeout"
-    shown = dict(shown_times(row))
+    shown = dict(format_times(row))
     del shown["open_for_ms"], shown["timeout_ms"]
     shown["timeout"] = format_duration(timeout_ms)
     shown["open_for"] = format_duration(open_for_ms) if isinstance(open_for_ms, int) else None
@@ -71,16 +74,16 @@ def shown_transaction(row: Row) -> Row:
     return shown
 
 
-def shown_times(row: Row) -> Row:
+def format_times(row: Row) -> Row:
     """Format a row's timestamps for a table."""
-    return {name: _shown_time(value) if name in _TIMES else value for name, value in row.items()}
+    return {name: _format_time(value) if name in _TIMES else value for name, value in row.items()}
 
 
 def now_ms() -> TimestampMs:
     return TimestampMs(time.time_ns() // 1_000_000)
 
 
-def _shown_time(value: object) -> object:
+def _format_time(value: object) -> object:
     if not isinstance(value, int) or not 0 <= value <= TIMESTAMP_MS_MAX:
         return value
     return format_timestamp(TimestampMs(value))

@@ -8,7 +8,7 @@ from enum import Enum
 
 import msgspec
 
-from exactlog.testing.checker.logs import LogView, Standing, State, by_value, view_log
+from exactlog.testing.checker.logs import LogView, State, StoredRecord, by_value, view_log
 from exactlog.testing.history import NEVER, History, HistoryError, Operation
 from exactlog.testing.history_format import (
     NOT_SAID,
@@ -30,7 +30,7 @@ from exactlog.testing.history_format import (
 OFFSETS_TOPIC = "__consumer_offsets"
 
 
-class Fate(Enum):
+class Verdict(Enum):
     """The outcome of a transaction, as far as it is known."""
 
     COMMITTED = "committed"
@@ -48,7 +48,7 @@ class Transaction(msgspec.Struct):
         ends: the commit and abort requests.
         closed: the line by which it had certainly ended, or `NEVER` if it may still be open.
         declared: the outcome according to the responses that its client received.
-        fate: `declared`, or if that is unknown, the outcome inferred from logs and polls.
+        verdict: `declared`, or if that is unknown, the outcome inferred from logs and polls.
     """
 
     begin: Begin
@@ -57,15 +57,15 @@ class Transaction(msgspec.Struct):
     offsets: list[Operation] = []
     ends: list[Operation] = []
     closed: int = NEVER
-    declared: Fate = Fate.UNKNOWN
-    fate: Fate = Fate.UNKNOWN
+    declared: Verdict = Verdict.UNKNOWN
+    verdict: Verdict = Verdict.UNKNOWN
 
     @property
     def name(self) -> str:
         return self.begin.transaction
 
     @property
-    def commit_asked(self) -> int:
+    def commit_requested(self) -> int:
         """The line of the first commit request, or `NEVER`."""
         return min((end.began for end in self.ends if _is_commit(end)), default=NEVER)
 
@@ -113,9 +113,9 @@ class Value(msgspec.Struct, frozen=True):
         return sent.base_offset + self.index if isinstance(sent, Sent) and known else NOT_SAID
 
     @property
-    def is_promised(self) -> bool:
+    def must_survive(self) -> bool:
         """True if the value must never be lost: it was acknowledged, and its transaction, if any, committed."""
-        return self.send.has_succeeded and (self.transaction is None or self.transaction.fate is Fate.COMMITTED)
+        return self.send.has_succeeded and (self.transaction is None or self.transaction.verdict is Verdict.COMMITTED)
 
 
 class Facts(msgspec.Struct):
@@ -125,7 +125,7 @@ class Facts(msgspec.Struct):
     transactions: dict[str, Transaction]
     values: dict[str, Value]
     views: dict[Place, LogView]
-    standing: dict[str, list[tuple[LogView, Standing]]]
+    stored: dict[str, list[tuple[LogView, StoredRecord]]]
 
     def polls(self) -> Iterator[tuple[Operation, Poll, Polled]]:
         """Yield every successful poll."""
@@ -148,7 +148,7 @@ def gather(history: History) -> Facts:
     values = _values(history, transactions)
     views = _views(history, transactions, values)
     facts = Facts(history, transactions, values, views, by_value(views.values()))
-    _find_fates(facts)
+    _infer_verdicts(facts)
     return facts
 
 
@@ -196,7 +196,7 @@ def _transactions(history: History) -> dict[str, Transaction]:
     inits = list(_inits(history))
     for transaction in found.values():
         transaction.closed = _closed(transaction, inits)
-        transaction.declared = transaction.fate = _declared(transaction)
+        transaction.declared = transaction.verdict = _declared(transaction)
     return found
 
 
@@ -219,37 +219,37 @@ def _closed(transaction: Transaction, inits: Iterable[tuple[Operation, Init, Ini
     return min((*ended, *taken_over), default=NEVER)
 
 
-def _declared(transaction: Transaction) -> Fate:
+def _declared(transaction: Transaction) -> Verdict:
     first = next((end for end in transaction.ends if end.has_succeeded), None)
     if first is not None:
-        return Fate.COMMITTED if _is_commit(first) else Fate.ABORTED
+        return Verdict.COMMITTED if _is_commit(first) else Verdict.ABORTED
     may_commit = any(_is_commit(end) and end.is_unknown for end in transaction.ends)
-    return Fate.UNKNOWN if may_commit else Fate.ABORTED
+    return Verdict.UNKNOWN if may_commit else Verdict.ABORTED
 
 
 def _is_commit(end: Operation) -> bool:
     return isinstance(end.request, End) and end.request.is_commit
 
 
-def _find_fates(facts: Facts) -> None:
+def _infer_verdicts(facts: Facts) -> None:
     """Infer the outcomes that clients never received from markers and read_committed polls."""
-    committed, aborted = _ends_that_show(facts)
+    committed, aborted = _observed_ends(facts)
     for transaction in facts.transactions.values():
-        if transaction.declared is Fate.UNKNOWN:
+        if transaction.declared is Verdict.UNKNOWN:
             if transaction.name in committed:
-                transaction.fate = Fate.COMMITTED
+                transaction.verdict = Verdict.COMMITTED
             elif transaction.name in aborted:
-                transaction.fate = Fate.ABORTED
+                transaction.verdict = Verdict.ABORTED
 
 
-def _ends_that_show(facts: Facts) -> tuple[set[str], set[str]]:
+def _observed_ends(facts: Facts) -> tuple[set[str], set[str]]:
     committed, aborted = set(), set()
     for view in facts.views.values():
-        for stretch in view.stretches:
-            if stretch.state is State.COMMITTED:
-                committed.update(stretch.transactions)
-            elif stretch.state is State.ABORTED:
-                aborted.update(stretch.transactions)
+        for txn_range in view.txn_ranges:
+            if txn_range.state is State.COMMITTED:
+                committed.update(txn_range.transactions)
+            elif txn_range.state is State.ABORTED:
+                aborted.update(txn_range.transactions)
     for _, poll, polled in facts.polls():
         if poll.is_committed:
             values = (facts.values.get(value) for _, value in polled.records if value is not None)
@@ -277,18 +277,18 @@ def _values(history: History, transactions: dict[str, Transaction]) -> dict[str,
 
 
 def _views(history: History, transactions: dict[str, Transaction], values: dict[str, Value]) -> dict[Place, LogView]:
-    alone: dict[tuple[int, int], str | None] = {}  # None if several transactions share a producer id and epoch
+    sole_owner: dict[tuple[int, int], str | None] = {}  # None if several transactions share a producer id and epoch
     for transaction in transactions.values():
         if transaction.begin.producer_id != NOT_SAID:
             key = (transaction.begin.producer_id, transaction.begin.producer_epoch)
-            alone[key] = None if key in alone else transaction.name
+            sole_owner[key] = None if key in sole_owner else transaction.name
 
     def transaction_of(batch: Batch) -> str | None:
         for text in batch.values:
             value = None if text is None else values.get(text)
             if value is not None:
                 return None if value.transaction is None else value.transaction.name
-        return alone.get((batch.producer_id, batch.producer_epoch))
+        return sole_owner.get((batch.producer_id, batch.producer_epoch))
 
     reads: dict[Place, list[Operation]] = {}
     for operation in history.operations:

@@ -23,7 +23,7 @@ class State(Enum):
         return self in {State.PLAIN, State.COMMITTED}
 
 
-class Stretch(msgspec.Struct):
+class TransactionRange(msgspec.Struct):
     """One transaction's offset range in one log, from its first record to its marker.
 
     Attributes:
@@ -45,17 +45,17 @@ class Stretch(msgspec.Struct):
         return State.COMMITTED if self.marker.marker == COMMIT else State.ABORTED
 
 
-class Standing(msgspec.Struct):
+class StoredRecord(msgspec.Struct):
     """A record found in a log."""
 
     offset: int
     value: str | None
     batch: Batch
-    stretch: Stretch | None
+    txn_range: TransactionRange | None
 
     @property
     def state(self) -> State:
-        return State.PLAIN if self.stretch is None else self.stretch.state
+        return State.PLAIN if self.txn_range is None else self.txn_range.state
 
 
 class LoneMarker(msgspec.Struct, frozen=True):
@@ -77,8 +77,8 @@ class LogView(msgspec.Struct):
         ended: the line of the last read's outcome.
         last: the outcome of the last read.
         is_final: whether every transaction had time to complete before the last read.
-        standing: all records, in offset order.
-        stretches: the transactions' ranges, ordered by first offset.
+        stored: all records, in offset order.
+        txn_ranges: the transactions' ranges, ordered by first offset.
         lone_markers: markers that end no records.
         stable_at: the correct last stable offset for each high watermark on a batch boundary.
     """
@@ -91,8 +91,8 @@ class LogView(msgspec.Struct):
     last: LogRead
     is_final: bool
     batches: list[Batch]
-    standing: list[Standing] = []
-    stretches: list[Stretch] = []
+    stored: list[StoredRecord] = []
+    txn_ranges: list[TransactionRange] = []
     lone_markers: list[LoneMarker] = []
     stable_at: dict[int, int] = {}
 
@@ -131,54 +131,57 @@ def _outcome(read: Operation) -> LogRead:
 
 
 def _follow(view: LogView, transaction_of: Callable[[Batch], str | None]) -> None:
-    opened: dict[int, Stretch] = {}
+    opened: dict[int, TransactionRange] = {}
     markers: dict[int, tuple[Batch, int]] = {}  # per producer: its last marker, and the epoch that it ended
     view.stable_at[view.start] = view.start
     for batch in view.batches:
         if batch.marker is not None:
             _end(view, batch, opened, markers)
         else:
-            _stand(view, batch, opened, transaction_of)
+            _add_records(view, batch, opened, transaction_of)
         view.stable_at[batch.next_offset] = min(
-            (stretch.first_offset for stretch in opened.values()), default=batch.next_offset
+            (txn_range.first_offset for txn_range in opened.values()), default=batch.next_offset
         )
 
 
-def _end(view: LogView, batch: Batch, opened: dict[int, Stretch], markers: dict[int, tuple[Batch, int]]) -> None:
-    stretch = opened.pop(batch.producer_id, None)
-    if stretch is not None:
-        stretch.marker = batch
-        markers[batch.producer_id] = (batch, stretch.producer_epoch)
+def _end(
+    view: LogView, batch: Batch, opened: dict[int, TransactionRange], markers: dict[int, tuple[Batch, int]]
+) -> None:
+    txn_range = opened.pop(batch.producer_id, None)
+    if txn_range is not None:
+        txn_range.marker = batch
+        markers[batch.producer_id] = (batch, txn_range.producer_epoch)
         return
     before, before_epoch = markers.get(batch.producer_id, (None, NOT_SAID))
     view.lone_markers.append(LoneMarker(batch, before, before_epoch))
     markers[batch.producer_id] = (batch, before_epoch)
 
 
-def _stand(
-    view: LogView, batch: Batch, opened: dict[int, Stretch], transaction_of: Callable[[Batch], str | None]
+def _add_records(
+    view: LogView, batch: Batch, opened: dict[int, TransactionRange], transaction_of: Callable[[Batch], str | None]
 ) -> None:
-    stretch = None
+    txn_range = None
     if batch.is_transactional:
-        stretch = opened.get(batch.producer_id)
-        if stretch is None:
-            stretch = Stretch(batch.producer_id, batch.producer_epoch, batch.base_offset, None, [])
-            opened[batch.producer_id] = stretch
-            view.stretches.append(stretch)
-        stretch.producer_epoch = batch.producer_epoch
+        txn_range = opened.get(batch.producer_id)
+        if txn_range is None:
+            txn_range = TransactionRange(batch.producer_id, batch.producer_epoch, batch.base_offset, None, [])
+            opened[batch.producer_id] = txn_range
+            view.txn_ranges.append(txn_range)
+        txn_range.producer_epoch = batch.producer_epoch
         name = transaction_of(batch)
-        if name is not None and name not in stretch.transactions:
-            stretch.transactions.append(name)
-    view.standing += (
-        Standing(offset, value, batch, stretch) for offset, value in enumerate(batch.values, start=batch.base_offset)
+        if name is not None and name not in txn_range.transactions:
+            txn_range.transactions.append(name)
+    view.stored += (
+        StoredRecord(offset, value, batch, txn_range)
+        for offset, value in enumerate(batch.values, start=batch.base_offset)
     )
 
 
-def by_value(views: Iterable[LogView]) -> dict[str, list[tuple[LogView, Standing]]]:
+def by_value(views: Iterable[LogView]) -> dict[str, list[tuple[LogView, StoredRecord]]]:
     """Map each value to the records that contain it."""
-    found: dict[str, list[tuple[LogView, Standing]]] = {}
+    found: dict[str, list[tuple[LogView, StoredRecord]]] = {}
     for view in views:
-        for standing in view.standing:
-            if standing.value is not None:
-                found.setdefault(standing.value, []).append((view, standing))
+        for stored in view.stored:
+            if stored.value is not None:
+                found.setdefault(stored.value, []).append((view, stored))
     return found

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from exactlog.testing.checker.facts import Facts, Fate, Transaction
+from exactlog.testing.checker.facts import Facts, Transaction, Verdict
 from exactlog.testing.checker.findings import Finding, Kind
 from exactlog.testing.history import NEVER, Operation
 from exactlog.testing.history_format import NOT_SAID, OffsetsRead, Place, PlaceOffset, ReadOffsets, SendOffsets
@@ -16,14 +16,14 @@ class _Write(msgspec.Struct, frozen=True):
 
     Attributes:
         begun: the line of the request.
-        asked: the earliest line at which the offset may be visible.
+        requested: the earliest line at which the offset may be visible.
         ended: the line by which it had taken effect, if it ever did.
         is_done: whether it took effect, or None if that is unknown.
     """
 
     offset: int
     begun: int
-    asked: int
+    requested: int
     ended: int
     is_done: bool | None
     transaction: Transaction | None
@@ -54,19 +54,23 @@ def group_offsets(facts: Facts) -> Iterator[Finding]:
 
 
 def _wrong(read: _Read, writes: list[_Write]) -> tuple[Kind, str, tuple[int, ...]] | None:
-    seen_until, asked_at = read.operation.ended, read.operation.began
-    due = [
+    seen_until, requested_at = read.operation.ended, read.operation.began
+    expected = [
         write
         for write in writes
-        if write.is_done and write.ended < asked_at and (write.transaction is None or read.is_stable)
+        if write.is_done and write.ended < requested_at and (write.transaction is None or read.is_stable)
     ]
     if read.offset == NOT_SAID:
-        if due:
-            return Kind.LOST_OFFSET, f"no offset was found, {due[-1].offset} had been committed", (due[-1].begun,)
+        if expected:
+            return (
+                Kind.LOST_OFFSET,
+                f"no offset was found, {expected[-1].offset} had been committed",
+                (expected[-1].begun,),
+            )
         return None
     same = [write for write in writes if write.offset == read.offset and write.begun < seen_until]
-    able = [write for write in same if write.is_done is not False and write.asked < seen_until]
-    if not able:
+    candidates = [write for write in same if write.is_done is not False and write.requested < seen_until]
+    if not candidates:
         if same:
             name = _name(same[0])
             return (
@@ -75,12 +79,12 @@ def _wrong(read: _Read, writes: list[_Write]) -> tuple[Kind, str, tuple[int, ...
                 (same[0].begun,),
             )
         return Kind.PHANTOM_OFFSET, f"{read.offset} was found, but was never committed", ()
-    newer = [next((later for later in due if later.begun > write.ended), None) for write in able]
+    newer = [next((later for later in expected if later.begun > write.ended), None) for write in candidates]
     replaced_by = newer[0]
     if replaced_by is not None and None not in newer:
         kind = Kind.LOST_OFFSET if replaced_by.transaction is not None else Kind.STALE_OFFSET
         what = f"{read.offset} was found, but {replaced_by.offset} had replaced it"
-        return kind, what, (able[0].begun, replaced_by.begun)
+        return kind, what, (candidates[0].begun, replaced_by.begun)
     return None
 
 
@@ -106,11 +110,11 @@ def _write(facts: Facts, operation: Operation, request: SendOffsets, offset: Pla
         return _Write(offset.offset, begun, begun, operation.ended, is_sent, None)
     transaction = facts.transactions[request.transaction]
     is_done = is_sent
-    if transaction.fate is Fate.ABORTED:
+    if transaction.verdict is Verdict.ABORTED:
         is_done = False
-    elif transaction.fate is Fate.UNKNOWN and not operation.has_failed:
+    elif transaction.verdict is Verdict.UNKNOWN and not operation.has_failed:
         is_done = None
-    return _Write(offset.offset, begun, transaction.commit_asked, transaction.closed, is_done, transaction)
+    return _Write(offset.offset, begun, transaction.commit_requested, transaction.closed, is_done, transaction)
 
 
 def _reads(facts: Facts) -> dict[Key, list[_Read]]:
@@ -137,25 +141,29 @@ def copies(facts: Facts) -> Iterator[Finding]:
     for (group, place), counts in copied.items():
         stable = [read for read in reads.get((group, place), []) if read.is_stable]
         view = facts.views.get(place)
-        if not stable or view is None or not _is_settled(facts, group, stable[-1]):
+        if not stable or view is None or not _has_no_pending_commit(facts, group, stable[-1]):
             continue
         end = max(stable[-1].offset, 0)
         start = _first_offset(facts, group, place)
         lines = (stable[-1].operation.ended, view.ended)
-        due = {found.offset for found in view.standing if found.state.is_visible and start <= found.offset < end}
-        for offset in sorted(due | counts.keys()):
-            found = _copy_finding(counts[offset], offset, end, is_due=offset in due, is_known=offset >= view.start)
+        expected = {found.offset for found in view.stored if found.state.is_visible and start <= found.offset < end}
+        for offset in sorted(expected | counts.keys()):
+            found = _copy_finding(
+                counts[offset], offset, end, is_expected=offset in expected, is_known=offset >= view.start
+            )
             if found is not None:
                 kind, what = found
                 yield Finding(kind, f"{place}@{offset}", f"{what} (group {group})", lines)
 
 
-def _copy_finding(count: int, offset: int, end: int, *, is_due: bool, is_known: bool) -> tuple[Kind, str] | None:
+def _copy_finding(count: int, offset: int, end: int, *, is_expected: bool, is_known: bool) -> tuple[Kind, str] | None:
     if count > 1:
         return Kind.COPY_TWICE, f"the record was copied {count} times"
     if not count:
-        return (Kind.COPY_MISSING, f"the record was not copied, but the group's offset is {end}") if is_due else None
-    if is_due:
+        return (
+            (Kind.COPY_MISSING, f"the record was not copied, but the group's offset is {end}") if is_expected else None
+        )
+    if is_expected:
         return None
     if offset >= end:
         return Kind.COPY_UNCOUNTED, f"the record was copied, but the group's offset is only {end}"
@@ -169,7 +177,7 @@ def _copied(facts: Facts) -> dict[Key, Counter[int]]:
         if value.transaction is None or not value.request.sources:
             continue
         source = value.request.sources[value.index]
-        seen = sum(standing.state.is_visible for _, standing in facts.standing.get(value.text, ()))
+        seen = sum(stored.state.is_visible for _, stored in facts.stored.get(value.text, ()))
         for group in {request.group for request in _offset_requests(value.transaction)}:
             found.setdefault((group, source.place), Counter())[source.offset] += seen
     return found
@@ -179,15 +187,15 @@ def _offset_requests(transaction: Transaction) -> list[SendOffsets]:
     return [sent.request for sent in transaction.offsets if isinstance(sent.request, SendOffsets)]
 
 
-def _is_settled(facts: Facts, group: str, read: _Read) -> bool:
+def _has_no_pending_commit(facts: Facts, group: str, read: _Read) -> bool:
     """Return True if none of the group's transactions could still commit when the offset was fetched."""
-    asked = [end.began for end in _ends(facts, group) if end.began > read.operation.began]
+    requested = [end.began for end in _ends(facts, group) if end.began > read.operation.began]
     open_still = [
         transaction
         for transaction in facts.transactions.values()
-        if transaction.closed == NEVER and transaction.fate is not Fate.ABORTED and _is_of(transaction, group)
+        if transaction.closed == NEVER and transaction.verdict is not Verdict.ABORTED and _is_of(transaction, group)
     ]
-    return not asked and not open_still
+    return not requested and not open_still
 
 
 def _ends(facts: Facts, group: str) -> list[Operation]:

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from exactlog.testing.checker.facts import Facts, Fate, Value, place_of
+from exactlog.testing.checker.facts import Facts, Value, Verdict, place_of
 from exactlog.testing.checker.findings import Finding, Kind
-from exactlog.testing.checker.logs import LogView, Standing, State
+from exactlog.testing.checker.logs import LogView, State, StoredRecord
 from exactlog.testing.history import Operation
 from exactlog.testing.history_format import (
     NOT_SAID,
@@ -29,24 +29,24 @@ def aborted_reads(facts: Facts) -> Iterator[Finding]:
         view = facts.views.get(place_of(operation))
         for offset, text in polled.records:
             value = facts.values.get(text) if text is not None else None
-            found = _aborted_read(value, _standing_at(view, offset), operation)
+            found = _aborted_read(value, _stored_at(view, offset), operation)
             if found is not None:
                 kind, what = found
                 yield Finding(kind, _at(operation, offset), f"{text!r} was read: {what}", (operation.ended,))
 
 
-def _aborted_read(value: Value | None, standing: Standing | None, poll: Operation) -> tuple[Kind, str] | None:
+def _aborted_read(value: Value | None, stored: StoredRecord | None, poll: Operation) -> tuple[Kind, str] | None:
     transaction = None if value is None else value.transaction
     if value is not None and value.send.has_failed:
         return Kind.ABORTED_READ, f"its send was rejected in line {value.send.ended}"
-    if transaction is not None and transaction.declared is Fate.ABORTED:
+    if transaction is not None and transaction.declared is Verdict.ABORTED:
         return Kind.ABORTED_READ, f"transaction {transaction.name} was not committed"
-    if transaction is not None and transaction.commit_asked > poll.ended:
+    if transaction is not None and transaction.commit_requested > poll.ended:
         return (
             Kind.EARLY_READ,
-            f"the commit of {transaction.name} was not requested until line {transaction.commit_asked}",
+            f"the commit of {transaction.name} was not requested until line {transaction.commit_requested}",
         )
-    if standing is not None and standing.state is State.ABORTED:
+    if stored is not None and stored.state is State.ABORTED:
         return Kind.ABORTED_READ, "an ABORT marker follows it"
     return None
 
@@ -78,17 +78,19 @@ def skipped_records(facts: Facts) -> Iterator[Finding]:
     """Check that a poll returns every record in its range that its isolation level makes visible."""
     for span in _spans(facts):
         place = place_of(span.operation)
-        given = {offset for offset, _ in span.polled.records}
-        for offset, text, lines in _due(facts, span, facts.views.get(place)):
-            if offset not in given:
+        returned = {offset for offset, _ in span.polled.records}
+        for offset, text, lines in _expected_records(facts, span, facts.views.get(place)):
+            if offset not in returned:
                 what = f"{text!r} is between {span.start} and {span.end}, but the poll of that range did not return it"
                 yield Finding(Kind.SKIPPED_RECORD, f"{place}@{offset}", what, (*lines, span.operation.ended))
 
 
-def _due(facts: Facts, span: _Span, view: LogView | None) -> Iterator[tuple[int, str | None, tuple[int, ...]]]:
+def _expected_records(
+    facts: Facts, span: _Span, view: LogView | None
+) -> Iterator[tuple[int, str | None, tuple[int, ...]]]:
     if view is not None:
-        first = bisect_left(view.standing, span.start, key=lambda found: found.offset)
-        for found in view.standing[first:]:
+        first = bisect_left(view.stored, span.start, key=lambda found: found.offset)
+        for found in view.stored[first:]:
             if found.offset >= span.end:
                 return
             if found.state.is_visible or not span.poll.is_committed:
@@ -96,8 +98,8 @@ def _due(facts: Facts, span: _Span, view: LogView | None) -> Iterator[tuple[int,
         return
     place = place_of(span.operation)
     for value in facts.values.values():
-        is_due = value.is_promised if span.poll.is_committed else value.send.has_succeeded
-        if is_due and value.place == place and span.start <= value.offset < span.end:
+        is_expected = value.must_survive if span.poll.is_committed else value.send.has_succeeded
+        if is_expected and value.place == place and span.start <= value.offset < span.end:
             yield value.offset, value.text, (value.send.began,)
 
 
@@ -107,8 +109,8 @@ def _spans(facts: Facts) -> Iterator[_Span]:
         key = (poll.session, place_of(operation))
         records = polled.records
         start = poll.position if poll.position != NOT_SAID else position.get(key, records[0][0] if records else 0)
-        behind = records[-1][0] + 1 if records else start
-        end = polled.next_position if polled.next_position != NOT_SAID else behind
+        after_last = records[-1][0] + 1 if records else start
+        end = polled.next_position if polled.next_position != NOT_SAID else after_last
         # Records below the log start offset were deleted and cannot be returned.
         yield _Span(operation, poll, polled, max(start, polled.log_start_offset), end)
         position[key] = end
@@ -133,7 +135,7 @@ def values_read(facts: Facts) -> Iterator[Finding]:
     """Check that all readers see the same value at an offset, and that the value was sent to that partition."""
     read: dict[tuple[Place, int], tuple[str | None, int]] = {}
     for view in facts.views.values():
-        for found in view.standing:
+        for found in view.stored:
             read[view.place, found.offset] = (found.value, view.ended)
     for operation, _, polled in facts.polls():
         place = place_of(operation)
@@ -151,7 +153,7 @@ def values_read(facts: Facts) -> Iterator[Finding]:
 # Offsets that the broker reports
 
 
-class _Said(msgspec.Struct, frozen=True):
+class _Reported(msgspec.Struct, frozen=True):
     """The offsets that one response reported for a partition. -1 means not reported."""
 
     operation: Operation
@@ -161,23 +163,23 @@ class _Said(msgspec.Struct, frozen=True):
     high: int = NOT_SAID
 
 
-def _sayings(facts: Facts) -> Iterator[_Said]:
+def _reports(facts: Facts) -> Iterator[_Reported]:
     for operation in facts.history.operations:
         match operation.request, operation.outcome:
-            case Poll() | ReadLog(), Polled() | LogRead() as told:
-                yield _Said(
+            case Poll() | ReadLog(), Polled() | LogRead() as reported:
+                yield _Reported(
                     operation,
                     place_of(operation),
-                    told.log_start_offset,
-                    told.last_stable_offset,
-                    told.high_watermark,
+                    reported.log_start_offset,
+                    reported.last_stable_offset,
+                    reported.high_watermark,
                 )
-            case EndOffset() as asked, EndOffsetRead(offset=offset):
-                place = Place(asked.topic, asked.partition)
+            case EndOffset() as requested, EndOffsetRead(offset=offset):
+                place = Place(requested.topic, requested.partition)
                 yield (
-                    _Said(operation, place, stable=offset)
-                    if asked.is_committed
-                    else _Said(operation, place, high=offset)
+                    _Reported(operation, place, stable=offset)
+                    if requested.is_committed
+                    else _Reported(operation, place, high=offset)
                 )
             case _:
                 pass
@@ -185,45 +187,45 @@ def _sayings(facts: Facts) -> Iterator[_Said]:
 
 def offsets_going_back(facts: Facts) -> Iterator[Finding]:
     """Check that the last stable offset, high watermark and log start never decrease between sequential requests."""
-    sayings = list(_sayings(facts))
+    reports = list(_reports(facts))
     for kind, name, values in (
-        (Kind.STABLE_OFFSET_BACK, "last stable offset", [said.stable for said in sayings]),
-        (Kind.HIGH_WATERMARK_BACK, "high watermark", [said.high for said in sayings]),
-        (Kind.LOG_START_BACK, "log start", [said.log_start for said in sayings]),
+        (Kind.STABLE_OFFSET_BACK, "last stable offset", [report.stable for report in reports]),
+        (Kind.HIGH_WATERMARK_BACK, "high watermark", [report.high for report in reports]),
+        (Kind.LOG_START_BACK, "log start", [report.log_start for report in reports]),
     ):
-        by_end = sorted(zip(sayings, values, strict=True), key=lambda pair: pair[0].operation.ended)
+        by_end = sorted(zip(reports, values, strict=True), key=lambda pair: pair[0].operation.ended)
         highest: dict[Place, tuple[int, int]] = {}
         done = 0
-        for said, value in zip(sayings, values, strict=True):  # in request order
-            while done < len(by_end) and by_end[done][0].operation.ended < said.operation.began:
+        for report, value in zip(reports, values, strict=True):  # in request order
+            while done < len(by_end) and by_end[done][0].operation.ended < report.operation.began:
                 earlier, offset = by_end[done]
                 highest[earlier.place] = max(
                     highest.get(earlier.place, (NOT_SAID, 0)), (offset, earlier.operation.ended)
                 )
                 done += 1
-            before, line = highest.get(said.place, (NOT_SAID, 0))
+            before, line = highest.get(report.place, (NOT_SAID, 0))
             if NOT_SAID < value < before:
                 what = f"the {name} went back from {before} to {value}"
-                yield Finding(kind, str(said.place), what, (line, said.operation.ended))
+                yield Finding(kind, str(report.place), what, (line, report.operation.ended))
 
 
 def stable_offsets(facts: Facts) -> Iterator[Finding]:
     """Check that the last stable offset never passes an open transaction, and that it eventually catches up."""
-    for said in _sayings(facts):
-        if NOT_SAID in {said.stable, said.high}:
+    for report in _reports(facts):
+        if NOT_SAID in {report.stable, report.high}:
             continue
-        view = facts.views.get(said.place)
-        highest = said.high if view is None else view.stable_at.get(said.high, said.high)
-        if said.stable > highest:
+        view = facts.views.get(report.place)
+        highest = report.high if view is None else view.stable_at.get(report.high, report.high)
+        if report.stable > highest:
             what = (
-                f"the last stable offset is {said.stable}, but at high watermark {said.high} it can be at most "
+                f"the last stable offset is {report.stable}, but at high watermark {report.high} it can be at most "
                 f"{highest}"
             )
-            yield Finding(Kind.STABLE_OFFSET_TOO_HIGH, str(said.place), what, (said.operation.ended,))
-        is_final = isinstance(said.operation.request, ReadLog) and said.operation.request.is_final
-        if is_final and said.stable < highest:
-            what = f"the final last stable offset is {said.stable}, but no transaction before {highest} is open"
-            yield Finding(Kind.STABLE_OFFSET_BEHIND, str(said.place), what, (said.operation.ended,))
+            yield Finding(Kind.STABLE_OFFSET_TOO_HIGH, str(report.place), what, (report.operation.ended,))
+        is_final = isinstance(report.operation.request, ReadLog) and report.operation.request.is_final
+        if is_final and report.stable < highest:
+            what = f"the final last stable offset is {report.stable}, but no transaction before {highest} is open"
+            yield Finding(Kind.STABLE_OFFSET_BEHIND, str(report.place), what, (report.operation.ended,))
 
 
 def aborted_lists(facts: Facts) -> Iterator[Finding]:
@@ -233,11 +235,11 @@ def aborted_lists(facts: Facts) -> Iterator[Finding]:
     empty fetch need not list any.
     """
     for span in _spans(facts):
-        told = span.polled.aborted
+        reported = span.polled.aborted
         view = facts.views.get(place_of(span.operation))
-        if told is None or view is None:
+        if reported is None or view is None:
             continue
-        for what in _wrong_entries(view, span, told):
+        for what in _wrong_entries(view, span, reported):
             where = f"{view.place}@{span.start}"
             yield Finding(Kind.ABORTED_LIST_WRONG, where, what, (span.operation.ended, view.ended))
 
@@ -254,32 +256,34 @@ def aborted_list_order(facts: Facts) -> Iterator[Finding]:
             yield Finding(Kind.ABORTED_LIST_UNSORTED, str(place_of(operation)), what, (operation.ended,))
 
 
-def _wrong_entries(view: LogView, span: _Span, told: tuple[tuple[int, int], ...]) -> Iterator[str]:
+def _wrong_entries(view: LogView, span: _Span, reported: tuple[tuple[int, int], ...]) -> Iterator[str]:
     if not span.poll.is_committed:
-        if told:
-            yield f"a read_uncommitted fetch listed aborted transactions: {list(told)}"
+        if reported:
+            yield f"a read_uncommitted fetch listed aborted transactions: {list(reported)}"
         return
     reaching = [
-        (stretch.producer_id, stretch.first_offset)
-        for stretch in view.stretches
-        if stretch.state is State.ABORTED and stretch.marker is not None and stretch.marker.last_offset >= span.start
+        (txn_range.producer_id, txn_range.first_offset)
+        for txn_range in view.txn_ranges
+        if txn_range.state is State.ABORTED
+        and txn_range.marker is not None
+        and txn_range.marker.last_offset >= span.start
     ]
     for entry in reaching:
-        if entry not in told and entry[1] < span.end and span.start < span.end:
+        if entry not in reported and entry[1] < span.end and span.start < span.end:
             yield f"the fetch up to {span.end} omits the aborted transaction of producer {entry[0]} at {entry[1]}"
-    for entry in told:
+    for entry in reported:
         # An entry that begins before the known part of the log cannot be checked.
         if entry not in reaching and entry[1] >= view.start:
             yield f"the fetch lists an aborted transaction of producer {entry[0]} at {entry[1]}, which does not exist"
-    if len(set(told)) != len(told):
-        yield f"the list names a transaction twice: {list(told)}"
+    if len(set(reported)) != len(reported):
+        yield f"the list names a transaction twice: {list(reported)}"
 
 
-def _standing_at(view: LogView | None, offset: int) -> Standing | None:
+def _stored_at(view: LogView | None, offset: int) -> StoredRecord | None:
     if view is None:
         return None
-    index = bisect_left(view.standing, offset, key=lambda found: found.offset)
-    found = view.standing[index] if index < len(view.standing) else None
+    index = bisect_left(view.stored, offset, key=lambda found: found.offset)
+    found = view.stored[index] if index < len(view.stored) else None
     return found if found is not None and found.offset == offset else None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from exactlog.testing.checker.facts import Facts, Value, place_of
 from exactlog.testing.checker.findings import Finding, Kind
-from exactlog.testing.checker.logs import LogView, Standing, State
+from exactlog.testing.checker.logs import LogView, State, StoredRecord
 from exactlog.testing.history import Operation
 from exactlog.testing.history_format import NOT_SAID, Batch, LogRead, Place, Send
 
@@ -13,14 +13,14 @@ def lost_writes(facts: Facts) -> Iterator[Finding]:
     """Check that every acknowledged and committed value is in the log and is visible."""
     for value in facts.values.values():
         view = facts.views.get(value.place)
-        if view is None or not value.is_promised:
+        if view is None or not value.must_survive:
             continue
         lines = (value.send.began, value.send.ended)
-        standing = [found for at, found in facts.standing.get(value.text, ()) if at is view]
-        if standing:
-            if all(found.state is State.ABORTED for found in standing):
+        stored = [found for at, found in facts.stored.get(value.text, ()) if at is view]
+        if stored:
+            if all(found.state is State.ABORTED for found in stored):
                 what = f"{value.text!r} was committed, but an ABORT marker follows it"
-                yield Finding(Kind.LOST_WRITE, _at(view, standing[0].offset), what, lines)
+                yield Finding(Kind.LOST_WRITE, _at(view, stored[0].offset), what, lines)
         elif value.send.ended < view.began and not _is_removed(value, view):
             what = f"{value.text!r} was acknowledged, but is not in the log"
             yield Finding(Kind.LOST_WRITE, _at(view, value.offset), what, lines)
@@ -33,48 +33,48 @@ def _is_removed(value: Value, view: LogView) -> bool:
 
 def duplicates(facts: Facts) -> Iterator[Finding]:
     """Check that a value from an idempotent producer is stored only once, despite retries."""
-    for text, standing in facts.standing.items():
+    for text, stored in facts.stored.items():
         value = facts.values.get(text)
-        if len(standing) > 1 and (value is None or value.request.is_idempotent):
-            places = ", ".join(_at(view, found.offset) for view, found in standing)
+        if len(stored) > 1 and (value is None or value.request.is_idempotent):
+            places = ", ".join(_at(view, found.offset) for view, found in stored)
             lines = () if value is None else (value.send.began,)
             yield Finding(
-                Kind.DUPLICATE, _at(*_first(standing)), f"{text!r} was sent once but is stored at {places}", lines
+                Kind.DUPLICATE, _at(*_first(stored)), f"{text!r} was sent once but is stored at {places}", lines
             )
 
 
-def _first(standing: list[tuple[LogView, Standing]]) -> tuple[LogView, int]:
-    view, found = standing[0]
+def _first(stored: list[tuple[LogView, StoredRecord]]) -> tuple[LogView, int]:
+    view, found = stored[0]
     return view, found.offset
 
 
 def phantom_records(facts: Facts) -> Iterator[Finding]:
     """Check that every value in a log was sent to that partition."""
-    for text, standing in facts.standing.items():
+    for text, stored in facts.stored.items():
         value = facts.values.get(text)
-        for view, found in standing:
+        for view, found in stored:
             if value is None or value.place != view.place:
                 what = f"{text!r} was not sent to this partition"
                 yield Finding(Kind.PHANTOM_RECORD, _at(view, found.offset), what, (view.ended,))
 
 
-def refused_writes(facts: Facts) -> Iterator[Finding]:
+def rejected_writes(facts: Facts) -> Iterator[Finding]:
     """Check that no rejected value is in a log."""
-    for text, standing in facts.standing.items():
+    for text, stored in facts.stored.items():
         value = facts.values.get(text)
         if value is not None and value.send.has_failed:
-            view, found = standing[0]
+            view, found = stored[0]
             what = f"{text!r} was rejected, but is in the log"
             yield Finding(Kind.REFUSED_WRITE, _at(view, found.offset), what, (value.send.ended,))
 
 
 def wrong_offsets(facts: Facts) -> Iterator[Finding]:
     """Check that every record is stored at its acknowledged offset."""
-    for text, standing in facts.standing.items():
+    for text, stored in facts.stored.items():
         value = facts.values.get(text)
         if value is None or value.offset == NOT_SAID:
             continue
-        offsets = [found.offset for view, found in standing if view.place == value.place]
+        offsets = [found.offset for view, found in stored if view.place == value.place]
         if offsets and value.offset not in offsets:
             what = f"{text!r} was acknowledged at offset {value.offset} but is stored at {offsets[0]}"
             yield Finding(Kind.WRONG_OFFSET, f"{value.place}@{value.offset}", what, (value.send.ended,))
@@ -89,7 +89,7 @@ def reordered_records(facts: Facts) -> Iterator[Finding]:
             continue
         place = Place(request.topic, request.partition)
         for text in request.values:
-            offsets = [found.offset for view, found in facts.standing.get(text, ()) if view.place == place]
+            offsets = [found.offset for view, found in facts.stored.get(text, ()) if view.place == place]
             if not offsets:
                 continue
             before, by = last.get((request.worker, place), (NOT_SAID, operation))
@@ -122,7 +122,7 @@ def _differences(
     ones, others = _between(one, start, end), _between(other, start, end)
     for offset in sorted(ones.keys() | others.keys()):
         if ones.get(offset) != others.get(offset):
-            what = f"{_shown(ones.get(offset))} was read first, {_shown(others.get(offset))} later"
+            what = f"{_describe_batch(ones.get(offset))} was read first, {_describe_batch(others.get(offset))} later"
             yield Finding(Kind.REPLAY_DIFFERS, f"{place}@{offset}", what, lines)
             return  # report only the first difference
 
@@ -133,7 +133,7 @@ def _between(read: LogRead, start: int, end: int) -> dict[int, Batch]:
     }
 
 
-def _shown(batch: Batch | None) -> str:
+def _describe_batch(batch: Batch | None) -> str:
     if batch is None:
         return "no batch"
     kind = f"{batch.marker} marker" if batch.marker else f"batch of {list(batch.values)}"

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from exactlog.testing.checker.facts import Facts, Fate, Transaction, is_newer
+from exactlog.testing.checker.facts import Facts, Transaction, Verdict, is_newer
 from exactlog.testing.checker.findings import Finding, Kind
-from exactlog.testing.checker.logs import LogView, LoneMarker, State, Stretch
+from exactlog.testing.checker.logs import LogView, LoneMarker, State, TransactionRange
 from exactlog.testing.history import NEVER, Operation
 from exactlog.testing.history_format import NOT_SAID, Batch, End
 
@@ -28,7 +28,7 @@ def _parts(facts: Facts, transaction: Transaction) -> tuple[list[str], list[str]
             view = facts.views.get(value.place)
             if view is None:
                 continue
-            states = [found.state for at, found in facts.standing.get(text, ()) if at is view]
+            states = [found.state for at, found in facts.stored.get(text, ()) if at is view]
             where = f"{text!r} in {value.place}"
             if any(state.is_visible for state in states):
                 seen.append(where)
@@ -82,21 +82,21 @@ def _after(init: Operation, transaction: Transaction) -> Iterator[Finding]:
 def missing_markers(facts: Facts) -> Iterator[Finding]:
     """Check that an ended transaction has a marker in each partition, before its producer's next transaction."""
     for view in facts.views.values():
-        for stretch in view.stretches:
-            first, *more = stretch.transactions or [""]
-            where = f"{view.place}@{stretch.first_offset}"
+        for txn_range in view.txn_ranges:
+            first, *more = txn_range.transactions or [""]
+            where = f"{view.place}@{txn_range.first_offset}"
             if more:
                 what = f"no marker ends transaction {first} before {more[0]} begins"
                 yield Finding(Kind.MISSING_MARKER, where, what, (view.ended,))
             transaction = facts.transactions.get(first)
             is_over = transaction is not None and (transaction.closed < view.began or _is_decided(transaction))
-            if stretch.marker is None and view.is_final and is_over:
+            if txn_range.marker is None and view.is_final and is_over:
                 yield Finding(Kind.MISSING_MARKER, where, f"no marker ends transaction {first}", (view.ended,))
 
 
 def _is_decided(transaction: Transaction) -> bool:
     """Return True if the outcome was inferred although the client never received it."""
-    return transaction.declared is Fate.UNKNOWN and transaction.fate is not Fate.UNKNOWN
+    return transaction.declared is Verdict.UNKNOWN and transaction.verdict is not Verdict.UNKNOWN
 
 
 def extra_markers(facts: Facts) -> Iterator[Finding]:
@@ -106,7 +106,7 @@ def extra_markers(facts: Facts) -> Iterator[Finding]:
     new coordinator or leader rewrote a marker because it could not know that it was already written.
     """
     for view in facts.views.values():
-        ended = {name for stretch in view.stretches for name in stretch.transactions}
+        ended = {name for txn_range in view.txn_ranges for name in txn_range.transactions}
         empty = [
             transaction
             for transaction in facts.transactions.values()
@@ -155,21 +155,23 @@ def _extra_marker(view: LogView, lone: LoneMarker) -> Finding:
 def wrong_markers(facts: Facts) -> Iterator[Finding]:
     """Check that a marker matches its transaction's outcome, and that its epoch is not below that of the records."""
     for view in facts.views.values():
-        for stretch in view.stretches:
-            marker = stretch.marker
+        for txn_range in view.txn_ranges:
+            marker = txn_range.marker
             if marker is None:
                 continue
             where = f"{view.place}@{marker.base_offset}"
-            if marker.producer_epoch < stretch.producer_epoch:
-                what = f"the marker of {_producer(marker)} is older than its records, of epoch {stretch.producer_epoch}"
+            if marker.producer_epoch < txn_range.producer_epoch:
+                what = (
+                    f"the marker of {_producer(marker)} is older than its records, of epoch {txn_range.producer_epoch}"
+                )
                 yield Finding(Kind.WRONG_MARKER, where, what, (view.ended,))
-            yield from _contradictions(facts, stretch, marker, where)
+            yield from _contradictions(facts, txn_range, marker, where)
 
 
-def _contradictions(facts: Facts, stretch: Stretch, marker: Batch, where: str) -> Iterator[Finding]:
-    for name in stretch.transactions:
+def _contradictions(facts: Facts, txn_range: TransactionRange, marker: Batch, where: str) -> Iterator[Finding]:
+    for name in txn_range.transactions:
         transaction = facts.transactions[name]
-        wrong = Fate.ABORTED if stretch.state is State.COMMITTED else Fate.COMMITTED
+        wrong = Verdict.ABORTED if txn_range.state is State.COMMITTED else Verdict.COMMITTED
         if transaction.declared is wrong:
             what = f"a marker ({marker.marker}) ends transaction {name}, which was {wrong.value}"
             yield Finding(Kind.WRONG_MARKER, where, what, _lines_of(transaction))

@@ -9,13 +9,13 @@ from exactlog.storage.fs.filesystem import Buffer, MemoryFilesystem
 from exactlog.testing.fs.inodes import (
     DirectoryInode,
     FileInode,
-    FoundTree,
     Inode,
-    all_luck,
-    no_luck,
-    some_luck,
+    RecoveredTree,
+    all_survive,
+    none_survive,
+    some_survive,
 )
-from exactlog.testing.fs.ordered_failures import FailuresOnOrder
+from exactlog.testing.fs.ordered_failures import FaultInjector
 
 SECTOR_BYTES = 512
 
@@ -32,7 +32,7 @@ class FailingFile:
     def write_at(self, buffers: Sequence[Buffer], position: int) -> None:
         content = b"".join(buffers)
         with self._filesystem.carried_out("write_at", self._path, len(content)):
-            self._refuse_if_read_only(errno.EBADF)
+            self._require_writable(errno.EBADF)
             growth = position + len(content) - len(self._inode.content) if content else 0
             excess = max(0, growth - self._filesystem.room_for(growth))
             self._inode.write(content[: max(0, len(content) - excess)], position)
@@ -46,7 +46,7 @@ class FailingFile:
 
     def truncate(self, size: int) -> None:
         with self._filesystem.carried_out("truncate", self._path):
-            self._refuse_if_read_only(errno.EINVAL)
+            self._require_writable(errno.EINVAL)
             growth = size - len(self._inode.content)
             if growth > self._filesystem.room_for(growth):
                 raise _error(errno.ENOSPC, self._path)
@@ -66,7 +66,7 @@ class FailingFile:
         with self._filesystem.carried_out(name, self._path, when_refused=self._inode.fail_sync):
             self._inode.sync()
 
-    def _refuse_if_read_only(self, error: int) -> None:
+    def _require_writable(self, error: int) -> None:
         if self._is_read_only:
             raise _error(error, self._path)
 
@@ -82,7 +82,7 @@ class FailingFileTree:
         self._filesystem.sync_all(self._path)
 
 
-class FailingFilesystem(FailuresOnOrder):
+class FailingFilesystem(FaultInjector):
     """An in-memory file system that tracks which data is durable and injects faults on request.
 
     Without faults it is an ordinary thread-safe `Filesystem`. The test helpers (`after_power_cut`, `flip_bit` and so
@@ -109,7 +109,7 @@ class FailingFilesystem(FailuresOnOrder):
         self._sector_bytes = sector_bytes
         self._root = DirectoryInode()
         if content is not None:
-            self._take_over(content, "", self._root, {})
+            self._copy_from(content, "", self._root, {})
 
     # State after a crash
 
@@ -122,12 +122,12 @@ class FailingFilesystem(FailuresOnOrder):
         and a file can exist without its data.
         """
         with self._lock:
-            return FoundTree(self._root, no_luck if chance is None else lambda: some_luck(chance)).copy()
+            return RecoveredTree(self._root, none_survive if chance is None else lambda: some_survive(chance)).copy()
 
     def after_kill(self) -> MemoryFilesystem:
         """Return the files that killing the process would leave: every write survives, synced or not."""
         with self._lock:
-            return FoundTree(self._root, all_luck).copy()
+            return RecoveredTree(self._root, all_survive).copy()
 
     # Disk space
 
@@ -178,10 +178,10 @@ class FailingFilesystem(FailuresOnOrder):
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> FailingFile:
         with self.carried_out("create" if create else "open", path):
-            directory, name = self._place(path)
+            directory, name = self._parent_and_name(path)
             found = directory.entries.get(name)
             if found is None and create:
-                self._refuse_if_full(path)
+                self._require_space(path)
                 found = FileInode(self._sector_bytes)
                 directory.enter(name, found)
             elif found is not None and create and exclusive:
@@ -213,7 +213,7 @@ class FailingFilesystem(FailuresOnOrder):
             for depth, name in enumerate(names, start=1):
                 found = directory.entries.get(name)
                 if found is None:
-                    self._refuse_if_full(path)
+                    self._require_space(path)
                     found = DirectoryInode()
                     directory.enter(name, found)
                 if isinstance(found, FileInode):
@@ -223,20 +223,20 @@ class FailingFilesystem(FailuresOnOrder):
     def remove(self, path: str) -> None:
         with self.carried_out("remove", path):
             self._file(path)
-            directory, name = self._place(path)
+            directory, name = self._parent_and_name(path)
             directory.enter(name, None)
 
     def remove_directory(self, path: str) -> None:
         with self.carried_out("remove_directory", path):
             if self._directory(path).entries:
                 raise _error(errno.ENOTEMPTY, path)
-            directory, name = self._place(path)
+            directory, name = self._parent_and_name(path)
             directory.enter(name, None)
 
     def rename(self, source: str, target: str) -> None:
         with self.carried_out("rename", target):
-            old_directory, old_name = self._place(source)
-            new_directory, new_name = self._place(target)
+            old_directory, old_name = self._parent_and_name(source)
+            new_directory, new_name = self._parent_and_name(target)
             inode = self._existing(source)
             replaced = new_directory.entries.get(new_name)
             if replaced is inode:
@@ -245,19 +245,19 @@ class FailingFilesystem(FailuresOnOrder):
                 raise _error(errno.EINVAL, target)
             if f"{source}/".startswith(f"{target}/"):
                 raise _error(errno.ENOTEMPTY, target)
-            _refuse_to_replace(replaced, by=inode, path=target)
+            _require_replaceable(replaced, by=inode, path=target)
             new_directory.enter(new_name, inode)
             old_directory.enter(old_name, None)
 
     def link(self, source: str, target: str) -> None:
         with self.carried_out("link", target):
             inode = self._existing(source)
-            directory, name = self._place(target)
+            directory, name = self._parent_and_name(target)
             if name in directory.entries:
                 raise _error(errno.EEXIST, target)
             if isinstance(inode, DirectoryInode):
                 raise _error(errno.EPERM, source)
-            self._refuse_if_full(target)
+            self._require_space(target)
             directory.enter(name, inode)
 
     def sync_directory(self, path: str) -> None:
@@ -288,7 +288,7 @@ class FailingFilesystem(FailuresOnOrder):
         return found
 
     def _existing(self, path: str) -> Inode:
-        directory, name = self._place(path)
+        directory, name = self._parent_and_name(path)
         found = directory.entries.get(name)
         if found is None:
             raise _error(errno.ENOENT, path)
@@ -310,18 +310,18 @@ class FailingFilesystem(FailuresOnOrder):
             raise _error(errno.ENOENT if found is None else errno.ENOTDIR, path)
         return found
 
-    def _place(self, path: str) -> tuple[DirectoryInode, str]:
+    def _parent_and_name(self, path: str) -> tuple[DirectoryInode, str]:
         """Return the parent directory and the last component of a path."""
         names = _names(path)
         if not names:
             raise _error(errno.EISDIR, path)
         return self._directory("/".join(names[:-1])), names[-1]
 
-    def _refuse_if_full(self, path: str) -> None:
+    def _require_space(self, path: str) -> None:
         if not self.room_for(1):
             raise _error(errno.ENOSPC, path)
 
-    def _take_over(
+    def _copy_from(
         self, content: MemoryFilesystem, path: str, directory: DirectoryInode, files: dict[int, FileInode]
     ) -> None:
         for name in content.list_names(path or "/"):
@@ -331,7 +331,7 @@ class FailingFilesystem(FailuresOnOrder):
             except IsADirectoryError:
                 new = DirectoryInode()
                 directory.enter(name, new)
-                self._take_over(content, child, new, files)
+                self._copy_from(content, child, new, files)
                 continue
             if id(file) not in files:
                 inode = files[id(file)] = FileInode(self._sector_bytes)
@@ -341,7 +341,7 @@ class FailingFilesystem(FailuresOnOrder):
         directory.sync()
 
 
-def _refuse_to_replace(replaced: Inode | None, *, by: Inode, path: str) -> None:
+def _require_replaceable(replaced: Inode | None, *, by: Inode, path: str) -> None:
     match replaced, by:
         case DirectoryInode(), FileInode():
             raise _error(errno.EISDIR, path)

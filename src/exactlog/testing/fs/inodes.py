@@ -14,21 +14,21 @@ from exactlog.storage.fs.filesystem import MemoryFilesystem
 Key = TypeVar("Key", bound=Hashable)
 State = TypeVar("State")
 
-Luck = Callable[[], bool]
+Survival = Callable[[], bool]
 """Decides, for each unsynced change from oldest to newest, whether it reached the disk."""
 
 
-def no_luck() -> Luck:
+def none_survive() -> Survival:
     """Lose every unsynced change."""
     return lambda: False
 
 
-def all_luck() -> Luck:
+def all_survive() -> Survival:
     """Keep every unsynced change."""
     return lambda: True
 
 
-def some_luck(chance: Random) -> Luck:
+def some_survive(chance: Random) -> Survival:
     """Keep none, all, or a random fraction of the unsynced changes."""
     share = chance.choice((0.0, chance.random(), 1.0))
     return lambda: chance.random() < share
@@ -60,11 +60,11 @@ class Unsynced(Generic[Key, State]):
         """Return an item's states, starting with the durable one. The list is empty if its current state is durable."""
         return self._states.get(key, [])
 
-    def find(self, luck: Luck) -> Iterator[tuple[Key, State]]:
+    def find(self, survives: Survival) -> Iterator[tuple[Key, State]]:
         """Yield the state of each unsynced item after a power cut."""
         for key, (found, *later) in self._states.items():
             for state in later:
-                if not luck():
+                if not survives():
                     break
                 found = state  # noqa: PLW2901  this change survived
             yield key, found
@@ -117,15 +117,15 @@ class FileInode:
         states[:] = [_flipped(state, position, bit) for state in states]
         self.content[byte] ^= 1 << bit
 
-    def find(self, make_luck: Callable[[], Luck]) -> bytes:
+    def find(self, make_survival: Callable[[], Survival]) -> bytes:
         """Return the content after a power cut."""
         found = bytearray(self.content)
-        for sector, content in self._sectors.find(make_luck()):
+        for sector, content in self._sectors.find(make_survival()):
             start = sector * self._sector_bytes
             found.extend(bytes(max(0, start + self._sector_bytes - len(found))))
             found[start : start + self._sector_bytes] = content.ljust(self._sector_bytes, b"\0")
         size = len(self.content)
-        for _, size in self._size.find(make_luck()):
+        for _, size in self._size.find(make_survival()):
             found.extend(bytes(max(0, size - len(found))))
         return bytes(found[:size])
 
@@ -170,19 +170,19 @@ class DirectoryInode:
     def fail_sync(self) -> None:
         self._names.drop()
 
-    def find(self, luck: Luck) -> "dict[str, Inode]":
+    def find(self, survives: Survival) -> "dict[str, Inode]":
         """Return the entries after a power cut, ignoring renames between directories."""
-        found: dict[str, Inode | None] = {**self.entries, **dict(self._names.find(luck))}
+        found: dict[str, Inode | None] = {**self.entries, **dict(self._names.find(survives))}
         return {name: inode for name, inode in found.items() if inode is not None}
 
 
 Inode = FileInode | DirectoryInode
 
 
-Place = tuple[DirectoryInode, str]
+Entry = tuple[DirectoryInode, str]
 
 
-class FoundTree:
+class RecoveredTree:
     """The directory tree after a power cut.
 
     Directories lose entries independently, except for the rename guarantees that real file systems give. A rename may
@@ -191,12 +191,12 @@ class FoundTree:
     target directory was not: then the old name is gone and the new one may be missing.
     """
 
-    def __init__(self, root: DirectoryInode, make_luck: Callable[[], Luck]) -> None:
+    def __init__(self, root: DirectoryInode, make_survival: Callable[[], Survival]) -> None:
         self._root = root
-        self._make_luck = make_luck
+        self._make_survival = make_survival
         self._entries: dict[DirectoryInode, dict[str, Inode]] = {}
-        self._put_aside: dict[DirectoryInode, dict[str, DirectoryInode]] = {}
-        self._bring_back_what_has_no_name()
+        self._old_names: dict[DirectoryInode, dict[str, DirectoryInode]] = {}
+        self._restore_unreachable()
 
     def copy(self) -> MemoryFilesystem:
         """Copy the tree into a new in-memory file system."""
@@ -214,19 +214,19 @@ class FoundTree:
                     copy.link(paths[inode], path)
                 else:
                     paths[inode] = path
-                    copy.open(path, create=True).write_at((inode.find(self._make_luck),), 0)
+                    copy.open(path, create=True).write_at((inode.find(self._make_survival),), 0)
         return copy
 
     def _names(self, directory: DirectoryInode) -> dict[str, Inode]:
         """Return a directory's surviving entries, holding back old names of subdirectories that may have moved."""
         if directory not in self._entries:
-            found = directory.find(self._make_luck())
-            self._put_aside[directory] = {
+            found = directory.find(self._make_survival())
+            self._old_names[directory] = {
                 name: inode
                 for name, inode in found.items()
                 if isinstance(inode, DirectoryInode) and directory.entries.get(name) is not inode
             }
-            for name in self._put_aside[directory]:
+            for name in self._old_names[directory]:
                 del found[name]
             self._entries[directory] = found
         return self._entries[directory]
@@ -243,45 +243,45 @@ class FoundTree:
                 todo += new
         return reached
 
-    def _bring_back_what_has_no_name(self) -> None:
+    def _restore_unreachable(self) -> None:
         """Restore the old name of each renamed inode that would otherwise be unreachable."""
-        certain = _certain_places(self._root)
-        while lost := self._lost(certain):
+        durable = _durable_entries(self._root)
+        while lost := self._lost(durable):
             inode = max(lost, key=lambda inode: len(self._reached(inode)))  # restore parents first
             directory, name = lost[inode]
             reached = self._reached(self._root)
             self._names(directory)[name] = inode
             while directory not in reached:  # its old directory was removed after the rename
-                above, name = certain[directory]
+                above, name = durable[directory]
                 self._names(above)[name] = directory
                 directory = above
 
-    def _lost(self, certain: dict[Inode, Place]) -> dict[Inode, Place]:
+    def _lost(self, durable: dict[Inode, Entry]) -> dict[Inode, Entry]:
         """Return the unreachable inodes that have a surviving old name, or a durable name and were not deleted."""
         reached = self._reached(self._root)
-        lost: dict[Inode, Place] = {}
-        for directory, old_names in self._put_aside.items():
+        lost: dict[Inode, Entry] = {}
+        for directory, old_names in self._old_names.items():
             for name, moved in old_names.items():
                 if directory in reached and moved not in reached and name not in self._entries[directory]:
                     lost[moved] = (directory, name)
-        for inode, place in certain.items():
+        for inode, entry in durable.items():
             if inode.links and inode not in reached:
-                lost.setdefault(inode, place)
+                lost.setdefault(inode, entry)
         return lost
 
 
-def _certain_places(root: DirectoryInode) -> dict[Inode, Place]:
+def _durable_entries(root: DirectoryInode) -> dict[Inode, Entry]:
     """Return the durable directory and name of every inode that has one."""
-    places: dict[Inode, Place] = {}
+    entries: dict[Inode, Entry] = {}
     todo = [root]
     while todo:
         directory = todo.pop()
-        for name, inode in directory.find(no_luck()).items():
-            if inode not in places:
-                places[inode] = (directory, name)
+        for name, inode in directory.find(none_survive()).items():
+            if inode not in entries:
+                entries[inode] = (directory, name)
                 if isinstance(inode, DirectoryInode):
                     todo.append(inode)
-    return places
+    return entries
 
 
 def _flipped(content: bytes, position: int, bit: int) -> bytes:

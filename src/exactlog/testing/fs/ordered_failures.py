@@ -40,7 +40,7 @@ class Failure:
         """Remove the fault, so that the operations succeed again."""
         self._times = 0
 
-    def meet(self, operation: Operation) -> None:
+    def raise_if_due(self, operation: Operation) -> None:
         """Raise the injected `OSError` if it applies to this operation."""
         if operation.name not in self._names or not fnmatchcase(operation.path, self._path_pattern):
             return
@@ -97,7 +97,7 @@ def _nothing() -> None:
     """Do nothing, because most failed operations have no effect."""
 
 
-class FailuresOnOrder(OperationLog):
+class FaultInjector(OperationLog):
     """The base class of `FailingFilesystem` that records operations and applies injected faults to them."""
 
     def __init__(self) -> None:
@@ -172,7 +172,7 @@ class FailuresOnOrder(OperationLog):
         operation = Operation(name, path, size)
         self._count_step(operation)
         try:
-            self._follow_orders(operation)
+            self._apply_faults(operation)
         except OSError:
             with self._lock:
                 when_refused()
@@ -181,13 +181,13 @@ class FailuresOnOrder(OperationLog):
             self._check_running(operation)  # the machine may have crashed while this operation waited
             yield
 
-    def _follow_orders(self, operation: Operation) -> None:
+    def _apply_faults(self, operation: Operation) -> None:
         self.note(operation)
         if operation.name in SYNCS:
             self._gate.pass_through()
         with self._lock:
             for failure in self._failures:
-                failure.meet(operation)
+                failure.raise_if_due(operation)
 
     def _count_step(self, operation: Operation) -> None:
         with self._lock:

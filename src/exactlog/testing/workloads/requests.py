@@ -92,7 +92,7 @@ def coordinators_of(call: Call) -> set[tuple[int, str]]:
 
 def request_of(call: Call, transaction_version: int) -> tuple[Message, int, Reply]:
     """Return a call's request, its API version and the decoder of its response."""
-    is_whole = transaction_version >= 2
+    is_v2 = transaction_version >= 2
     match call:
         case Fetch() | FetchOffsets() | FindEnd():
             return _read_request(call)
@@ -103,13 +103,13 @@ def request_of(call: Call, transaction_version: int) -> tuple[Message, int, Repl
         case AddOffsets():
             return _add_offsets(call)
         case Produce():
-            return _produce(call, 12 if is_whole else 11)
+            return _produce(call, 12 if is_v2 else 11)
         case CommitOffsets(producer=producer):
             if producer.transactional_id is None:
-                return _commit_at_once(call)
-            return _commit_in_transaction(call, producer.transactional_id, 5 if is_whole else 4)
+                return _commit_directly(call)
+            return _commit_in_transaction(call, producer.transactional_id, 5 if is_v2 else 4)
         case EndTransaction():
-            return _end(call, 5 if is_whole else 4)
+            return _end(call, 5 if is_v2 else 4)
 
 
 def _read_request(call: Fetch | FetchOffsets | FindEnd) -> tuple[Message, int, Reply]:
@@ -236,7 +236,7 @@ def _commit_in_transaction(call: CommitOffsets, transactional_id: str, version: 
     return request, version, reply
 
 
-def _commit_at_once(call: CommitOffsets) -> tuple[Message, int, Reply]:
+def _commit_directly(call: CommitOffsets) -> tuple[Message, int, Reply]:
     topics = tuple(
         OffsetCommitRequestTopic(
             name=topic,

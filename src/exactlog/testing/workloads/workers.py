@@ -72,7 +72,7 @@ ATTEMPTS_MAX: Final = 300
 Result = TypeVar("Result")
 Steps: TypeAlias = Generator[Call | Pause, Answer | None, Result]
 
-_FOR_NOW: Final = frozenset(
+_RETRIABLE: Final = frozenset(
     {
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode.LEADER_NOT_AVAILABLE,
@@ -114,11 +114,11 @@ class Worker:
                 was_lost = True
                 if self.choose.random() > self._patience:
                     return None, True
-            elif answer.error_code not in _FOR_NOW:
+            elif answer.error_code not in _RETRIABLE:
                 return answer, was_lost
         return None, was_lost
 
-    def _end_of(self, op: int, answer: Answer | None, *, was_lost: bool) -> Outcome | None:
+    def _failure_of(self, op: int, answer: Answer | None, *, was_lost: bool) -> Outcome | None:
         """Return the outcome of an unsuccessful request, or None if it succeeded."""
         if answer is not None and not answer.error_code:
             return None
@@ -144,7 +144,7 @@ class Worker:
         self._recorder.request(request)
         answer, was_lost = yield from self._attempt(Fetch(place, position, is_committed, bytes_max))
         polled = Polled(op=op, next_position=position)
-        outcome = self._end_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is None:
             assert isinstance(answer, Fetched)
             outcome = polled = Polled(
@@ -167,7 +167,7 @@ class Worker:
             ReadOffsets(op=op, worker=self.name, group=group, places=tuple(places), is_stable=is_stable)
         )
         answer, was_lost = yield from self._attempt(FetchOffsets(group, tuple(places), is_stable))
-        outcome = self._end_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is not None:
             self._recorder.outcome(outcome)
             yield PAUSE
@@ -185,7 +185,7 @@ class Worker:
         )
         self._recorder.request(request)
         answer, was_lost = yield from self._attempt(FindEnd(place, is_committed))
-        outcome = self._end_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost)
         found = NOT_SAID
         if outcome is None:
             assert isinstance(answer, EndFound)
@@ -204,7 +204,7 @@ class Worker:
         position, first = start, NOT_SAID
         while True:
             answer, was_lost = yield from self._attempt(Fetch(place, position, False, bytes_max))  # noqa: FBT003
-            outcome = self._end_of(op, answer, was_lost=was_lost)
+            outcome = self._failure_of(op, answer, was_lost=was_lost)
             if outcome is not None:
                 break
             assert isinstance(answer, Fetched)
@@ -226,12 +226,12 @@ class Worker:
 
 def visible(fetched: Fetched, position: int, *, is_committed: bool) -> tuple[tuple[int, str | None], ...]:
     """Return the records that a consumer would pass to the application."""
-    to_come = sorted(fetched.aborted or (), key=lambda entry: entry[1])
+    pending_aborts = sorted(fetched.aborted or (), key=lambda entry: entry[1])
     aborted: set[int] = set()
     found: list[tuple[int, str | None]] = []
     for batch in fetched.batches:
-        while to_come and to_come[0][1] <= batch.last_offset:
-            aborted.add(to_come.pop(0)[0])
+        while pending_aborts and pending_aborts[0][1] <= batch.last_offset:
+            aborted.add(pending_aborts.pop(0)[0])
         if batch.marker is not None:
             if batch.marker == "abort":
                 aborted.discard(batch.producer_id)
@@ -250,7 +250,7 @@ class Writer(Worker):
         self._version = version
         self._producer = NOBODY
         self._sequences: dict[Place, int] = {}
-        self._is_doubtful = False
+        self._needs_new_epoch = False
         self._written = 0
         self._begun = 0
 
@@ -262,15 +262,15 @@ class Writer(Worker):
 
     def give_up_producer(self) -> None:
         """Discard the producer id and epoch, so that the next write initializes new ones."""
-        self._producer, self._sequences, self._is_doubtful = NOBODY, {}, False
+        self._producer, self._sequences, self._needs_new_epoch = NOBODY, {}, False
 
-    def doubt(self, *, was_lost: bool) -> None:
+    def note_lost_response(self, *, was_lost: bool) -> None:
         """Require a new epoch after this transaction if a response was lost under transaction version 1.
 
         The lost request may still be in flight. Without a new epoch it could arrive late and take effect in the next
         transaction (KAFKA-17754).
         """
-        self._is_doubtful = self._is_doubtful or (was_lost and self._version < 2)
+        self._needs_new_epoch = self._needs_new_epoch or (was_lost and self._version < 2)
 
     def init(self, transactional_id: str | None) -> Steps[bool]:
         """Request a producer id and an epoch. Return True on success."""
@@ -279,7 +279,7 @@ class Writer(Worker):
         if transactional_id is not None:
             self._recorder.request(Init(op=op, worker=self.name, transactional_id=transactional_id))
         answer, was_lost = yield from self._attempt(InitProducer(transactional_id))
-        outcome = self._end_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is None:
             assert isinstance(answer, Identified)
             self._producer = Producer(answer.producer_id, answer.producer_epoch, transactional_id)
@@ -335,7 +335,7 @@ class Writer(Worker):
             answer, was_lost = yield from self._attempt(AddPartitions(producer, place))
         if answer is not None and not answer.error_code:
             answer, was_lost = yield from self._attempt(Produce(producer, place, values, sequence))
-        outcome = self._end_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is None:
             assert isinstance(answer, Produced)
             outcome = Sent(op=op, base_offset=answer.base_offset)
@@ -356,8 +356,8 @@ class Writer(Worker):
             answer, was_lost = yield from self._attempt(AddOffsets(producer, group))
         if answer is not None and not answer.error_code:
             answer, was_lost = yield from self._attempt(CommitOffsets(producer, group, offsets))
-        self.doubt(was_lost=was_lost)
-        outcome = self._end_of(op, answer, was_lost=was_lost) or Done(op=op)
+        self.note_lost_response(was_lost=was_lost)
+        outcome = self._failure_of(op, answer, was_lost=was_lost) or Done(op=op)
         self._recorder.outcome(outcome)
         yield PAUSE
         return isinstance(outcome, Done)
@@ -367,9 +367,9 @@ class Writer(Worker):
         op = self._recorder.next_op()
         self._recorder.request(End(op=op, worker=self.name, transaction=transaction, is_commit=is_commit))
         answer, was_lost = yield from self._attempt(EndTransaction(self._producer, is_commit))
-        outcome = self._end_of(op, answer, was_lost=was_lost) or Done(op=op)
-        self.doubt(was_lost=was_lost)
-        if not isinstance(outcome, Done) or self._is_doubtful:
+        outcome = self._failure_of(op, answer, was_lost=was_lost) or Done(op=op)
+        self.note_lost_response(was_lost=was_lost)
+        if not isinstance(outcome, Done) or self._needs_new_epoch:
             self.give_up_producer()
         elif isinstance(answer, Identified) and answer.producer_id != NOT_SAID:
             self._producer = Producer(answer.producer_id, answer.producer_epoch, self._producer.transactional_id)
