@@ -1,1 +1,1 @@
-"""Measurements of exactlog beside Apache Kafka: `make bench`, `make soak`. Never part of the tests."""
+"""Benchmarks of exactlog against Apache Kafka and other peers: `make bench`, `make soak`."""

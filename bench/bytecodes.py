@@ -1,11 +1,11 @@
-"""Where the work of a transaction is: bytecodes of Python by function, on the thread of the event loop.
+"""Count the Python bytecodes that one transaction executes on the broker's event loop, by function.
 
-Unlike times they are the same on a busy machine, to a few in a hundred: how many transactions share a round varies.
+Unlike timings, the counts are stable on a busy machine. They vary by a few percent with the size of group commits.
 
-python -m bench.bytecodes --producers 50 --partitions 4 -- --flush-mode none
+    python -m bench.bytecodes --producers 50 --partitions 4 -- --flush-mode none
 
-Run as `python -m bench.bytecodes --serve FILE ...` it is the server itself, some sixty times as slow as usual: it
-counts from SIGUSR1 on, and writes what it has counted when it stops.
+With `--serve FILE ...` this module is the traced broker, which is about 60 times slower than usual. It starts counting
+at SIGUSR1 and writes the counts to FILE when it stops.
 """
 
 import argparse
@@ -29,17 +29,17 @@ from tests.peers import PROJECT
 from tests.peers.go_programs import build_go_program
 
 WARM_UP: Final = 400
-"""Transactions before it counts: first ones open partitions and fill caches."""
+"""Transactions to run before counting, because the first ones open partitions and fill caches."""
 SIGNAL_SECONDS: Final = 0.5
 _PASSED_OVER: Final = frozenset(dis.opmap[name] for name in ("CACHE", "NOP", "RESUME", "PRECALL") if name in dis.opmap)
-"""They prepare others, and cost next to nothing."""
+"""These opcodes only prepare others and cost almost nothing."""
 
 
 class BytecodeCounts:
-    """Counts the bytecodes of a thread by function, once `begin` was called.
+    """Counts a thread's bytecodes by function, after `begin` is called.
 
     Attributes:
-        by_code: how many of each function.
+        by_code: the count for each code object.
     """
 
     def __init__(self) -> None:
@@ -47,12 +47,12 @@ class BytecodeCounts:
         self._is_counting = False
 
     def begin(self) -> None:
-        """Counts what begins from here on."""
+        """Reset the counts and trace all calls that start from now on."""
         self.by_code.clear()
         self._is_counting = True
 
     def trace(self, frame: FrameType, _event: str, _argument: Any) -> Any:
-        """For `sys.settrace`."""
+        """Serve as the `sys.settrace` hook."""
         if not self._is_counting:
             return None
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
@@ -64,7 +64,7 @@ class BytecodeCounts:
         return self._trace_frame
 
     def by_function(self) -> dict[str, int]:
-        """The same by module, line and name."""
+        """Return the counts keyed by module, line and function name."""
         found: Counter[str] = Counter()
         for code, count in self.by_code.items():
             module = code.co_filename.rpartition("/exactlog/")[2]
@@ -73,7 +73,7 @@ class BytecodeCounts:
 
 
 def serve(counts_file: Path, arguments: list[str]) -> None:
-    """Runs `exactlog` with these arguments, and counts."""
+    """Run `exactlog` with these arguments under the tracer."""
     counts = BytecodeCounts()
     signal.signal(signal.SIGUSR1, lambda *_: counts.begin())
     sys.argv = ["exactlog", *arguments]
@@ -86,7 +86,7 @@ def serve(counts_file: Path, arguments: list[str]) -> None:
 
 
 def count(case: TransactionCase, options: list[str], *, transactions: int) -> dict[str, float]:
-    """Bytecodes for one transaction, by function, the most first."""
+    """Return the bytecodes per transaction for each function, largest first."""
     loadgen = build_go_program(PROJECT / "bench" / "loadgen")
     with tempfile.TemporaryDirectory(prefix="exactlog-bytecodes-") as name:
         folder = Path(name)
@@ -105,16 +105,15 @@ def count(case: TransactionCase, options: list[str], *, transactions: int) -> di
 
 
 def main() -> int:
-    """Prints the table."""
     if sys.argv[1:2] == ["--serve"]:
         serve(Path(sys.argv[2]), sys.argv[3:])
         return 0
-    parser = argparse.ArgumentParser(description="Bytecodes of Python for one transaction, by function.")
+    parser = argparse.ArgumentParser(description="Count the Python bytecodes of one transaction, by function.")
     parser.add_argument("--producers", type=int, default=50)
     parser.add_argument("--partitions", type=int, default=4)
     parser.add_argument("--transactions", type=int, default=2_000)
-    parser.add_argument("--rows", type=int, default=40, help="how many functions are shown")
-    parser.add_argument("options", nargs="*", help="of exactlog serve, behind --")
+    parser.add_argument("--rows", type=int, default=40, help="number of functions to show")
+    parser.add_argument("options", nargs="*", help="options for exactlog serve, after --")
     arguments = parser.parse_args()
     case = TransactionCase("raw", "TV2", arguments.producers, arguments.partitions)
     found = count(case, arguments.options, transactions=arguments.transactions)

@@ -1,7 +1,7 @@
-"""Event-sourced journals on a log, beside what one would otherwise pick: the library `eventsourcing` on SQLite.
+"""Benchmark event journals on each broker, against the `eventsourcing` library on SQLite.
 
-One broker after the other, all in one run: appends, recovery by where the events are, replication into SQLite, and what
-a consumer costs. Results go, with --markdown, into docs/performance.md.
+It measures appends, recovery by each read path, replication to SQLite and consumer costs, one broker at a time.
+--markdown writes the results to bench/RESULTS.md.
 """
 
 import argparse
@@ -26,21 +26,21 @@ from tests.peers import PROJECT, PeerMissingError
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 
 Log = Callable[[Path], AbstractContextManager[str]]
-"""Starts a log that may use a folder; its URL."""
+"""Starts a broker that may use the given folder, and yields its URL."""
 
 Numbers = defaultdict[str, defaultdict[str, list[float]]]
 
 
 @contextmanager
 def exactlog(folder: Path) -> Iterator[str]:
-    """exactlog in a process of its own, as it comes: it flushes before it answers."""
+    """Run exactlog as a process with default settings, which sync before acknowledging."""
     with ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         yield f"kafka://{broker.address}"
 
 
 @contextmanager
 def apache_kafka(_folder: Path, *, flushes: bool = False) -> Iterator[str]:
-    """Apache Kafka: with its own settings, which do not flush, or flushing each append before it answers."""
+    """Run Apache Kafka with its defaults, which do not sync, or with a sync for every append."""
     properties = {"log.flush.interval.messages": "1"} if flushes else {}
     with ApacheKafka(heap=KAFKA_HEAP, properties=properties) as broker:
         yield f"kafka://{broker.bootstrap_servers}"
@@ -60,7 +60,6 @@ LOGS: Final[Mapping[str, Log]] = {
 
 
 def main() -> int:
-    """Measure, print, keep."""
     arguments = parse_arguments()
     logs = {EXACTLOG: exactlog} if arguments.no_peer else LOGS
     try:
@@ -83,23 +82,22 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (1)")
-    parser.add_argument("--quick", action="store_true", help="a few of everything: to see that it runs")
-    parser.add_argument("--no-peer", action="store_true", help="without Apache Kafka")
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (default 1)")
+    parser.add_argument("--quick", action="store_true", help="use tiny sizes, as a smoke test")
+    parser.add_argument("--no-peer", action="store_true", help="skip Apache Kafka")
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     return parser.parse_args()
 
 
 def measure(logs: Mapping[str, Log], numbers: Numbers, sizes: Sizes) -> None:
-    """One log after the other, each on its own, then the library `eventsourcing`, if it is installed."""
+    """Measure each broker in turn, and then the `eventsourcing` library if it is installed."""
     for name, start in logs.items():
         with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder, start(Path(folder)) as url:
             asyncio.run(measure_journals(url, Path(folder), partial(note_number, numbers, name), sizes))
     if find_spec("eventsourcing") is None:
-        hint = "pip install 'exactlog[eventsourcing]'"
-        print(f"bench: without the library eventsourcing, which is not installed: {hint}", file=sys.stderr)
+        hint = "run pip install '.[eventsourcing]' in a clone of exactlog"
+        print(f"bench: skipping the eventsourcing library, which is not installed: {hint}", file=sys.stderr)
         return
     from bench.recorders import measure_recorder  # noqa: PLC0415  it needs the library
 
@@ -113,13 +111,13 @@ def measure(logs: Mapping[str, Log], numbers: Numbers, sizes: Sizes) -> None:
 
 
 def note_number(numbers: Numbers, name: str, what: str, number: float) -> None:
-    """One more number of a system."""
+    """Record and print one measurement."""
     numbers[what][name].append(number)
     print(f"  {what:<72} {name:<28} {number:>10,.1f}", file=sys.stderr)
 
 
 def markdown(numbers: Numbers) -> str:
-    """The table: a row for everything measured, a column for each system; beside numbers the ratio to Apache Kafka."""
+    """Return a table with one column per system, showing each median and its ratio to Apache Kafka."""
     names = [name for name in COLUMNS if any(name in of_system for of_system in numbers.values())]
     lines = [f"|  | {' | '.join(names)} |", f"| --- {'| ---: ' * len(names)}|"]
     for what, of_system in numbers.items():

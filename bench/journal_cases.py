@@ -1,4 +1,4 @@
-"""What is measured of journals on a log: appends, recovery by where the events are, replication, consumers."""
+"""The event journal benchmarks: appends, recovery by each read path, replication and consumers."""
 
 import asyncio
 import itertools
@@ -28,14 +28,14 @@ BATCH_EVENTS: Final = (1, 10, 100)
 ENTITIES: Final = 50
 PARTITIONS: Final = 6
 EVENTS_IN_APPEND: Final = 10
-"""Of what is written to be read, or replicated."""
+"""Events per append, in the data that is written for the read and replication cases."""
 POLL_RECORDS_MAX: Final = 500
-"""That of Kafka's consumer, unless it is told otherwise."""
+"""The default `max.poll.records` of Kafka's consumer."""
 PACE_S: Final = 0.02
 LOOK_S: Final = 0.002
 WAIT_S_MAX: Final = 120.0
 QUIET: Final = "quiet"
-"""A topic with nothing in it."""
+"""An empty topic."""
 
 AT_ONCE: Final = f"append 1 event, {ENTITIES} entities at once"
 LAG: Final = f"from an append to the store, {1 / PACE_S:.0f} appends/s"
@@ -45,14 +45,14 @@ Note = Callable[[str, float], None]
 
 @dataclass(frozen=True)
 class Sizes:
-    """How much is measured."""
+    """The sizes of the benchmarks."""
 
     seconds: float = 2.5
-    """Of appending, for each case."""
+    """The duration of each append case."""
     events: int = 10_000
-    """Of the journal that is recovered."""
+    """The length of the event journal that is recovered."""
     reads: int = 5
-    """Of it, on each path."""
+    """Recoveries per read path."""
     replicated_events: int = 20_000
     lag_appends: int = 400
     consumers: int = 20
@@ -63,7 +63,7 @@ QUICK: Final = Sizes(seconds=0.3, events=200, reads=2, replicated_events=1_000, 
 
 @dataclass(frozen=True)
 class Recovery:
-    """One place where the events of a journal are."""
+    """A recovery case: where the events are stored, and the read path that is expected."""
 
     name: str
     path: ReadPath
@@ -82,29 +82,29 @@ OTHER_WAYS: Final = {
 
 
 def append_row(batch: int) -> str:
-    """What the rows of a size of appends begin with."""
+    """Return the row label prefix for a batch size."""
     return f"append {batch} event{'s' if batch > 1 else ''}, one entity after the other"
 
 
 def recovery_row(recovery: Recovery, way: str) -> str:
-    """What a row of recovery is called."""
+    """Return the row label of a recovery case."""
     return f"recovery, {recovery.name}, {way}, P50, ms"
 
 
 def note_times(note: Note, what: str, times: list[float]) -> None:
-    """Of appends that came one after the other, in seconds: how many a second, P50 and P99."""
+    """Record the rate, P50 and P99 of sequential appends, given their durations in seconds."""
     note(f"{what}, appends/s", len(times) / sum(times))
     note_percentiles(note, what, times)
 
 
 def note_percentiles(note: Note, what: str, times: list[float]) -> None:
-    """P50 and P99 of times in seconds."""
+    """Record the P50 and P99 of durations in seconds."""
     note(f"{what}, P50, ms", 1000 * statistics.median(times))
     note(f"{what}, P99, ms", 1000 * last_quantile(times, n=100))
 
 
 async def measure_journals(url: str, folder: Path, note: Note, sizes: Sizes) -> None:
-    """All cases on one log; stores are files of the folder."""
+    """Run all cases on one broker, with SQLite stores in `folder`."""
     async with connect(url) as client:
         for topic, partitions in {"appends": PARTITIONS, "one": 1, "many": PARTITIONS, "lag": 1, QUIET: 1}.items():
             _ = await client.create_topic(topic, partition_count=partitions, replication_factor=1)
@@ -118,7 +118,7 @@ async def measure_journals(url: str, folder: Path, note: Note, sizes: Sizes) -> 
 
 
 class Entities:
-    """The journals of a topic, each appended to on the expectation that its last event is the one it was."""
+    """The event journals of a topic. Each append expects the journal's previous sequence number."""
 
     def __init__(self, journals: Journals, topic: str) -> None:
         self._journals = journals
@@ -126,7 +126,7 @@ class Entities:
         self._last: dict[int, int] = {}
 
     async def append(self, entity: int, count: int) -> Appended:
-        """So many events; durable, and known to count, when this returns."""
+        """Append `count` events, and return when they are durable and accepted."""
         journal = self._journals[self._topic, f"entity-{entity}"]
         last = self._last.get(entity)
         told = await journal.append([EVENT] * count, NO_STREAM if last is None else last)
@@ -134,7 +134,7 @@ class Entities:
         return told
 
     async def fill(self, *, events: int, of: int) -> None:
-        """So many events in all, of so many entities at once, some in each append."""
+        """Append `events` events in total, spread over `of` concurrent entities."""
         appends = iter(range(events // EVENTS_IN_APPEND))
 
         async def write(entity: int) -> None:
@@ -145,11 +145,11 @@ class Entities:
 
 
 async def measure_appends(url: str, note: Note, sizes: Sizes) -> None:
-    """One entity after the other, in batches, and many at once; nobody replicates."""
+    """Measure sequential appends of each batch size, then concurrent appends, without replication."""
     async with Journals.open(url) as journals:
         entities = Entities(journals, "appends")
         appends = [partial(entities.append, entity, 1) for entity in range(ENTITIES)]
-        await append_at_once(appends, seconds=sizes.seconds, times=[])  # a JVM gets faster as it goes
+        await append_at_once(appends, seconds=sizes.seconds, times=[])  # warm up, which a JVM needs
         for batch in BATCH_EVENTS:
             times: list[float] = []
             end = time.monotonic() + sizes.seconds
@@ -170,7 +170,7 @@ async def measure_appends(url: str, note: Note, sizes: Sizes) -> None:
 async def append_at_once(
     appends: Sequence[Callable[[], Awaitable[Appended]]], *, seconds: float, times: list[float]
 ) -> None:
-    """Each of them again and again, beside the others; how long each append took, in seconds, goes into `times`."""
+    """Repeat all appends concurrently, and add each duration in seconds to `times`."""
     end = time.monotonic() + seconds
 
     async def go_on(append: Callable[[], Awaitable[Appended]]) -> None:
@@ -185,7 +185,7 @@ async def append_at_once(
 
 
 async def measure_recovery(url: str, client: Client, folder: Path, note: Note, sizes: Sizes) -> None:
-    """One journal, read while none of it, half of it, and all of it is in the store."""
+    """Read one event journal with none, half and all of its events in the store."""
     reads = Reads(url, note, sizes)
     store, empty = f"sqlite:///{folder}/one.sqlite", f"sqlite:///{folder}/empty.sqlite"
     async with Journals.open(url, settings=JournalSettings(head_cache=False)) as writing:
@@ -200,7 +200,7 @@ async def measure_recovery(url: str, client: Client, folder: Path, note: Note, s
 
 
 class Reads:
-    """Reads of one long journal."""
+    """Times reads of one long event journal."""
 
     def __init__(self, url: str, note: Note, sizes: Sizes) -> None:
         self._url = url
@@ -208,7 +208,7 @@ class Reads:
         self._sizes = sizes
 
     async def measure(self, store: str, recovery: Recovery) -> None:
-        """The first read of a program, its second, and first ones with other settings."""
+        """Time a first read, a second read, and first reads with other settings."""
         cold, warm = [], []
         for _ in range(self._sizes.reads):
             async with self._connected(store, JournalSettings()) as journals:
@@ -225,16 +225,16 @@ class Reads:
 
     @asynccontextmanager
     async def _connected(self, store: str, settings: JournalSettings) -> AsyncIterator[Journals]:
-        """Journals whose connections are open, and who have seen nothing of the topic that is measured."""
+        """Yield a `Journals` with open connections and no cached state for the measured topic."""
         async with Journals.open(self._url, store=store, settings=settings) as journals:
             _ = await journals[QUIET, "nobody"].pointer()
             yield journals
 
     async def _seconds(self, journals: Journals, recovery: Recovery) -> float:
-        """How long a read takes.
+        """Return the duration of one full read.
 
         Raises:
-            MeasurementError: not every event was told, or they came from elsewhere.
+            MeasurementError: events were missing, or the read took an unexpected path.
         """
         taken = journals.metrics.reads[recovery.path]
         before = taken.value
@@ -243,12 +243,12 @@ class Reads:
         seconds = time.monotonic() - began
         if found != self._sizes.events or taken.value != before + 1:
             story = journals.metrics.snapshot()
-            raise MeasurementError(f"{recovery.name}: {found} events in place of {self._sizes.events}: {story}")
+            raise MeasurementError(f"{recovery.name}: read {found} events, expected {self._sizes.events}: {story}")
         return seconds
 
 
 async def count_events(journal: Journal) -> int:
-    """How many there are, each decoded."""
+    """Decode and count all events."""
     count = 0
     async for _ in journal.read():
         count += 1
@@ -259,7 +259,7 @@ async def count_events(journal: Journal) -> int:
 
 
 async def measure_replication(url: str, client: Client, folder: Path, note: Note, sizes: Sizes) -> None:
-    """How fast a backlog is carried into SQLite, and how far the store is behind a steady writer."""
+    """Measure the replication rate of a backlog to SQLite, and the lag under a steady writer."""
     async with Journals.open(url, settings=JournalSettings(head_cache=False)) as writing:
         await Entities(writing, "many").fill(events=sizes.replicated_events, of=ENTITIES)
     began = time.monotonic()
@@ -275,7 +275,7 @@ async def measure_replication(url: str, client: Client, folder: Path, note: Note
 
 
 async def time_lag(entities: Entities, client: Client, store: JournalStore, sizes: Sizes) -> list[float]:
-    """From the call of an append until a look at the store shows it, in seconds; one append after the other."""
+    """Return the seconds from the start of each sequential append until it is visible in the store."""
     for entity in range(ENTITIES):
         _ = await entities.append(entity, 1)
     await until_replicated(client, store, "lag")
@@ -304,16 +304,16 @@ async def time_lag(entities: Entities, client: Client, store: JournalStore, size
 
 
 async def replicate(url: str, client: Client, store: str, topic: str) -> None:
-    """Carry all of a topic into a store: a replicator is started, and ended when that is done."""
+    """Run a replicator until the store has the whole topic."""
     async with journal_store(store) as opened, Journals.open(url, store=opened, replicate=(topic,)):
         await until_replicated(client, opened, topic)
 
 
 async def until_replicated(client: Client, store: JournalStore, topic: str) -> None:
-    """Wait until a store has what a topic has now.
+    """Wait until the store reaches the topic's current end offsets.
 
     Raises:
-        MeasurementError: it does not come.
+        MeasurementError: the wait timed out.
     """
     count = await client.partition_count(topic)
     ends = await client.list_offsets({TopicPartition(topic, partition): LATEST for partition in range(count)})
@@ -324,7 +324,7 @@ async def until_replicated(client: Client, store: JournalStore, topic: str) -> N
         if all(partition in pointers and pointers[partition].offset >= offset for partition, offset in last.items()):
             return
         if time.monotonic() > give_up_at:
-            raise MeasurementError(f"{topic} is replicated to {pointers} in place of {last} after {WAIT_S_MAX:.0f} s")
+            raise MeasurementError(f"{topic} is replicated to {pointers} instead of {last} after {WAIT_S_MAX:.0f} s")
         await asyncio.sleep(LOOK_S)
 
 
@@ -332,7 +332,7 @@ async def until_replicated(client: Client, store: JournalStore, topic: str) -> N
 
 
 async def measure_consumer(url: str, client: Client, note: Note, sizes: Sizes) -> None:
-    """The three things that a read of the log is made of: a consumer, its seek, its polls."""
+    """Measure the three parts of a log read: creating a consumer, seeking and polling."""
     place = TopicPartition("one", 0)
     end = int((await client.list_offsets({place: LATEST}))[place].offset or 0)
     count = min(POLL_RECORDS_MAX, end // 2)
@@ -351,7 +351,7 @@ async def measure_consumer(url: str, client: Client, note: Note, sizes: Sizes) -
 
 
 async def time_records(client: Client, place: TopicPartition, offset: int, *, count: int) -> float:
-    """How long it takes to have so many records from an offset on, in seconds."""
+    """Return the seconds taken to read `count` records from an offset."""
     began = time.monotonic()
     ends = {place: Offset(offset + count)}
     async with closing(client.consume({place: Offset(offset)}, ends=ends)) as records:

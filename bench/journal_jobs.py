@@ -1,4 +1,4 @@
-"""Commands of exactlog under measurement: when they say what, and how much memory they and all they start take."""
+"""Runs an `exactlog` command, timestamps its output and samples the memory of its process tree."""
 
 import os
 import signal
@@ -22,18 +22,18 @@ JVM: Final = "java"
 
 
 class Line(NamedTuple):
-    """Something that a command has printed, and when."""
+    """A line of output and the time when it was printed."""
 
     at_s: float
     text: str
 
 
 class Resident(NamedTuple):
-    """Memory of a command and all that it has started, in MB; what several share is counted once.
+    """The memory of a process tree in MB, with shared pages counted once.
 
     Attributes:
-        all_mb: of all together.
-        jvm_mb: of the JVM among them; 0: there is none.
+        all_mb: the total.
+        jvm_mb: the JVM's part, or 0 without a JVM.
     """
 
     all_mb: float
@@ -41,11 +41,11 @@ class Resident(NamedTuple):
 
 
 class Job:
-    """One command, running; a context manager that leaves no process behind.
+    """A running command. As a context manager, it always ends the process tree.
 
     Attributes:
-        began_s: when it was started; this and the times of lines are of `time.monotonic`.
-        peak: the most memory that it had at one time.
+        began_s: the start time. All times come from `time.monotonic`.
+        peak: the highest memory sample.
     """
 
     def __init__(self, *arguments: str) -> None:
@@ -65,7 +65,7 @@ class Job:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            start_new_session=True,  # an interrupt at the terminal is for us; we stop it in order
+            start_new_session=True,  # keep Ctrl-C from the job; we stop it ourselves
         )
         assert self._running.stdout is not None
         assert self._running.stderr is not None
@@ -84,16 +84,16 @@ class Job:
     ) -> None:
         self._is_over.set()
         if self._running.poll() is None:
-            os.killpg(self._running.pid, signal.SIGKILL)  # its JVM, too, which would end a little later
+            os.killpg(self._running.pid, signal.SIGKILL)  # include its JVM, which would otherwise linger
         self._running.wait()
         for thread in self._threads:
             thread.join()
 
     def wait_until_said(self, words: str) -> float:
-        """When it has first said so on standard error.
+        """Wait for `words` on standard error, and return the time when they first appeared.
 
         Raises:
-            MeasurementError: it has ended, or does not say so.
+            MeasurementError: the command exited first, or the wait timed out.
         """
         give_up_at = time.monotonic() + WAIT_S_MAX
         with self._has_said:
@@ -104,23 +104,23 @@ class Job:
                 if self.has_ended:
                     break
                 self._has_said.wait(SAMPLE_S)
-        raise MeasurementError(f"{self._named} does not say {words!r}\n{self._story()}")
+        raise MeasurementError(f"{self._named} did not print {words!r}\n{self._story()}")
 
     @property
     def has_ended(self) -> bool:
-        """Whether it does not run any more."""
+        """True if the command has exited."""
         return self._running.poll() is not None
 
     def wait(self) -> tuple[float, str]:
-        """When it has printed the last line of its report, and the report: it has ended well.
+        """Wait for a successful exit. Return the time of the last output line, and the whole standard output.
 
         Raises:
-            MeasurementError: it has not.
+            MeasurementError: the command failed or timed out.
         """
         try:
             code = self._running.wait(WAIT_S_MAX)
         except subprocess.TimeoutExpired:
-            raise MeasurementError(f"{self._named} does not end\n{self._story()}") from None
+            raise MeasurementError(f"{self._named} did not finish in time\n{self._story()}") from None
         for thread in self._threads[:2]:
             thread.join()
         if code != 0 or not self._printed:
@@ -128,15 +128,15 @@ class Job:
         return self._printed[-1].at_s, "".join(line.text for line in self._printed)
 
     def stop(self) -> None:
-        """SIGTERM, and until it has ended, however it does."""
+        """Send SIGTERM and wait for the command to exit, with any exit code."""
         self._running.terminate()
         try:
             self._running.wait(STOP_S_MAX)
         except subprocess.TimeoutExpired:
-            raise MeasurementError(f"{self._named} does not stop\n{self._story()}") from None
+            raise MeasurementError(f"{self._named} did not stop in time\n{self._story()}") from None
 
     def require_running(self) -> None:
-        """Raises MeasurementError where it has ended."""
+        """Raise MeasurementError if the command has exited."""
         if self.has_ended:
             raise MeasurementError(f"{self._named} has ended\n{self._story()}")
 
@@ -160,14 +160,14 @@ class Job:
 
 
 def resident_of_family(pid: int) -> Resident:
-    """What a process and all its descendants take now; 0 where it has ended."""
+    """Return the current memory of a process and its descendants, or zeros if it has exited."""
     parents, names = {}, {}
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
         try:
             before, _, after = (entry / "stat").read_text().rpartition(")")
-        except OSError:  # it has ended
+        except OSError:  # the process has exited
             continue
         parents[int(entry.name)] = int(after.split()[1])
         names[int(entry.name)] = before.partition("(")[2]
@@ -175,7 +175,7 @@ def resident_of_family(pid: int) -> Resident:
     for member in family_of(pid, parents):
         try:
             of_member = proportional_mb(member)
-        except OSError:  # likewise
+        except OSError:  # the process has exited
             continue
         all_mb += of_member
         jvm_mb += of_member if names.get(member) == JVM else 0
@@ -183,10 +183,10 @@ def resident_of_family(pid: int) -> Resident:
 
 
 def proportional_mb(pid: int) -> float:
-    """The memory of a process, in MB; what it shares with others is divided among them.
+    """Return a process's proportional set size in MB, which divides shared pages among their users.
 
     Raises:
-        OSError: it has ended.
+        OSError: the process has exited.
     """
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     kilobytes = next((line.split()[1] for line in lines if line.startswith("Pss:")), "0")
@@ -194,7 +194,7 @@ def proportional_mb(pid: int) -> float:
 
 
 def family_of(pid: int, parents: Mapping[int, int]) -> Sequence[int]:
-    """A process and all its descendants, where `parents` says of each process which one has started it."""
+    """Return a process and all its descendants, given a map from each pid to its parent."""
     children = defaultdict(list)
     for child, parent in parents.items():
         children[parent].append(child)

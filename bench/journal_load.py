@@ -1,9 +1,8 @@
-"""Writes journals into a topic, as fast as it can or at a steady rate: a process of its own, by librdkafka.
+"""A librdkafka load generator that writes event journal appends, at full speed or at a fixed rate.
 
     python -m bench.journal_load '{"bootstrap": "127.0.0.1:9092", "topic": "orders", "journals": 10, "appends": 100}'
 
-What it writes are the records that appends are, one journal after the other. With `times` it leaves a file that says
-when each record was handed over, and where it came to stand in the log.
+It writes to the event journals in turn. With `times`, it saves the send time and the offset of each record to a file.
 """
 
 import random
@@ -28,21 +27,21 @@ from exactlog.core.journal.payload import BinaryPayload
 
 EVENT_BYTES: Final = 100
 SOON: Final = ExpireAfter.of_ms(1)
-"""Journals that allow it are due on the day of their last append, and on any later one."""
+"""An event journal with this expiry can be purged from the day of its last append."""
 FLUSH_SECONDS: Final = 120
 RECORDS_BETWEEN_POLLS: Final = 256
 
 
 class Load(Struct, frozen=True, kw_only=True):
-    """What is written.
+    """The parameters of the load.
 
     Attributes:
-        appends: how many records.
-        before: how many of them are there already.
-        events: in each append.
-        rate: appends a second; None: as fast as it goes.
-        expire_every: every so many-th journal may be purged at once; 0: none.
-        times: the file for `Appended` of each append; None: nobody wants to know.
+        appends: the number of records to write.
+        before: the number of records that an earlier run wrote.
+        events: events per append.
+        rate: appends per second, or None for full speed.
+        expire_every: every Nth event journal expires immediately. 0 means none.
+        times: the file that receives an `Appended` for each append, if any.
     """
 
     bootstrap: str
@@ -58,11 +57,10 @@ class Load(Struct, frozen=True, kw_only=True):
 
 
 class Appended(Struct, frozen=True, array_like=True):
-    """One append.
+    """An acknowledged append.
 
     Attributes:
-        partition, offset: its place in the log.
-        at_s: when it was handed to the client, on the clock that all processes of a machine have in common.
+        at_s: when it was passed to the client, on the machine-wide monotonic clock.
     """
 
     partition: int
@@ -71,7 +69,7 @@ class Appended(Struct, frozen=True, array_like=True):
 
 
 class NewRecord(Struct, frozen=True):
-    """One append as a record."""
+    """An append encoded as a record."""
 
     partition: int
     key: bytes
@@ -80,7 +78,7 @@ class NewRecord(Struct, frozen=True):
 
 
 def records_of(load: Load) -> Iterator[NewRecord]:
-    """The records, one journal after the other."""
+    """Yield the records, cycling through the event journals."""
     chance = random.Random(load.topic)
     keys = [JournalKey(load.topic, f"journal-{number:06}") for number in range(load.journals)]
     places = [partition_of_key(key.id.encode(), partition_count=load.partitions) for key in keys]
@@ -93,13 +91,13 @@ def records_of(load: Load) -> Iterator[NewRecord]:
             last_seq_nr=turn * load.events,
             metadata=expiring if is_expiring else RecordMetadata(),
         )
-        record = encode_action(keys[journal], append, timestamp_ms=0)  # the client gives it the time it is sent at
+        record = encode_action(keys[journal], append, timestamp_ms=0)  # the client sets the timestamp
         headers = tuple((name, value or b"") for name, value in record.headers)
         yield NewRecord(places[journal], record.key or b"", record.value or b"", headers)
 
 
 class Writing:
-    """The records on their way to a broker, and what has become of them."""
+    """Sends the records and collects their delivery reports."""
 
     def __init__(self, load: Load) -> None:
         self._load = load
@@ -115,10 +113,10 @@ class Writing:
         )
 
     def run(self) -> list[Appended]:
-        """Write all of it.
+        """Write all records.
 
         Raises:
-            MeasurementError: something was not written.
+            MeasurementError: a record was not delivered.
         """
         load, began = self._load, time.monotonic()
         for number, record in enumerate(records_of(load)):
@@ -152,12 +150,12 @@ class Writing:
 
 
 def read_times(path: Path) -> list[Appended]:
-    """What a process has left in its file."""
+    """Read the `times` file of a finished run."""
     return msgspec.json.decode(path.read_bytes(), type=list[Appended])
 
 
 def main(arguments: list[str]) -> None:
-    """Write what the one argument says, in JSON."""
+    """Write the load that the JSON argument describes."""
     load = msgspec.json.decode(arguments[0], type=Load)
     appended = Writing(load).run()
     if load.times is not None:

@@ -1,7 +1,7 @@
-"""Jobs of journals on Spark beside the same jobs in one process: replication, lag, memory, verifying, purging.
+"""Benchmark event journal jobs on Spark against one process: replication, lag, memory, verification and purging.
 
-One store after the other, SQLite and Apache Cassandra, each with a broker of its own; each job is the command of
-exactlog, a process of its own. Results go, with --markdown, into docs/performance.md.
+SQLite and Apache Cassandra are measured in turn, each with its own broker. Each job runs as an `exactlog` command.
+--markdown writes the results to bench/RESULTS.md.
 """
 
 import argparse
@@ -30,18 +30,18 @@ SQLITE: Final = "SQLite"
 CASSANDRA: Final = f"Apache Cassandra {CASSANDRA_VERSION}"
 
 Stores = Callable[[str], str]
-"""The URL of a store, by its name."""
+"""Maps a store's name to its URL."""
 
 
 @contextmanager
 def sqlite(folder: Path) -> Iterator[Stores]:
-    """Files of a folder."""
+    """Provide stores as SQLite files in a folder."""
     yield lambda name: f"sqlite:///{folder}/{name}.db"
 
 
 @contextmanager
 def cassandra(_folder: Path) -> Iterator[Stores]:
-    """Keyspaces of one node, which is small: it shares the machine with all that is measured."""
+    """Provide stores as keyspaces of one node, which has a small heap because it shares the machine."""
     with ApacheCassandra(heap=CASSANDRA_HEAP) as node:
         yield lambda name: f"cassandra://127.0.0.1:{node.port}/{name}"
 
@@ -50,7 +50,6 @@ KINDS: Final[Mapping[str, Callable[[Path], AbstractContextManager[Stores]]]] = {
 
 
 def main() -> int:
-    """Measure, print, keep."""
     arguments = parse_arguments()
     kinds = [kind for kind in KINDS if kind == SQLITE or not arguments.no_peer]
     try:
@@ -74,21 +73,22 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (1)")
-    parser.add_argument("--events", type=int, metavar="N", help=f"that are replicated ({Sizes.events:,})")
-    parser.add_argument("--journals", type=int, metavar="N", help=f"that they are of ({Sizes.journals:,})")
-    parser.add_argument("--rate", type=int, metavar="N", help=f"of the steady load, appends/s ({Sizes.rate:,})")
-    parser.add_argument("--seconds", type=int, metavar="N", help=f"how long that is measured ({Sizes.seconds})")
-    parser.add_argument("--quick", action="store_true", help="a few of everything: to see that it runs")
-    parser.add_argument("--no-peer", action="store_true", help="without Apache Cassandra")
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (default 1)")
+    parser.add_argument("--events", type=int, metavar="N", help=f"events to replicate (default {Sizes.events:,})")
+    parser.add_argument("--journals", type=int, metavar="N", help=f"event journals (default {Sizes.journals:,})")
+    parser.add_argument("--rate", type=int, metavar="N", help=f"steady appends per second (default {Sizes.rate:,})")
+    parser.add_argument(
+        "--seconds", type=int, metavar="N", help=f"duration of the steady load (default {Sizes.seconds})"
+    )
+    parser.add_argument("--quick", action="store_true", help="use tiny sizes, as a smoke test")
+    parser.add_argument("--no-peer", action="store_true", help="skip Apache Cassandra")
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     return parser.parse_args()
 
 
 def sizes_of(arguments: argparse.Namespace) -> Sizes:
-    """How much is measured."""
+    """Return the sizes that the arguments select."""
     usual = QUICK if arguments.quick else Sizes()
     return Sizes(
         events=arguments.events or usual.events,
@@ -100,7 +100,7 @@ def sizes_of(arguments: argparse.Namespace) -> Sizes:
 
 
 def measure(kind: str, engines: Sequence[Engine], numbers: Numbers, sizes: Sizes) -> None:
-    """Everything, with one kind of store."""
+    """Run all cases with one kind of store."""
     with (
         tempfile.TemporaryDirectory(prefix="exactlog-bench-") as name,
         KINDS[kind](Path(name)) as stores,
@@ -111,12 +111,12 @@ def measure(kind: str, engines: Sequence[Engine], numbers: Numbers, sizes: Sizes
 
 
 def column(engine: Engine, kind: str) -> str:
-    """What a column of the table is called."""
+    """Return a column heading."""
     return f"{engine}, {kind}"
 
 
 def markdown(numbers: Numbers) -> str:
-    """The table: beside numbers of Spark their ratio to those of the one process, with the same store."""
+    """Return the table. Each Spark result shows its ratio to one process with the same store."""
     columns = [(engine, kind) for kind in KINDS for engine in Engine]
     shown = [each for each in columns if any(column(*each) in of_column for of_column in numbers.values())]
     lines = [f"|  | {' | '.join(column(*each) for each in shown)} |", f"| --- {'| ---: ' * len(shown)}|"]

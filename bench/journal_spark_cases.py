@@ -1,7 +1,7 @@
-"""What is measured of jobs of journals, on Spark and in one process: commands of exactlog, watched from outside.
+"""The benchmarks of event journal jobs, on Spark and in one process. Each job is an `exactlog` command.
 
-A job counts from the start of its process, and from when it is up: Spark runs, or the replicator says that it begins.
-What is replicated is seen by the pointers of the store, which move when all before them is there.
+A job is timed both from its process start and from when it logs that it is ready. Progress is read from the store's
+replication pointers, which advance only when all earlier records are stored.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from tests.peers import PROJECT
 PARTITIONS: Final = 4
 BACKLOG: Final = "backlog"
 LOOK_S: Final = 0.01
-"""Between two looks at the pointers: a lag is told that much too long at most."""
+"""The interval between polls of the pointers. A measured lag is too high by at most this much."""
 WARM_UP_SHARE: Final = 10
 SPARK_IS_UP: Final = " runs on "
 FROM_ITS_START: Final = "from its start"
@@ -43,7 +43,7 @@ FROM_WHEN_IT_IS_UP: Final = "from when it is up"
 
 
 class Engine(StrEnum):
-    """Where a job runs: in one process of Python, or on Spark with a local master."""
+    """Where a job runs: in one Python process, or on Spark with a local master."""
 
     EMBEDDED = "one process"
     SPARK = "Spark"
@@ -51,34 +51,34 @@ class Engine(StrEnum):
 
 @dataclass(frozen=True)
 class Sizes:
-    """How much is measured."""
+    """The sizes of the benchmarks."""
 
     events: int = 200_000
     journals: int = 4_000
-    """Half of them have expired."""
+    """Half of these event journals have expired."""
     rate: int = 1_000
-    """Appends of one event, a second."""
+    """Single-event appends per second."""
     seconds: int = 60
-    """Of the steady load."""
+    """The duration of the steady load."""
     warm_seconds: int = 10
-    """Of the same load before that: when it is replicated, the measurement begins."""
+    """The duration of the warm-up load, which is fully replicated before the measurement begins."""
 
 
 QUICK: Final = Sizes(events=2_000, journals=40, rate=100, seconds=5, warm_seconds=3)
 
 
 class Look(NamedTuple):
-    """What the pointers of a topic were at a time, as offsets by partition."""
+    """A sample of a topic's replication pointers, as offsets by partition."""
 
     at_s: float
     pointers: Mapping[int, int]
 
 
 def lags_of(appended: Sequence[Appended], looks: Sequence[Look]) -> list[float]:
-    """How long after each append a look first found it in the store, in seconds.
+    """Return the seconds from each append to the first sample that includes it.
 
     Raises:
-        MeasurementError: no look found one of them.
+        MeasurementError: an append is in no sample.
     """
     times: defaultdict[int, list[float]] = defaultdict(list)
     reached: defaultdict[int, list[int]] = defaultdict(list)
@@ -96,14 +96,13 @@ def lags_of(appended: Sequence[Appended], looks: Sequence[Look]) -> list[float]:
 
 
 class Measuring:
-    """Everything, with the stores of one kind and one broker.
+    """Runs all cases with one kind of store and one broker.
 
     Args:
-        address: of the broker.
-        folder: for what jobs keep; the broker's directory is `data` in it.
-        stores: the URL of a store by its name.
-        notes: told of numbers, for each engine.
-        sizes: how much is measured.
+        address: the broker's address.
+        folder: the jobs' working folder. The broker's data directory is `data` inside it.
+        stores: maps a store's name to its URL.
+        notes: records the measurements of each engine.
     """
 
     def __init__(
@@ -121,7 +120,7 @@ class Measuring:
         self._sizes = sizes
 
     async def run(self, engines: Sequence[Engine]) -> None:
-        """All cases; of each the engines in this order."""
+        """Run each case on the engines in the given order."""
         await self._warm_up()
         await self._write_backlog()
         for engine in engines:
@@ -137,7 +136,7 @@ class Measuring:
     # --- a backlog ----------------------------------------------------------------------------------------------------
 
     async def _warm_up(self) -> None:
-        """The node of a store is a JVM, which gets faster as it goes."""
+        """Warm up the store, because Cassandra's JVM is slow at first."""
         appends = self._sizes.events // EVENTS_IN_APPEND // WARM_UP_SHARE
         await self._create("warm")
         self._write(self._load("warm", appends=appends, events=EVENTS_IN_APPEND))
@@ -152,7 +151,7 @@ class Measuring:
         self._write(self._load(BACKLOG, appends=appends, events=EVENTS_IN_APPEND, expire_every=2))
 
     async def _measure_backlog(self, engine: Engine) -> None:
-        """How fast a backlog is carried into a store that is there and empty, and what that takes of memory."""
+        """Measure the speed and memory of replicating a backlog into an existing empty store."""
         what = f"replicate {self._sizes.events:,} events of {self._sizes.journals:,} journals"
         async with journal_store(self._stores(_store_of(engine))) as store:
             with Job(*self._replicate(engine, BACKLOG, store=_store_of(engine))) as job:
@@ -175,7 +174,7 @@ class Measuring:
     # --- a steady load ------------------------------------------------------------------------------------------------
 
     async def _measure_lag(self, engine: Engine) -> None:
-        """How long after an append it is in the store, while others come at a steady rate, as some have before."""
+        """Measure the time from an append to the store under a steady load, after a warm-up."""
         sizes, topic = self._sizes, f"steady-{engine.name.lower()}"
         what = f"from an append to the store, {sizes.rate:,} appends/s"
         times = self._folder / f"{topic}.json"
@@ -203,7 +202,7 @@ class Measuring:
         self._notes[engine](f"{what}, resident at most, MB", job.peak.all_mb)
 
     async def _look(self, store: JournalStore, topic: str, looks: list[Look], job: Job) -> None:
-        """Note the pointers whenever they have moved, until cancelled."""
+        """Record a sample whenever the pointers move, until cancelled."""
         while True:
             look = await _look(store, topic)
             if not looks or look.pointers != looks[-1].pointers:
@@ -214,10 +213,10 @@ class Measuring:
     # --- verifying and purging ----------------------------------------------------------------------------------------
 
     def _measure_verify_store(self) -> None:
-        """What the job on Spark has replicated, held against the log. Nothing in one process does that.
+        """Measure verifying the Spark-replicated store against the log. Only Spark has this job.
 
         Raises:
-            MeasurementError: it is not what the log makes.
+            MeasurementError: the store differs from the log.
         """
         store = self._stores(_store_of(Engine.SPARK))
         report = self._measure_job(
@@ -228,10 +227,10 @@ class Measuring:
             count=lambda report: int(report["events"]),
         )
         if (report["events"], report["damage"]) != (self._sizes.events, 0):
-            raise MeasurementError(f"the store is not as it should be: {str(report)[:1_000]}")
+            raise MeasurementError(f"the store failed verification: {str(report)[:1_000]}")
 
     def _measure_purge(self, engine: Engine) -> None:
-        """Asking for the purge of half of the journals."""
+        """Measure purging the expired half of the event journals."""
         store = self._stores(_store_of(engine))
         where = "journal" if engine is Engine.EMBEDDED else "pipeline"
         command = (where, "purge-expired", "--store", store, "--topic", BACKLOG)
@@ -239,10 +238,12 @@ class Measuring:
             engine, "purge-expired", "journals/s", command, count=lambda report: int(report["purges"])
         )
         if report["purges"] != self._sizes.journals // 2:
-            raise MeasurementError(f"not half of {self._sizes.journals} journals were purged: {str(report)[:1_000]}")
+            raise MeasurementError(
+                f"expected half of {self._sizes.journals} journals to be purged: {str(report)[:1_000]}"
+            )
 
     def _measure_verify_log(self, engine: Engine) -> None:
-        """All that was written here, each record decoded."""
+        """Measure a deep verification of the whole data directory."""
         data = str(self._folder / "data")
         command = ("log", "verify", data) if engine is Engine.EMBEDDED else ("pipeline", "verify", "--path", data)
         _ = self._measure_job(engine, "verify a log, each record", "records/s", (*command, "--deep"), count=_records_of)
@@ -250,7 +251,7 @@ class Measuring:
     def _measure_job(
         self, engine: Engine, what: str, unit: str, command: Sequence[str], *, count: Callable[[Any], int]
     ) -> Any:
-        """A job that ends by itself; its report."""
+        """Run a job to completion, record its rates and return its report."""
         with Job("-b", self._address, "-o", "json", *command) as job:
             at_s, printed = job.wait()
             up_s = job.wait_until_said(SPARK_IS_UP) if engine is Engine.SPARK else None
@@ -292,7 +293,7 @@ class Measuring:
         )
 
     def _write(self, load: Load) -> None:
-        """In a process of its own, to its end."""
+        """Run the load generator process to completion."""
         command = [sys.executable, "-m", "bench.journal_load", msgspec.json.encode(load).decode()]
         subprocess.run(command, check=True, cwd=PROJECT)
 
@@ -301,7 +302,7 @@ class Measuring:
             _ = await client.create_topic(topic, partition_count=PARTITIONS, replication_factor=1)
 
     def _replicate(self, engine: Engine, topic: str, *, store: str, follow: bool = False) -> list[str]:
-        """The command that replicates a topic."""
+        """Return the arguments of the command that replicates a topic."""
         begin = ["-b", self._address]
         if engine is Engine.EMBEDDED:
             return [*begin, "journal", "replicate", "--store", self._stores(store), "--topic-prefix", topic]
@@ -314,10 +315,10 @@ class Measuring:
         return self._folder / f"progress-{topic}"
 
     async def _until_replicated(self, store: JournalStore, topic: str, job: Job) -> float:
-        """When a look has found all that is in the log now.
+        """Wait until the store reaches the log's current end, and return the time of that sample.
 
         Raises:
-            MeasurementError: it does not come.
+            MeasurementError: the job exited first, or the wait timed out.
         """
         async with connect(f"kafka://{self._address}") as client:
             places = {TopicPartition(topic, partition): LATEST for partition in range(PARTITIONS)}
@@ -325,14 +326,14 @@ class Measuring:
         last = {place.partition: int(found.offset or 0) - 1 for place, found in listed.items()}
         give_up_at = time.monotonic() + WAIT_S_MAX
         while True:
-            has_ended = job.has_ended  # before the look: what it has done, it has done by then
+            has_ended = job.has_ended  # read first, so that the sample includes all work of an exited job
             look = await _look(store, topic)
             if all(look.pointers.get(partition, -1) >= offset for partition, offset in last.items()):
                 return look.at_s
             if has_ended:
                 job.require_running()
             if look.at_s > give_up_at:
-                raise MeasurementError(f"{topic} is replicated to {look.pointers} in place of {last}")
+                raise MeasurementError(f"{topic} is replicated to {look.pointers} instead of {last}")
             await asyncio.sleep(LOOK_S)
 
 
@@ -342,11 +343,11 @@ async def _look(store: JournalStore, topic: str) -> Look:
 
 
 def _store_of(engine: Engine) -> str:
-    """The name of a store of its own."""
+    """Return the name of the engine's own store."""
     return f"by_{engine.name.lower()}"
 
 
 def _records_of(report: Any) -> int:
-    """How many were verified."""
+    """Return the number of verified records."""
     audit = report.get("audit", report)
     return sum(int(table["records"]) for table in audit["tables"])

@@ -1,9 +1,9 @@
-"""librdkafka, as most Python programs use it, against a broker: one JSON line a run.
+"""A load generator that uses librdkafka, as most Python programs do. It prints one JSON line per run.
 
     librdkafka_load.py produce BROKER TOPIC RECORDS VALUE_BYTES BATCH_BYTES
     librdkafka_load.py consume BROKER TOPIC RECORDS VALUE_BYTES [read_committed|read_uncommitted]
 
-Produces idempotently with acks=all. The value is random, so that nothing gains by compressing it.
+It produces idempotently with acks=all. The value is random, so that it cannot be compressed.
 """
 
 import json
@@ -23,7 +23,7 @@ RECORDS_AT_ONCE = 10_000
 
 
 def produce(broker: str, topic: str, *, records: int, value: bytes, batch_bytes: int) -> dict[str, Any]:
-    """Send records as fast as the client can. No callback for each of them: it would measure Python."""
+    """Send records at full speed. Only the last has a callback, because callbacks would measure Python instead."""
     admin = AdminClient({"bootstrap.servers": broker})
     admin.create_topics([NewTopic(topic, 1, 1)])[topic].result(REQUEST_SECONDS)
     producer = Producer(
@@ -54,7 +54,7 @@ def produce(broker: str, topic: str, *, records: int, value: bytes, batch_bytes:
 
 
 def drain(producer: Producer) -> int:
-    """Wait for as long as records are delivered, however slowly; how many are left when that ends."""
+    """Flush for as long as deliveries make progress. Return the number of undelivered records."""
     left = len(producer)
     while 0 < (still_left := producer.flush(SILENCE_SECONDS)) < left:
         left = still_left
@@ -62,7 +62,7 @@ def drain(producer: Producer) -> int:
 
 
 def consume(broker: str, topic: str, *, records: int, value_bytes: int, isolation: str) -> dict[str, Any]:
-    """Read a partition from its beginning, in large bites."""
+    """Read a partition from its start, in large batches."""
     consumer = Consumer(
         {
             "bootstrap.servers": broker,
@@ -86,7 +86,7 @@ def consume(broker: str, topic: str, *, records: int, value_bytes: int, isolatio
 
 
 def outcome(records: int, value_bytes: int, seconds: float, *, errors: int) -> dict[str, Any]:
-    """What a run came to, under the names the other load generator uses."""
+    """Return a run's results with the same keys as the Go load generator."""
     return {
         "client": f"librdkafka {libversion()[0]}",
         "records": records,
@@ -98,7 +98,6 @@ def outcome(records: int, value_bytes: int, seconds: float, *, errors: int) -> d
 
 
 def main(arguments: list[str]) -> None:
-    """Run one of the two and print its line."""
     verb, broker, topic, records, value_bytes, last = arguments
     if verb == "produce":
         value = os.urandom(int(value_bytes))

@@ -1,7 +1,7 @@
-"""Spark on the log beside Spark's own sources, in one session: rows a second, micro-batches, memory.
+"""Benchmark the Spark data source against Spark's own sources: rows per second, micro-batch latency and memory.
 
-One broker, one topic of two partitions; each reading is done anew in every repetition, after one that warms up. Results
-go, with --markdown, into the last table of docs/performance.md.
+It uses one session, one broker and a topic with two partitions. Each read is repeated after one warm-up run. --markdown
+writes the results to bench/RESULTS.md.
 """
 
 import argparse
@@ -34,17 +34,18 @@ RECORDS: Final = 1_000_000
 RECORDS_WRITTEN: Final = 200_000
 VALUE_BYTES: Final = 100
 STREAM_SECONDS: Final = 30
-RECORDS_BETWEEN: Final = 0.02  # seconds: fifty a second
+RECORDS_BETWEEN: Final = 0.02  # seconds, or 50 records per second
 COUNTED: Final = "count(value) AS records, sum(length(value)) AS bytes"
 
 Rows = dict[str, list[float]]
 
 
 def main() -> int:
-    """Measure, print, keep."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--repeat", type=int, default=3, metavar="N", help="repetitions (3)")
-    parser.add_argument("--records", type=int, default=RECORDS, metavar="N", help=f"to read ({RECORDS:,})")
+    parser.add_argument("--repeat", type=int, default=3, metavar="N", help="repetitions (default 3)")
+    parser.add_argument(
+        "--records", type=int, default=RECORDS, metavar="N", help=f"records to read (default {RECORDS:,})"
+    )
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     arguments = parser.parse_args()
     jars = sorted((PROJECT / ".cache" / "spark-jars").glob("*.jar"))
@@ -54,7 +55,7 @@ def main() -> int:
         print(f"bench: {missing}", file=sys.stderr)
         return 1
     if not jars:
-        print("bench: Spark's connector of Kafka is not there: make spark-jars", file=sys.stderr)
+        print("bench: Spark's Kafka connector is missing; run make spark-jars", file=sys.stderr)
         return 1
     measured: Rows = defaultdict(list)
     with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder:
@@ -68,7 +69,7 @@ def main() -> int:
 
 
 def measure(folder: Path, loadgen: Path, jars: list[Path], measured: Rows, arguments: argparse.Namespace) -> None:
-    """Everything, in one session of Spark and with one broker."""
+    """Run all cases in one Spark session with one broker."""
     options = ["--flush-mode", "none"]
     with ServedBroker(folder / "data", log=folder / "broker.log", options=options) as broker:
         load = [
@@ -113,39 +114,39 @@ def measure(folder: Path, loadgen: Path, jars: list[Path], measured: Rows, argum
 
 
 def read_path(spark: "SparkSession", folder: Path, *, schema: str | None = "value BINARY") -> "DataFrame":
-    """The data source on the directory, beside its broker."""
+    """Read the running broker's data directory with the exactlog data source."""
     reader = spark.read.format("exactlog").option("path", str(folder / "data")).option("topics", TOPIC)
     return (reader if schema is None else reader.schema(schema)).load()
 
 
 def read_broker(spark: "SparkSession", address: str) -> "DataFrame":
-    """The data source, by Kafka's protocol."""
+    """Read over the Kafka protocol with the exactlog data source."""
     reader = spark.read.format("exactlog").option("bootstrap", address).option("topics", TOPIC)
     return reader.schema("value BINARY").load()
 
 
 def read_kafka(spark: "SparkSession", address: str) -> "DataFrame":
-    """Spark's own source."""
+    """Read with Spark's Kafka source."""
     reader = spark.read.format("kafka").option("kafka.bootstrap.servers", address).option("subscribe", TOPIC)
     return reader.option("kafka.isolation.level", "read_committed").load()
 
 
 def time_reading(read: "Callable[[], DataFrame]", *, expected: int) -> float:
-    """How long it takes to count records and bytes, in seconds.
+    """Return the seconds taken to count the records and their bytes.
 
     Raises:
-        RuntimeError: they are not all there.
+        RuntimeError: the counts are wrong.
     """
     began = time.monotonic()
     (counted,) = read().selectExpr(*COUNTED.split(", ")).collect()
     seconds = time.monotonic() - began
     if (counted.records, counted.bytes) != (expected, expected * VALUE_BYTES):
-        raise RuntimeError(f"{counted} in place of {expected:,} records")
+        raise RuntimeError(f"got {counted}, expected {expected:,} records")
     return seconds
 
 
 def time_stream(spark: "SparkSession", broker: ServedBroker, folder: Path) -> list[float]:
-    """How long each of fifty records a second took from its producer to a micro-batch, in ms."""
+    """Return each record's latency from producer to micro-batch in ms, at 50 records per second."""
     topic = "stream"
     delays: list[float] = []
     is_over = threading.Event()
@@ -170,8 +171,8 @@ def time_stream(spark: "SparkSession", broker: ServedBroker, folder: Path) -> li
 
 
 def write_times(address: str, topic: str, is_over: threading.Event) -> None:
-    """Fifty records a second that say when they were written."""
-    from confluent_kafka import Producer  # noqa: PLC0415  of this alone
+    """Write 50 records per second, each containing its send time."""
+    from confluent_kafka import Producer  # noqa: PLC0415  needed only here
 
     producer = Producer({"bootstrap.servers": address, "linger.ms": 0})
     while not is_over.wait(RECORDS_BETWEEN):
@@ -181,17 +182,16 @@ def write_times(address: str, topic: str, is_over: threading.Event) -> None:
 
 
 def resident_of_family(pid: int) -> float:
-    """The memory of a process and all that it has started, in MB; what they share is counted once for each."""
+    """Return the resident memory of a process tree in MB. Shared pages count once per process."""
     children = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False).stdout.split()
     try:
         pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         pages = 0
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6 + sum(resident_of_family(int(child)) for child in children)
 
 
 def markdown(measured: Rows) -> str:
-    """The table."""
     lines = [f"| {name} | {cell(statistics.median(numbers), None)} |" for name, numbers in measured.items()]
     return "\n".join(["|  |  |", "| --- | ---: |", *lines])
 

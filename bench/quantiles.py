@@ -1,12 +1,12 @@
-"""Quantiles of what was measured, however little that is."""
+"""Quantiles that work with as few as one sample."""
 
 import statistics
 
 
 def last_quantile(times: list[float], *, n: int) -> float:
-    """The last of the n - 1 cuts into n equal parts; of a single time, where no more could be taken, that one.
+    """Return the highest n-quantile, such as P99 for n=100. With one sample, return that sample.
 
     Raises:
-        StatisticsError: there is no time at all.
+        StatisticsError: there are no samples.
     """
     return statistics.quantiles(times * 2 if len(times) == 1 else times, n=n, method="inclusive")[-1]

@@ -1,4 +1,4 @@
-"""Recorders of the library `eventsourcing`, measured as journals are: it must be installed."""
+"""Runs the event journal benchmarks on recorders of the `eventsourcing` library, which must be installed."""
 
 import asyncio
 import itertools
@@ -21,14 +21,14 @@ NAMESPACE: Final = UUID(int=1)
 
 
 class Aggregates:
-    """Aggregates of one application, each with its versions."""
+    """The aggregates of one application, with their latest versions."""
 
     def __init__(self, recorder: ApplicationRecorder) -> None:
         self._recorder = recorder
         self._last: dict[int, int] = {}
 
     def insert(self, aggregate: int, count: int) -> None:
-        """So many events; durable when this returns."""
+        """Insert `count` events, and return when they are durable."""
         first = self._last.get(aggregate, -1) + 1
         events = [
             StoredEvent(uuid5(NAMESPACE, str(aggregate)), version, "event", bench.EVENT)
@@ -38,12 +38,12 @@ class Aggregates:
         self._last[aggregate] = first + count - 1
 
     def count(self, aggregate: int) -> int:
-        """How many events there are, all of them read."""
+        """Read and count an aggregate's events."""
         return len(self._recorder.select_events(uuid5(NAMESPACE, str(aggregate))))
 
 
 def measure_recorder(env: dict[str, str], note: bench.Note, sizes: bench.Sizes) -> None:
-    """All cases on the persistence module that an environment names."""
+    """Run all cases on the persistence module that `env` selects."""
     factory = InfrastructureFactory[TrackingRecorder].construct(Environment(name=APPLICATION, env=env))
     try:
         aggregates = Aggregates(factory.application_recorder())
@@ -54,7 +54,7 @@ def measure_recorder(env: dict[str, str], note: bench.Note, sizes: bench.Sizes) 
 
 
 def measure_inserts(aggregates: Aggregates, note: bench.Note, sizes: bench.Sizes) -> None:
-    """One aggregate after the other, in batches, and many at once, each in a thread of its own."""
+    """Measure sequential inserts of each batch size, then concurrent inserts with one thread per aggregate."""
     for aggregate in range(bench.ENTITIES):
         aggregates.insert(aggregate, 1)
     for batch in bench.BATCH_EVENTS:
@@ -83,12 +83,12 @@ def measure_inserts(aggregates: Aggregates, note: bench.Note, sizes: bench.Sizes
 
 
 def measure_recovery(aggregates: Aggregates, env: dict[str, str], note: bench.Note, sizes: bench.Sizes) -> None:
-    """One aggregate, read by its recorder once all of it is in the database.
+    """Measure reading one aggregate after all its events are in the database.
 
     Raises:
-        MeasurementError: not every event was told.
+        MeasurementError: events were missing.
     """
-    recovered = bench.ENTITIES  # a new one
+    recovered = bench.ENTITIES  # an unused aggregate id
     for _ in range(sizes.events // bench.EVENTS_IN_APPEND):
         aggregates.insert(recovered, bench.EVENTS_IN_APPEND)
     if "EXACTLOG_URL" in env:
@@ -99,11 +99,11 @@ def measure_recovery(aggregates: Aggregates, env: dict[str, str], note: bench.No
         found = aggregates.count(recovered)
         times.append(time.monotonic() - began)
         if found != sizes.events:
-            raise MeasurementError(f"{found} events in place of {sizes.events}")
+            raise MeasurementError(f"read {found} events, expected {sizes.events}")
     note(bench.recovery_row(bench.IN_STORE, bench.WARM), 1000 * statistics.median(times))
 
 
 async def until_replicated(env: dict[str, str]) -> None:
-    """Wait until the store of a recorder has what is in its log now."""
+    """Wait until the recorder's store reaches the current end of its log."""
     async with connect(env["EXACTLOG_URL"]) as client, journal_store(env["EXACTLOG_STORE_URL"]) as store:
         await bench.until_replicated(client, store, APPLICATION)

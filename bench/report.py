@@ -1,4 +1,4 @@
-"""Numbers into tables."""
+"""Collects measurements and formats them as tables."""
 
 import os
 import platform
@@ -19,7 +19,7 @@ END = "<!-- end of measurements -->"
 
 
 class Table(StrEnum):
-    """The tables of the page, by the command that writes each."""
+    """The tables of the results page, each identified by the command that writes it."""
 
     LOG = "make bench ARGS=--markdown"
     REQUESTS = "make bench ARGS='--only requests --markdown'"
@@ -31,38 +31,37 @@ class Table(StrEnum):
 
     @property
     def begin(self) -> str:
-        """The mark before the table."""
+        """The comment that marks the start of the table."""
         return f"<!-- measurements: `{self}` writes them -->"
 
 
 class Measurements:
-    """Every number that was measured, by what and of which system."""
+    """All measurements, by row label and system."""
 
     def __init__(self) -> None:
         self._numbers: defaultdict[str, defaultdict[SystemKind, list[float]]] = defaultdict(lambda: defaultdict(list))
 
     def add(self, what: str, kind: SystemKind, number: float) -> None:
-        """One more."""
         self._numbers[what][kind].append(number)
 
     def median(self, what: str, kind: SystemKind) -> float | None:
-        """The middle one, where there is any."""
+        """Return the median, or None if nothing was measured."""
         numbers = self._numbers[what].get(kind)
         return statistics.median(numbers) if numbers else None
 
     def __iter__(self) -> Iterator[str]:
-        """What was measured, in the order of its first number."""
+        """Iterate over the row labels in the order of their first measurement."""
         return iter(self._numbers)
 
     def as_json(self) -> dict[str, Any]:
-        """All of it."""
+        """Return every measurement in JSON-ready form."""
         return {
             what: {kind.name: list(numbers) for kind, numbers in rows.items()} for what, rows in self._numbers.items()
         }
 
 
 def rows(measurements: Measurements, kinds: Sequence[SystemKind]) -> Iterator[list[str]]:
-    """A heading, then a row for everything measured; beside each number of ours its ratio to Apache Kafka's."""
+    """Yield a heading and one row per label. Each exactlog result shows its ratio to Apache Kafka."""
     shown = sorted(kinds, key=lambda kind: (kind is not KAFKA, kind.name))
     yield ["", *(kind.name for kind in shown)]
     for what in measurements:
@@ -71,7 +70,7 @@ def rows(measurements: Measurements, kinds: Sequence[SystemKind]) -> Iterator[li
 
 
 def cell(number: float | None, peer: float | None) -> str:
-    """A number, and how many times that of the peer it is."""
+    """Format a number with its ratio to the peer's number."""
     if number is None:
         return ""
     shown = f"{number:,.0f}" if number >= 100 else f"{number:.1f}"
@@ -79,7 +78,7 @@ def cell(number: float | None, peer: float | None) -> str:
 
 
 def text_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:
-    """For the terminal."""
+    """Format the table for a terminal."""
     table = list(rows(measurements, kinds))
     widths = [max(len(row[column]) for row in table) for column in range(len(table[0]))]
     lines = ("  ".join([row[0].ljust(widths[0]), *_right(row[1:], widths[1:])]).rstrip() for row in table)
@@ -91,7 +90,7 @@ def _right(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
 
 
 def markdown_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:
-    """For the page."""
+    """Format the table as Markdown."""
     heading, *table = rows(measurements, kinds)
     rule = ["---", *("---:" for _ in heading[1:])]
     return "\n".join(f"| {' | '.join(row)} |" for row in [heading, rule, *table])
@@ -106,15 +105,15 @@ def update_page(
     machine: dict[str, str],
     repetitions: int,
 ) -> None:
-    """Put a table and where it comes from between its marks of a page; raises as `put_table`."""
+    """Write the measurements to their table on a page. Raises the same error as `put_table`."""
     put_table(page, markdown_table(measurements, kinds), table=table, machine=machine, repetitions=repetitions)
 
 
 def put_table(page: Path, shown: str, *, table: Table, machine: dict[str, str], repetitions: int) -> None:
-    """Put a table in Markdown between its marks of a page, under a line about how it was measured.
+    """Replace the text between a table's markers with a Markdown table and a line about how it was measured.
 
     Raises:
-        ValueError: the page has no such marks.
+        ValueError: the page lacks the markers.
     """
     before, begin, rest = page.read_text(encoding="utf-8").partition(table.begin)
     _, end, after = rest.partition(END)
@@ -126,10 +125,10 @@ def put_table(page: Path, shown: str, *, table: Table, machine: dict[str, str], 
 
 
 def describe_machine(python: Path | None = None) -> dict[str, str]:
-    """What a reader must know to compare: the machine, the versions, what else was going on.
+    """Return the hardware, software versions and load average, for comparing results.
 
     Args:
-        python: what ran exactlog, where it was not this interpreter.
+        python: the interpreter that ran exactlog, if it was not this one.
     """
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e9
     return {
@@ -146,7 +145,7 @@ def describe_machine(python: Path | None = None) -> dict[str, str]:
 
 
 def _python_version(python: Path) -> str:
-    """With who built it, and how."""
+    """Return the full version string, including the compiler."""
     command = [str(python), "-c", "import sys; print(sys.version)"]
     return subprocess.run(command, capture_output=True, check=True, text=True).stdout.strip()
 
@@ -157,7 +156,7 @@ def _cpu_model() -> str:
 
 
 def _librdkafka() -> str:
-    from confluent_kafka import libversion  # noqa: PLC0415  only to tell its version
+    from confluent_kafka import libversion  # noqa: PLC0415  needed only here
 
     return str(libversion()[0])
 

@@ -1,7 +1,7 @@
-"""Requests a second: one small load generator for any Kafka-compatible broker, over many connections at once.
+"""A small load generator that measures requests per second on any Kafka-compatible broker.
 
-Each connection sends one request after the other, made beforehand, and looks at nothing of the answer but its length,
-so that what is measured is the broker. Prints one line of JSON.
+Each of many connections repeats one pre-encoded request and reads only the length of the response, so the broker is the
+bottleneck. The result is one line of JSON.
 """
 
 import argparse
@@ -48,17 +48,17 @@ VALUE_BYTES = 100
 REBALANCE_ERROR = 27
 COORDINATOR_TRIES = 100
 HEARTBEAT_S = 0.02
-"""How often a member of the rebalancing group asks whether it is to rejoin: far more often than real ones."""
+"""The heartbeat interval in the rebalance case. It is much shorter than a real consumer's."""
 
 SIZE = struct.Struct(">i")
 
 
 class LoadError(Exception):
-    """The broker did not do what the measurement needs."""
+    """The broker failed a request that the measurement needs."""
 
 
 class Requester(asyncio.Protocol):
-    """One connection: sends the same frame again whenever an answer is complete."""
+    """A connection that sends the same frame again after each complete response."""
 
     def __init__(self, frame: bytes) -> None:
         self._frame = frame
@@ -69,13 +69,13 @@ class Requester(asyncio.Protocol):
         self.is_lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the first one."""
+        """Send the first request."""
         assert isinstance(transport, asyncio.WriteTransport)
         self._transport = transport
         self._send()
 
     def data_received(self, data: bytes) -> None:
-        """Count whole answers."""
+        """Time each complete response and send the next request."""
         self._buffer += data
         if len(self._buffer) < SIZE.size:
             return
@@ -87,7 +87,7 @@ class Requester(asyncio.Protocol):
         self._send()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  a protocol's signature
-        """The broker has had enough, or we have."""
+        """Record that the connection closed."""
         self.is_lost = True
 
     def _send(self) -> None:
@@ -96,26 +96,25 @@ class Requester(asyncio.Protocol):
         self._transport.write(self._frame)
 
     def close(self) -> None:
-        """Stop."""
         if self._transport is not None:
             self._transport.close()
 
 
 def address_of(text: str) -> Address:
-    """HOST:PORT."""
+    """Parse HOST:PORT."""
     host, _, port = text.rpartition(":")
     return Address(host, int(port))
 
 
 def frame_of(request: Message, version: int) -> bytes:
-    """A request as it goes over the wire."""
+    """Encode a request as a size-prefixed frame."""
     header = RequestHeader(api_key=request.api_key, api_version=version, correlation_id=1, client_id="bench")
     content = encode_request_header(header) + encode_bytes(request, version)
     return SIZE.pack(len(content)) + content
 
 
 async def run_load(address: str, frames: list[bytes], seconds: float) -> dict[str, float]:
-    """Requests a second and their times, over one connection for each frame."""
+    """Return the request rate and latencies, using one connection per frame."""
     place = address_of(address)
     loop = asyncio.get_running_loop()
     requesters = []
@@ -130,7 +129,7 @@ async def run_load(address: str, frames: list[bytes], seconds: float) -> dict[st
     elapsed = time.perf_counter() - began
     times = [each for requester in requesters for each in requester.times]
     if not times or any(requester.is_lost for requester in requesters):
-        raise LoadError("the broker closed a connection, or answered nothing")
+        raise LoadError("the broker closed a connection or never responded")
     for requester in requesters:
         requester.close()
     return {
@@ -144,14 +143,14 @@ async def run_load(address: str, frames: list[bytes], seconds: float) -> dict[st
 
 
 class Setting:
-    """A topic, and what its requests need."""
+    """A topic and the requests that use it."""
 
     def __init__(self, connection: WireConnection) -> None:
         self.connection = connection
         self.topic = f"bench-{uuid.uuid4().hex}"
 
     async def make_topic(self) -> None:
-        """Create it, and wait until it has a leader."""
+        """Create the topic and wait until it has a leader."""
         topic = CreatableTopic(name=self.topic, num_partitions=1, replication_factor=1)
         await self.connection.request(
             CreateTopicsRequest(topics=(topic,), timeout_ms=10_000), CreateTopicsResponse, version=5
@@ -164,23 +163,22 @@ class Setting:
         raise LoadError(f"topic {self.topic} has no leader")
 
     def metadata(self) -> MetadataRequest:
-        """Asks about the topic."""
         return MetadataRequest(topics=(MetadataRequestTopic(name=self.topic),), allow_auto_topic_creation=False)
 
     def produce(self) -> ProduceRequest:
-        """One record of 100 bytes, `acks=all`."""
+        """Return a request that writes one 100-byte record with `acks=all`."""
         batch = build_batch([NewRecord(b"x" * VALUE_BYTES, timestamp_ms=TimestampMs(int(time.time() * 1000)))])
         data = TopicProduceData(name=self.topic, partition_data=(PartitionProduceData(index=0, records=bytes(batch)),))
         return ProduceRequest(acks=-1, timeout_ms=10_000, topic_data=(data,))
 
     def fetch(self) -> FetchRequest:
-        """The first record, at once."""
+        """Return a request that fetches the first record without waiting."""
         partition = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)
         topic = FetchTopic(topic=self.topic, partitions=(partition,))
         return FetchRequest(max_wait_ms=0, min_bytes=1, max_bytes=1, topics=(topic,))
 
     def commit(self, member: "Member") -> OffsetCommitRequest:
-        """One offset of one group."""
+        """Return a request that commits one offset for the member's group."""
         partition = OffsetCommitRequestPartition(partition_index=0, committed_offset=1, committed_metadata="")
         return OffsetCommitRequest(
             group_id=member.group_id,
@@ -191,7 +189,7 @@ class Setting:
 
 
 class Member:
-    """A member of a group that does nothing but take part."""
+    """A group member that joins and heartbeats but consumes nothing."""
 
     def __init__(self, connection: WireConnection, group_id: str) -> None:
         self._connection = connection
@@ -201,7 +199,7 @@ class Member:
         self.is_stable = False
 
     async def find_coordinator(self) -> None:
-        """Wait until there is one."""
+        """Wait until the group has a coordinator."""
         for _ in range(COORDINATOR_TRIES):
             request = FindCoordinatorRequest(key=self.group_id, key_type=0)
             answer = await self._connection.request(request, FindCoordinatorResponse, version=3)
@@ -238,10 +236,10 @@ class Member:
             if synced.error_code == 0:
                 self.is_stable = True
                 return
-        raise LoadError(f"group {self.group_id} does not come together")
+        raise LoadError(f"group {self.group_id} did not become stable")
 
     async def follow(self) -> None:
-        """Rejoin whenever told to, for ever."""
+        """Heartbeat and rejoin on every rebalance, until cancelled."""
         while True:
             await asyncio.sleep(HEARTBEAT_S)
             answer = await self._connection.request(self.heartbeat(), HeartbeatResponse, version=3)
@@ -249,19 +247,18 @@ class Member:
                 await self.join()
 
     def heartbeat(self) -> HeartbeatRequest:
-        """Alive."""
         return HeartbeatRequest(group_id=self.group_id, generation_id=self.generation_id, member_id=self.member_id)
 
 
 async def open_connection(stack: AsyncExitStack, address: str) -> WireConnection:
-    """One that is closed in the end."""
+    """Open a connection that `stack` closes."""
     connection = await WireConnection.open(address_of(address), ClientSettings(request_timeout_ms=90_000))
     stack.push_async_callback(connection.close)
     return connection
 
 
 async def measure_requests(address: str, what: str, *, connections: int, seconds: float) -> dict[str, float]:
-    """One kind of request over so many connections; every connection has a group of its own where groups matter."""
+    """Measure one request type. For group requests, each connection has its own group."""
     async with AsyncExitStack() as stack:
         setting = Setting(await open_connection(stack, address))
         await setting.make_topic()
@@ -284,7 +281,7 @@ async def measure_requests(address: str, what: str, *, connections: int, seconds
 
 
 async def measure_rebalance(address: str, *, members: int, repetitions: int) -> dict[str, float]:
-    """How long it takes until a group of so many is stable again after one more has come, in ms: the median."""
+    """Return the median time in ms for a group to become stable after one more member joins."""
     times = []
     for _ in range(repetitions):
         async with AsyncExitStack() as stack:
@@ -315,12 +312,11 @@ async def _wait_until_stable(group: list[Member]) -> None:
     def is_stable() -> bool:
         return all(member.is_stable for member in group) and len({member.generation_id for member in group}) == 1
 
-    while not is_stable():  # noqa: ASYNC110  ten members that each say so would be more
+    while not is_stable():  # noqa: ASYNC110  polling is simpler than an event per member
         await asyncio.sleep(0.001)
 
 
 def main() -> int:
-    """Measure one thing and print it."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address")
     parser.add_argument("what", choices=["metadata", "produce", "fetch", "offset-commit", "heartbeat", "rebalance"])

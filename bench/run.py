@@ -1,7 +1,7 @@
-"""exactlog beside Apache Kafka in one run: produce, consume, small requests, start-up, memory.
+"""Benchmark exactlog against Apache Kafka: produce, consume, small requests, startup time and memory.
 
-Every repetition starts all servers anew and takes the systems in another order; the table shows medians. Results go
-to bench/results/ as JSON, and with --markdown into docs/performance.md.
+Each repetition restarts all servers and rotates their order. The table shows medians. Results are saved to
+bench/results/ as JSON, and --markdown writes them to bench/RESULTS.md.
 """
 
 import argparse
@@ -21,12 +21,11 @@ from tests.peers import PROJECT, PeerMissingError
 from tests.peers.go_programs import build_go_program
 
 RESULTS = PROJECT / "bench" / "results"
-PAGE = PROJECT / "docs" / "performance.md"
-SETTLE_SECONDS = 2  # after a start, before memory is read
+PAGE = PROJECT / "bench" / "RESULTS.md"
+SETTLE_SECONDS = 2  # the wait between startup and reading memory use
 
 
 def main() -> int:
-    """Measure, print, keep."""
     arguments = parse_arguments()
     kinds = [kind for kind in ALL_SYSTEMS if kind is not KAFKA or not arguments.no_peer]
     cases = [case for case in all_cases(quick=arguments.quick) if arguments.only in case.name]
@@ -53,14 +52,13 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--quick", action="store_true", help="a tenth of the records, once: to see that it runs")
+    parser.add_argument("--quick", action="store_true", help="run once with a tenth of the records, as a smoke test")
     parser.add_argument(
-        "--only", default="", metavar="TEXT", help="cases with this in their name, such as 64K/franz-go"
+        "--only", default="", metavar="TEXT", help="run only cases whose name contains TEXT, such as 64K/franz-go"
     )
-    parser.add_argument("--repeat", type=int, metavar="N", help="repetitions (3; with --quick 1)")
-    parser.add_argument("--no-peer", action="store_true", help="without Apache Kafka")
+    parser.add_argument("--repeat", type=int, metavar="N", help="repetitions (default 3, or 1 with --quick)")
+    parser.add_argument("--no-peer", action="store_true", help="skip Apache Kafka")
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     return parser.parse_args()
 
@@ -74,7 +72,7 @@ def measure(
     requests: Measurements,
     arguments: argparse.Namespace,
 ) -> None:
-    """One repetition: start every system, then every case on each of them in turn."""
+    """Run one repetition: start all systems, then run each case on each system in turn."""
     with ExitStack() as stack:
         systems: dict[SystemKind, System] = {}
         for kind in kinds:
@@ -87,7 +85,7 @@ def measure(
             load.warm_up(system)
         for case in cases:
             for kind in (kind for kind in kinds if case.concerns(kind)):
-                os.sync()  # what one has left to write must not slow the next
+                os.sync()  # one system's dirty pages must not slow the next
                 result = load.run(case, systems[kind])
                 measurements.add(f"{case.name}, records/s", kind, result["records_per_s"])
                 print(f"  {case.name:<28} {kind.name:<20} {result['records_per_s']:>12,.0f} records/s", file=sys.stderr)
@@ -97,7 +95,7 @@ def measure(
 
 
 def measure_requests(systems: dict[SystemKind, System], measurements: Measurements, *, only: str, quick: bool) -> None:
-    """Small requests, and a group that rebalances."""
+    """Measure small requests and a group rebalance."""
     for what in REQUESTS:
         for kind, system in systems.items():
             if only in f"requests/{what}":
@@ -110,11 +108,11 @@ def measure_requests(systems: dict[SystemKind, System], measurements: Measuremen
 
 
 def keep(measurements: Measurements, machine: dict[str, str]) -> Path:
-    """Every single number, as JSON."""
+    """Save every measurement as JSON, and return the file's path."""
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S.%fZ}.json"
     path.write_text(json.dumps({"machine": machine, "measurements": measurements.as_json()}, indent=1) + "\n")
-    print(f"\nkept in {path.relative_to(PROJECT)}", file=sys.stderr)
+    print(f"\nsaved to {path.relative_to(PROJECT)}", file=sys.stderr)
     return path
 
 

@@ -1,9 +1,9 @@
-"""Half an hour of steady load: memory, descriptors and latency stay where they were after the first minutes.
+"""Run a steady load for half an hour, and check that memory, open files and latency do not grow.
 
-Every round opens new connections, writes at a steady rate and reads as much again; beside it, producers run
-transactions over several partitions with offsets of groups, some of which abort, and a reader of committed records
-reads them. The medians of the last third of the rounds are held against those of the middle third; the first third is
-warm-up. Ends with `SOAK OK {json}`.
+Each iteration opens new connections, writes at a fixed rate and reads the same amount. Concurrently, producers run
+multi-partition transactions with group offsets and abort some of them, and a read_committed consumer reads the result.
+The first third of the iterations is warm-up. The medians of the last third are compared with those of the middle third.
+A successful run ends with `SOAK OK {json}`.
 """
 
 import argparse
@@ -31,20 +31,20 @@ TRANSACTIONAL_PRODUCERS = 20
 PARTITIONS_PER_TRANSACTION = 3
 ABORTED_PERCENT = 20
 COMMITTED_RECORDS_READ = TRANSACTIONS_PER_ROUND * PARTITIONS_PER_TRANSACTION // 2
-"""Of those that a round commits: the aborted ones between them are stepped over."""
+"""Committed records to read per iteration. The consumer skips the aborted ones between them."""
 
 VALUES = ("-size", str(VALUE_BYTES))
 RECORDS = ("-topic", "soak", "-n", str(RECORDS_PER_ROUND))
 COMMITTED = ("-topic", "soak-transactions", "-n", str(COMMITTED_RECORDS_READ), "-isolation", "committed")
 
 RESIDENT_GROWTH_MAX = 1.10
-RESIDENT_GROWTH_MB_ALLOWED = 5  # below this, growth is noise
+RESIDENT_GROWTH_MB_ALLOWED = 5  # smaller growth is noise
 DESCRIPTORS_MORE_MAX = 2
 P99_GROWTH_MAX = 2.0
 
 
 class Round(NamedTuple):
-    """What the server looked like after a round."""
+    """The broker's measurements after one iteration."""
 
     resident_mb: float
     descriptors: int
@@ -53,7 +53,6 @@ class Round(NamedTuple):
 
 
 def main() -> int:
-    """Load, watch, judge."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=30)
     minutes = parser.parse_args().minutes
@@ -67,7 +66,7 @@ def main() -> int:
     with EXACTLOG_COMMIT.start() as system:
         for number in range(1, count + 1):
             rounds.append(one_round(loadgen, system))
-            print(f"round {number:>3} of {count}: {describe(rounds[-1])}", flush=True)
+            print(f"iteration {number:>3} of {count}: {describe(rounds[-1])}", flush=True)
     complaints = judge(rounds)
     for complaint in complaints:
         print(f"SOAK FAILED: {complaint}", file=sys.stderr)
@@ -77,7 +76,7 @@ def main() -> int:
 
 
 def one_round(loadgen: Path, system: System) -> Round:
-    """Write at a steady rate, in transactions and without; read as much; look."""
+    """Write with and without transactions, read the records back, and measure the broker."""
     with ThreadPoolExecutor(1) as beside:
         transactions = beside.submit(run_transactions, loadgen, system)
         written = run_load(loadgen, system, "produce", *RECORDS, "-rate", str(RECORDS_PER_SECOND), *VALUES)
@@ -89,7 +88,7 @@ def one_round(loadgen: Path, system: System) -> Round:
 
 
 def run_transactions(loadgen: Path, system: System) -> dict[str, Any]:
-    """The transactions of a round: always of the same producers and groups, as a broker remembers them."""
+    """Run one iteration's transactions. The ids and groups are reused, because a broker keeps state for each."""
     load = ("-n", str(TRANSACTIONS_PER_ROUND), "-rate", str(TRANSACTIONS_PER_SECOND), *VALUES)
     each = ("-per", str(PARTITIONS_PER_TRANSACTION), "-touch", str(PARTITIONS_PER_TRANSACTION))
     who = ("-conc", str(TRANSACTIONAL_PRODUCERS), "-prefix", "soak", "-group", "soak", "-raw", "-tv2")
@@ -98,10 +97,10 @@ def run_transactions(loadgen: Path, system: System) -> dict[str, Any]:
 
 
 def run_load(loadgen: Path, system: System, verb: str, *options: str) -> dict[str, Any]:
-    """One run of the load generator.
+    """Run the load generator once.
 
     Raises:
-        RuntimeError: a record or a transaction was lost or refused.
+        RuntimeError: a record or a transaction was lost or rejected.
     """
     command = [str(loadgen), verb, "-broker", system.address, *options]
     result = subprocess.run(command, capture_output=True, check=True, text=True)
@@ -113,7 +112,7 @@ def run_load(loadgen: Path, system: System, verb: str, *options: str) -> dict[st
 
 
 def judge(rounds: Sequence[Round]) -> list[str]:
-    """What is no longer flat."""
+    """Return a message for each measurement that grew too much."""
     third = len(rounds) // 3
     middle, last = (_medians(part) for part in (rounds[third : 2 * third], rounds[-third:]))
     complaints = []
@@ -130,7 +129,7 @@ def judge(rounds: Sequence[Round]) -> list[str]:
 
 
 def describe(seen: Round) -> str:
-    """For the line of a round."""
+    """Format one iteration's measurements."""
     latencies = f"P99 of a write {seen.p99_ms:.1f} ms, of a commit {seen.commit_p99_ms:.1f} ms"
     return f"{seen.resident_mb:.1f} MB resident, {seen.descriptors} descriptors, {latencies}"
 

@@ -1,4 +1,4 @@
-"""What Spark says itself of the micro-batches of a stream, in the event log that a session can be told to write."""
+"""Reads micro-batch statistics from Spark's event log."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,11 +11,10 @@ PROGRESS: Final = "org.apache.spark.sql.streaming.StreamingQueryListener$QueryPr
 
 
 class MicroBatch(Struct, frozen=True):
-    """One micro-batch that had rows.
+    """A non-empty micro-batch.
 
     Attributes:
-        rows: how many.
-        seconds: how long it took, with all that Spark does before and after.
+        seconds: its duration, including Spark's planning and checkpointing.
     """
 
     rows: int
@@ -36,14 +35,14 @@ class _Event(Struct, frozen=True):
 
 
 def settings_of_progress(folder: Path) -> list[str]:
-    """What a job is told on its command line so that `micro_batches` finds something in a folder, which is made."""
+    """Create `folder` and return the job arguments that make Spark write its event log there."""
     folder.mkdir(parents=True, exist_ok=True)
     settings = {"enabled": "true", "dir": folder.as_uri(), "compress": "false"}
     return [word for name, value in settings.items() for word in ("--conf", f"spark.eventLog.{name}={value}")]
 
 
 def micro_batches(folder: Path) -> list[MicroBatch]:
-    """Those that had rows, in their order, of a session that was told of the folder and has ended."""
+    """Return the non-empty micro-batches, in order, from the event log of a finished session."""
     found = (batch for path in sorted(folder.rglob("events_*")) for batch in _of_file(path))
     return [batch for batch in found if batch.rows]
 

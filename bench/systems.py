@@ -1,4 +1,4 @@
-"""The systems under measurement, each as a server on a free loopback port in a folder of its own."""
+"""The systems under test. Each runs as a server on a free loopback port, with its own folder."""
 
 import atexit
 import json
@@ -20,9 +20,9 @@ from tests.peers import PROJECT
 from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.probe import resident_mb, wait_for_metadata
 
-KAFKA_HEAP = "1g"  # that of its own start script
+KAFKA_HEAP = "1g"  # the default of Kafka's start script
 
-# What an embedded broker costs a test: from the first import to the first Metadata answer, in a warm interpreter.
+# Times an embedded broker from the first import to the first Metadata response, excluding interpreter startup.
 EMBEDDED_START = """
 import json, time
 began = time.perf_counter()
@@ -41,10 +41,10 @@ class System(Protocol):
     address: str
     pid: int
     start_ms: int
-    """From the birth of its process to its first Metadata answer that names a broker."""
+    """The time from process start to the first Metadata response that lists a broker."""
 
     def kill_and_restart_ms(self) -> int:
-        """SIGKILL, then a start on what is left; how long that took, as `start_ms`."""
+        """Kill the server with SIGKILL and restart it on the same data. Return the startup time, as in `start_ms`."""
 
     def __enter__(self) -> Self: ...
 
@@ -55,16 +55,16 @@ class System(Protocol):
 
 @dataclass(frozen=True)
 class SystemKind:
-    """Something to measure: its name in the tables, and how it is started."""
+    """A system to measure: its name in the tables, and how to start it."""
 
     name: str
     options: tuple[str, ...] | None
-    """Of `exactlog serve`; None for Apache Kafka, which answers from the page cache."""
+    """Options for `exactlog serve`. None selects Apache Kafka, which acknowledges from the page cache."""
     python: Path | None = None
-    """What runs exactlog, where it is not this interpreter; with the packages of this one's environment."""
+    """Another interpreter to run exactlog with. It uses this environment's packages."""
 
     def start(self) -> System:
-        """A server that has not run before."""
+        """Return a new server with no data."""
         return KafkaServer() if self.options is None else ExactlogServer(self.options, python=self.python)
 
 
@@ -76,7 +76,7 @@ ALL_SYSTEMS = (KAFKA, EXACTLOG_NONE, EXACTLOG_COMMIT, EXACTLOG_FILES)
 
 
 class KafkaServer:
-    """Apache Kafka with its own settings."""
+    """Apache Kafka with its default settings."""
 
     def __init__(self) -> None:
         self._broker = ApacheKafka(heap=KAFKA_HEAP)
@@ -90,7 +90,6 @@ class KafkaServer:
         return self
 
     def kill_and_restart_ms(self) -> int:
-        """As `System` says."""
         self._broker.kill_and_restart()
         self.pid = self._broker.pid
         return self._broker.start_times.metadata_ms
@@ -102,7 +101,7 @@ class KafkaServer:
 
 
 class ExactlogServer:
-    """`exactlog serve`, a cold process."""
+    """`exactlog serve` as a new process."""
 
     def __init__(self, options: tuple[str, ...], *, python: Path | None = None) -> None:
         self._options = options
@@ -133,7 +132,6 @@ class ExactlogServer:
         return self
 
     def kill_and_restart_ms(self) -> int:
-        """As `System` says."""
         self._broker.kill()
         self._broker.start()
         self.pid = int(self._broker.ready["pid"])
@@ -146,10 +144,10 @@ class ExactlogServer:
 
 
 def run_by(python: Path, kinds: Sequence[SystemKind]) -> list[SystemKind]:
-    """The same systems, with exactlog run by another interpreter.
+    """Return the same systems, with exactlog run by another interpreter.
 
     Raises:
-        ValueError: it cannot use the packages of this environment.
+        ValueError: its minor version differs, so it cannot use this environment's packages.
     """
     minor_version = subprocess.run(
         [str(python), "-c", "import sys; print(*sys.version_info[:2])"], capture_output=True, check=True, text=True
@@ -160,16 +158,16 @@ def run_by(python: Path, kinds: Sequence[SystemKind]) -> list[SystemKind]:
 
 
 def remove_when_all_is_measured(folder: Path) -> None:
-    """Not now: files are slow to make where others have just been removed (docs/profile.md)."""
+    """Delete the folder at exit, because ext4 creates files slowly just after many were deleted."""
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
 
 
 def embedded_start_ms() -> int:
-    """How long `with Broker()` takes in a test process that did not import exactlog before."""
+    """Return the time that `with Broker()` takes in a process that has not imported exactlog yet."""
     command = [sys.executable, "-c", EMBEDDED_START]
     return int(json.loads(subprocess.run(command, capture_output=True, check=True, text=True).stdout))
 
 
 def resident(system: System) -> float:
-    """The memory a server occupies, in MB."""
+    """Return a server's resident memory in MB."""
     return resident_mb(system.pid)

@@ -1,8 +1,8 @@
-"""Transactions beside Apache Kafka in one run: how many a second, how long a commit takes, memory, recovery.
+"""Benchmark transactions against Apache Kafka: throughput, commit latency, memory and recovery.
 
-One server runs at a time, since the cores are few and an idle one takes its share: for each row every system is started
-anew, and where it counts what is done a second, warmed up with the same load. Results go to bench/results/ as JSON, and
-with --markdown into the second table of docs/performance.md.
+Only one server runs at a time, because even an idle one uses processor time. Each row restarts every system, and
+throughput rows first warm it up with the same load. Results are saved to bench/results/ as JSON, and --markdown writes
+them to bench/RESULTS.md.
 """
 
 import argparse
@@ -30,36 +30,36 @@ FLOWS = ("TV2", "TV1")
 VALUE_BYTES = 100
 CASE_SECONDS = 4
 WARM_UP_SECONDS = 4
-WARM_UP_IDS = 10_000  # a broker remembers a bounded number of them
+WARM_UP_IDS = 10_000  # a broker limits the number of transactional ids
 OPEN_TRANSACTIONS = 10_000
 OPEN_AT_RECOVERY = 1_000
 LOG_AT_RECOVERY_BYTES = 1 << 30
 OPEN_LOOP_RATE = 10_000
-NO_END = 10_000_000  # transactions: a case ends by its time
+NO_END = 10_000_000  # a transaction count that is never reached, so that the time limit ends a case
 INITIALISATIONS = "InitProducerId, new ids, requests/s"
 
 
 @dataclass(frozen=True)
 class TransactionCase:
-    """One row: so many producers, each in a loop of transactions of one record, over so many partitions."""
+    """One row: producers that each run single-record transactions in a loop, over some partitions."""
 
     client: str
-    """`raw` requests, or the producer of `franz-go`."""
+    """`raw` for bare protocol requests, or `franz-go` for that library's producer."""
     flow: str
     producers: int
     partitions: int
     rate: int = 0
-    """Transactions a second that are begun, whatever becomes of those before; 0: each producer as fast as it can."""
+    """Transactions started per second, in an open loop. 0 runs each producer at full speed."""
 
     @property
     def name(self) -> str:
-        """As `--only` knows it."""
+        """The name that `--only` matches."""
         rate = f" at {self.rate:,}/s" if self.rate else ""
         return f"txn/{self.client} {self.flow}/{self.producers}x{self.partitions}{rate}"
 
     @property
     def options(self) -> list[str]:
-        """What the load generator is told."""
+        """The load generator's arguments."""
         flow = ["-tv2"] if self.flow == "TV2" else []
         return [
             *(["-raw", *flow] if self.client == "raw" else []),
@@ -70,7 +70,7 @@ class TransactionCase:
 
 
 def all_cases() -> Iterator[TransactionCase]:
-    """Every row, in the order of the table."""
+    """Yield the cases in table order."""
     yield TransactionCase("franz-go", "TV2", producers=1, partitions=1)
     yield TransactionCase("raw", "TV2", producers=50, partitions=4)
     yield TransactionCase("raw", "TV2", producers=200, partitions=50, rate=OPEN_LOOP_RATE)
@@ -81,7 +81,6 @@ def all_cases() -> Iterator[TransactionCase]:
 
 
 def main() -> int:
-    """Measure, print, keep."""
     arguments = parse_arguments()
     systems = ALL_SYSTEMS if arguments.python is None else run_by(arguments.python, ALL_SYSTEMS)
     kinds = [kind for kind in systems if kind is not KAFKA or not arguments.no_peer]
@@ -104,17 +103,20 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="", metavar="TEXT", help="rows with this in their name, such as 50x4")
-    parser.add_argument("--seconds", type=float, default=CASE_SECONDS, help=f"of each case ({CASE_SECONDS})")
-    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (1)")
-    parser.add_argument("--no-peer", action="store_true", help="without Apache Kafka")
+    parser.add_argument(
+        "--only", default="", metavar="TEXT", help="run only rows whose name contains TEXT, such as 50x4"
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=CASE_SECONDS, help=f"duration of each case (default {CASE_SECONDS})"
+    )
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="repetitions (default 1)")
+    parser.add_argument("--no-peer", action="store_true", help="skip Apache Kafka")
     parser.add_argument(
         "--python",
         type=Path,
         metavar="PROGRAM",
-        help="what runs exactlog in place of this Python: of the same minor version, with the packages of this one",
+        help="run exactlog with this interpreter; it must have the same minor version, as it uses our packages",
     )
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     return parser.parse_args()
@@ -123,14 +125,14 @@ def parse_arguments() -> argparse.Namespace:
 def measure(
     kinds: Sequence[SystemKind], loadgen: Path, measurements: Measurements, arguments: argparse.Namespace
 ) -> None:
-    """One repetition: every case on each system in turn."""
+    """Run one repetition: each case on each system in turn."""
     for case in all_cases():
         if arguments.only not in case.name:
             continue
         for kind in kinds:
             with kind.start() as system:
                 run_transactions(loadgen, case, system, seconds=WARM_UP_SECONDS)
-                os.sync()  # what others have left to write must not slow this one
+                os.sync()  # dirty pages from earlier runs must not slow this one
                 result = run_transactions(loadgen, case, system, seconds=arguments.seconds)
             _note(measurements, case, kind, result)
     if arguments.only in INITIALISATIONS:
@@ -153,7 +155,7 @@ def _note(measurements: Measurements, case: TransactionCase, kind: SystemKind, r
 
 
 def run_transactions(loadgen: Path, case: TransactionCase, system: System, *, seconds: float) -> dict[str, Any]:
-    """Runs one case for so long.
+    """Run one case for `seconds`.
 
     Raises:
         MeasurementError: a transaction failed.
@@ -163,7 +165,7 @@ def run_transactions(loadgen: Path, case: TransactionCase, system: System, *, se
 
 
 def measure_initialisations(loadgen: Path, kind: SystemKind, measurements: Measurements, *, seconds: float) -> None:
-    """How many new transactional ids a second are initialised."""
+    """Measure InitProducerId requests per second for new transactional ids."""
     with kind.start() as system:
         command = [*_command(loadgen, "init", system), "-conc", "32"]
         _run([*command, "-n", str(WARM_UP_IDS)], INITIALISATIONS)
@@ -172,14 +174,14 @@ def measure_initialisations(loadgen: Path, kind: SystemKind, measurements: Measu
 
 
 def measure_open(loadgen: Path, kind: SystemKind, measurements: Measurements) -> None:
-    """What a server occupies with many transactions open."""
+    """Measure a server's memory with many open transactions."""
     with kind.start() as system:
         _open(loadgen, system, count=OPEN_TRANSACTIONS)
         measurements.add(f"resident, {OPEN_TRANSACTIONS:,} transactions open, MB", kind, resident(system))
 
 
 def measure_recovery(loadgen: Path, kind: SystemKind, measurements: Measurements) -> None:
-    """From a kill to the first answer, with transactions open and a large log."""
+    """Measure the time from kill -9 to the first response, with open transactions and a large log."""
     with kind.start() as system:
         records = LOG_AT_RECOVERY_BYTES // 1_024
         fill = [*_command(loadgen, "produce", system), "-topic", "large", "-size", "1024", "-n", str(records)]

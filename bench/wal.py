@@ -1,7 +1,7 @@
-"""The write-ahead log on each of its backends, beside what one would otherwise pick: SQLite with a flush each commit.
+"""Benchmark the write-ahead log on each backend, against SQLite with a sync for every commit.
 
-One writer waits for each batch before it sends the next one; then sixteen do. Everything is in one run, each backend on
-a directory of its own. Results go, with --markdown, into docs/performance.md.
+First one writer sends batches, waiting for each acknowledgement. Then sixteen writers do so concurrently. Each backend
+has its own directory. --markdown writes the results to bench/RESULTS.md.
 """
 
 import argparse
@@ -41,16 +41,16 @@ Note = Callable[[str, float], None]
 
 
 class Log(Protocol):
-    """What is measured of a backend."""
+    """The operations that are measured on each backend."""
 
     async def write(self, table: int, entries: Sequence[bytes]) -> None:
-        """Write entries; durable when this returns."""
+        """Write entries, and return when they are durable."""
 
     async def replay(self) -> int:
-        """Read everything back; how many entries there are."""
+        """Read all entries and return their count."""
 
     async def reopen(self) -> None:
-        """Close it without a word, and open it again."""
+        """Open the log again without closing it cleanly."""
 
 
 class RegionLog:
@@ -61,24 +61,22 @@ class RegionLog:
         self._stack = stack
 
     async def write(self, table: int, entries: Sequence[bytes]) -> None:
-        """See `Log`."""
         await self._region.write(table, entries)
 
     async def replay(self) -> int:
-        """See `Log`."""
         count = 0
         async for batch in self._region.scan_batches():
             count += len(batch)
         return count
 
     async def reopen(self) -> None:
-        """As an owner who finds the log of another one that has died: there is no snapshot of its end."""
+        """Take the region over as if its owner had crashed, without a final snapshot."""
         wal = await self._stack.enter_async_context(Wal.open(self._backend, clean_interval_s=None))
         self._region = await wal.open_region(1, create=True)
 
 
 class SqliteLog:
-    """A table of SQLite in WAL mode that flushes each commit."""
+    """A SQLite table in WAL mode that syncs every commit."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -92,7 +90,6 @@ class SqliteLog:
         self._database.execute("PRAGMA synchronous=FULL")
 
     async def write(self, table: int, entries: Sequence[bytes]) -> None:
-        """See `Log`."""
         begin = self._last[table] + 1
         rows = [(table, begin + number, entry) for number, entry in enumerate(entries)]
         with self._database:
@@ -100,18 +97,16 @@ class SqliteLog:
         self._last[table] += len(entries)
 
     async def replay(self) -> int:
-        """See `Log`."""
         return sum(1 for _ in self._database.execute("SELECT tbl, seq, payload FROM log ORDER BY rowid"))
 
     async def reopen(self) -> None:
-        """See `Log`."""
         self._connect()
         self._database.execute("SELECT tbl, max(seq) FROM log GROUP BY tbl").fetchall()
 
 
 @asynccontextmanager
 async def at_url(url: str) -> AsyncIterator[Log]:
-    """A region at a URL, its clean-up off."""
+    """Open a region at a URL, with cleaning disabled."""
     async with AsyncExitStack() as stack:
         log = RegionLog(await stack.enter_async_context(await open_backend(url)), stack)
         await log.reopen()
@@ -120,14 +115,14 @@ async def at_url(url: str) -> AsyncIterator[Log]:
 
 @asynccontextmanager
 async def embedded(folder: Path) -> AsyncIterator[Log]:
-    """A broker in this process."""
+    """Use a broker in this process."""
     async with at_url(f"embedded:{folder / 'data'}") as log:
         yield log
 
 
 @asynccontextmanager
 async def served(folder: Path) -> AsyncIterator[Log]:
-    """A broker in a process of its own."""
+    """Use a broker in a separate process."""
     with ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         async with at_url(f"kafka://{broker.address}") as log:
             yield log
@@ -135,7 +130,7 @@ async def served(folder: Path) -> AsyncIterator[Log]:
 
 @asynccontextmanager
 async def apache_kafka(_folder: Path) -> AsyncIterator[Log]:
-    """Apache Kafka with its own settings: it does not flush."""
+    """Use Apache Kafka with its defaults, which do not sync."""
     with ApacheKafka(heap="1g") as broker:
         async with at_url(f"kafka://{broker.bootstrap_servers}") as log:
             yield log
@@ -143,7 +138,6 @@ async def apache_kafka(_folder: Path) -> AsyncIterator[Log]:
 
 @asynccontextmanager
 async def sqlite(folder: Path) -> AsyncIterator[Log]:
-    """SQLite."""
     yield SqliteLog(folder / "log.sqlite")
 
 
@@ -156,14 +150,15 @@ BACKENDS = {
 
 
 def main() -> int:
-    """Measure, print, keep."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--repeat", type=int, default=2, metavar="N", help="repetitions (2)")
-    parser.add_argument("--seconds", type=float, default=SECONDS, metavar="S", help=f"for each case ({SECONDS:.0f})")
+    parser.add_argument("--repeat", type=int, default=2, metavar="N", help="repetitions (default 2)")
+    parser.add_argument(
+        "--seconds", type=float, default=SECONDS, metavar="S", help=f"duration of each case (default {SECONDS:.0f})"
+    )
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     arguments = parser.parse_args()
     kafka_jars()
-    logging.getLogger("exactlog.wal").setLevel(logging.ERROR)  # each owner is fenced by the next one here
+    logging.getLogger("exactlog.wal").setLevel(logging.ERROR)  # hide the expected warnings about fencing
     numbers: Numbers = defaultdict(lambda: defaultdict(list))
     machine = describe_machine()
     for _ in range(arguments.repeat):
@@ -180,12 +175,12 @@ def main() -> int:
 
 
 def note_number(numbers: Numbers, name: str, what: str, number: float) -> None:
-    """One more number of a backend."""
+    """Record one measurement."""
     numbers[what][name].append(number)
 
 
 async def measure(opened: AbstractAsyncContextManager[Log], note: Note, *, seconds: float) -> None:
-    """All cases on one backend: opening, replaying, writing."""
+    """Measure opening, replaying and writing on one backend."""
     async with opened as log:
         count = 0
         for size in OPENED:
@@ -213,14 +208,14 @@ async def measure(opened: AbstractAsyncContextManager[Log], note: Note, *, secon
 
 
 async def time_reopening(log: Log) -> float:
-    """In seconds."""
+    """Return the seconds taken to reopen the log."""
     began = time.monotonic()
     await log.reopen()
     return time.monotonic() - began
 
 
 async def write_for(log: Log, entries: Sequence[bytes], *, seconds: float, table: int = 0) -> list[float]:
-    """Write the same entries again and again; how long each time took, in seconds."""
+    """Write the same entries repeatedly, and return the duration of each write in seconds."""
     times = []
     end = time.monotonic() + seconds
     while (began := time.monotonic()) < end:
@@ -230,7 +225,7 @@ async def write_for(log: Log, entries: Sequence[bytes], *, seconds: float, table
 
 
 def markdown(numbers: Numbers) -> str:
-    """The table: a row for everything measured, a column for each backend."""
+    """Return a table of medians with one column per backend."""
     names = list(BACKENDS)
     lines = [f"|  | {' | '.join(names)} |", f"| --- {'| ---: ' * len(names)}|"]
     for what, of_backend in numbers.items():

@@ -1,4 +1,4 @@
-"""What is measured: one case is one client doing one thing to every system in turn."""
+"""The produce and consume cases. Each case runs one client and one operation against every system."""
 
 import itertools
 import json
@@ -27,10 +27,10 @@ RECORDS = {
     ("consume", 100): 2_000_000,
 }
 WARM_UP_RECORDS = 100_000
-QUICK_SHARE = 10  # with --quick: a tenth of the records
+QUICK_SHARE = 10  # --quick divides the record counts by this
 
 REQUESTS = ("metadata", "produce", "fetch", "offset-commit", "heartbeat")
-"""What the small load generator sends, in the order of the table."""
+"""The request types of `bench.request_load`, in table order."""
 
 REQUEST_CONNECTIONS = 32
 REQUEST_SECONDS = 5
@@ -40,7 +40,7 @@ LIBRDKAFKA_LOAD = (sys.executable, str(Path(__file__).with_name("librdkafka_load
 
 
 class MeasurementError(Exception):
-    """A load generator met errors: its number means nothing."""
+    """A load generator reported errors, so its result is invalid."""
 
 
 @dataclass(frozen=True)
@@ -55,17 +55,17 @@ class Case:
 
     @property
     def name(self) -> str:
-        """As `--only` knows it."""
+        """The name that `--only` matches."""
         batch = f"/{self.batch_bytes // 1024}K" if self.verb == "produce" else ""
         return f"{self.verb}/{self.value_bytes}B{batch}/{self.client}"
 
     def concerns(self, kind: SystemKind) -> bool:
-        """Reading does not depend on how writes are flushed: it is measured once."""
+        """Return whether the case applies to a system. Reads are measured once, as flush mode does not affect them."""
         return self.verb == "produce" or kind in {KAFKA, EXACTLOG_COMMIT}
 
 
 def all_cases(*, quick: bool) -> Iterator[Case]:
-    """Every row, in the order of the table."""
+    """Yield the cases in table order."""
     share = QUICK_SHARE if quick else 1
     for value_bytes, batch_bytes, client in itertools.product(VALUE_BYTES, BATCH_BYTES, CLIENTS):
         yield Case("produce", value_bytes, batch_bytes, client, RECORDS["produce", value_bytes] // share)
@@ -75,24 +75,24 @@ def all_cases(*, quick: bool) -> Iterator[Case]:
 
 @dataclass(frozen=True)
 class Load:
-    """The load generators, and what has been written to read."""
+    """Runs the load generators, and remembers the topics that were filled for the consume cases."""
 
     loadgen: Path
     filled: dict[tuple[int, int], str]
-    """Topics to consume from, by process id of the server and size of the values."""
+    """The filled topics, by server pid and value size."""
 
     def run(self, case: Case, system: System) -> dict[str, Any]:
-        """Do the work of one case to one system; returns what the load generator tells of it.
+        """Run one case on one system, and return the load generator's report.
 
         Raises:
-            MeasurementError: not every record went through.
+            MeasurementError: some records were not written or read.
         """
         if case.verb == "produce":
             return self._produce(case, system, topic=f"bench-{uuid4().hex}")
         return self._consume(case, system, topic=self._filled_topic(case, system))
 
     def warm_up(self, system: System) -> None:
-        """Let a server compile, cache and grow what it does on its first records; nothing is measured."""
+        """Run an unmeasured load to warm up a server's JIT compiler and caches."""
         case = Case("produce", 1024, FILL_BATCH_BYTES, "franz-go", WARM_UP_RECORDS)
         self._produce(case, system, topic="warm-up")
         self._consume(case, system, topic="warm-up")
@@ -128,10 +128,10 @@ class Load:
 
 
 def run_requests(what: str, system: System, *, quick: bool) -> float:
-    """Requests a second of one kind, from `REQUEST_CONNECTIONS` connections that each wait for their answer.
+    """Return the requests per second of one type, with one request in flight on each connection.
 
     Raises:
-        MeasurementError: the broker did not answer as it should.
+        MeasurementError: the load generator failed.
     """
     seconds = REQUEST_SECONDS / QUICK_SHARE if quick else REQUEST_SECONDS
     options = ("--connections", str(REQUEST_CONNECTIONS), "--seconds", str(seconds))
@@ -139,10 +139,10 @@ def run_requests(what: str, system: System, *, quick: bool) -> float:
 
 
 def run_rebalance(system: System) -> float:
-    """How long a group of `REBALANCE_MEMBERS` takes to be stable again when one more comes, in ms.
+    """Return the time in ms for a group of `REBALANCE_MEMBERS` to become stable after one more joins.
 
     Raises:
-        MeasurementError: the group does not come together.
+        MeasurementError: the group did not become stable.
     """
     return _run_request_load(system, "rebalance", "--members", str(REBALANCE_MEMBERS))["rebalance_ms"]
 

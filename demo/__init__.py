@@ -1,1 +1,1 @@
-"""`make demo`: real flights through a real client and a broker that is killed half-way."""
+"""The demos. `make demo` sends real flights through a Kafka client and a broker that is killed halfway."""

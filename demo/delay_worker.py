@@ -1,8 +1,7 @@
-"""Delays of flights by carrier, exactly once: a process of its own that may be killed at any moment.
+"""A worker process that sums flight delays by carrier, exactly once, and may be killed at any moment.
 
-Run by `demo.exactly_once`. It reads flights, adds up the delays of each carrier, and commits what it read and the sums
-in one transaction, again and again, until SIGTERM. It tells of each on its standard output. With --hold-at N it does
-everything of its Nth transaction but the commit, and waits.
+Started by `demo.exactly_once`. Each transaction commits the sums together with the input offsets, and is reported as a
+JSON line. The worker runs until SIGTERM. With --hold-at N it stops just before committing its Nth transaction.
 """
 
 import argparse
@@ -19,7 +18,7 @@ from demo.exchange import SILENT
 from exactlog.eos import SyncTransaction, transaction_sync
 
 INSTANCE: Final = "delay-worker"
-"""As the member of its group and as producer: whoever comes next under it takes over."""
+"""Both the static group member id and the transactional id, so that a new worker replaces the previous one."""
 
 RECORDS_AT_ONCE: Final = 4_000
 POLL_SECONDS: Final = 0.2
@@ -29,7 +28,6 @@ NO_HOLD: Final = -1
 
 
 def main() -> int:
-    """Work until told to stop."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address")
     parser.add_argument("source")
@@ -52,7 +50,7 @@ def main() -> int:
 
 
 class Worker:
-    """Takes flights from one topic to sums in another."""
+    """Reads flights from one topic and writes their sums to another."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._target = arguments.target
@@ -73,7 +71,7 @@ class Worker:
         self._transaction = transaction_sync(self._producer, self._consumer, timeout_ms=STEP_MS, retries=RETRIES)
 
     def carry_on(self) -> None:
-        """One transaction: as many flights as have arrived, up to a bound."""
+        """Process the flights that have arrived, up to a limit, in one transaction."""
         count = self._transaction.run(self._sum_up)
         if count:
             print(json.dumps({"committed": count}), flush=True)
@@ -97,7 +95,7 @@ class Worker:
 
 
 def delays_by_carrier(values: Iterable[bytes]) -> dict[str, dict[str, int]]:
-    """By carrier: how many flights, how many of them with a known delay at arrival, and its sum in minutes."""
+    """Return, per carrier, the number of flights, the number with a known arrival delay, and the total delay."""
     found: dict[str, dict[str, int]] = {}
     for value in values:
         flight: dict[str, Any] = json.loads(value)

@@ -1,4 +1,4 @@
-"""Sums over the flights in transactions: the worker is killed three times, the broker once, and every sum is right."""
+"""Sums delays in transactions, and checks the result after killing the worker three times and the broker once."""
 
 import json
 import time
@@ -21,10 +21,10 @@ GROUP: Final = "delay-statistics"
 SUMS_TOPIC: Final = "carrier-delays"
 SUMS_PARTITIONS: Final = 3
 HOLDS_AT: Final = (5, 3, 7)
-"""In which of its transactions each worker is killed, everything done but the commit."""
+"""Each worker is killed in this transaction of its run, just before the commit."""
 
 BROKER_KILLED_AFTER: Final = 0.6
-"""Of all flights summed up."""
+"""The fraction of the flights that is processed before the broker is killed."""
 
 SILENCE_SECONDS_MAX: Final = 5
 SHOWN_CARRIERS: Final = 3
@@ -32,7 +32,7 @@ Sums = dict[str, dict[str, int]]
 
 
 class ExactlyOnce(NamedTuple):
-    """What the stage showed."""
+    """The results of the transaction step."""
 
     flights: int
     transactions: int
@@ -42,11 +42,11 @@ class ExactlyOnce(NamedTuple):
 
 
 class RunningWorker(TalkingProgram):
-    """A worker, and what it has told.
+    """A worker process and the progress that it has reported.
 
     Attributes:
-        committed: the flights of each of its transactions.
-        held: the flights of the one that it does not commit; 0 until then.
+        committed: the number of flights in each committed transaction.
+        held: the number of flights in the transaction that it holds open, or 0.
     """
 
     def __init__(self, address: str, *, hold_at: int | None = None) -> None:
@@ -56,20 +56,20 @@ class RunningWorker(TalkingProgram):
         super().__init__("demo.delay_worker", [address, TOPIC, SUMS_TOPIC, GROUP, *hold])
 
     def holds_or_has_ended(self) -> bool:
-        """Whether nothing more is to be expected of it."""
+        """Return True if the worker will commit nothing more."""
         return self.held > 0 or self.has_ended
 
     def on_told(self, told: dict[str, Any]) -> None:
-        """It has committed a transaction, or holds one."""
+        """Record a committed or held transaction."""
         self.held = told.get("held", self.held)
         if "committed" in told:
             self.committed.append(told["committed"])
 
 
 class Supervisor:
-    """Keeps one worker at work: one that is silent for too long is killed, and another takes over.
+    """Keeps one worker running, and replaces it if it stops committing.
 
-    librdkafka may wait for ever in `send_offsets_to_transaction` once its coordinator was away (its issue 5511).
+    librdkafka can hang in `send_offsets_to_transaction` after its coordinator restarts (librdkafka issue 5511).
     """
 
     def __init__(self, address: str) -> None:
@@ -87,25 +87,25 @@ class Supervisor:
 
     @property
     def transactions(self) -> int:
-        """How many all of them have told of."""
+        """The number of transactions that all workers have reported."""
         return sum(len(worker.committed) for worker in self._workers)
 
     def look(self, story: Story) -> None:
-        """Do what is due, and tell of it."""
+        """Replace the worker if it has stalled."""
         if self.transactions != self._heard:
             self._heard_at, self._heard = time.monotonic(), self.transactions
         elif time.monotonic() - self._heard_at > SILENCE_SECONDS_MAX:
-            story.tell(f"the worker has committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and another takes over")
+            story.tell(f"the worker committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and a new one takes over")
             self._workers[-1].kill()
             self._workers.append(RunningWorker(self._address))
             self._heard_at = time.monotonic()
 
 
 def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> ExactlyOnce:
-    """All flights into sums, whatever is killed meanwhile.
+    """Sum the delays of all flights while killing workers and the broker.
 
     Raises:
-        DemoFailedError: a sum is wrong, or the work does not get on.
+        DemoFailedError: a sum is wrong, or the workers make no progress.
     """
     create_topic(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     committed = Committed(broker.address, GROUP)
@@ -113,30 +113,29 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
     for hold_at in HOLDS_AT:
         worker = RunningWorker(broker.address, hold_at=hold_at)
         try:
-            wait_until(worker.holds_or_has_ended, "a worker is in a transaction")
+            wait_until(worker.holds_or_has_ended, "the worker to open a transaction")
         finally:
             worker.kill()
         if not worker.held:
-            raise DemoFailedError("a worker ended by itself")
+            raise DemoFailedError("a worker exited unexpectedly")
         transactions += len(worker.committed)
         summed_up += sum(worker.committed)
         story.tell(
-            f"kill -9 of the worker after {summed_up:,} flights, "
-            f"with {worker.held:,} more and their sums in an open transaction"
+            f"kill -9 of the worker after {summed_up:,} flights, with {worker.held:,} more in an open transaction"
         )
     with Supervisor(broker.address) as supervisor:
         away_seconds = _finish(story, broker, committed, supervisor, total=len(flights))
     transactions += supervisor.transactions
     sums, aborted = read_sums(broker)
     compare_sums(story, sums, delays_by_carrier(flight.value for flight in flights))
-    story.tell(f"{transactions:,} transactions committed; {aborted:,} records of the killed ones were never seen")
+    story.tell(f"{transactions:,} transactions committed; {aborted:,} aborted records were hidden from consumers")
     return ExactlyOnce(len(flights), transactions, aborted, len(HOLDS_AT), away_seconds)
 
 
 def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor: Supervisor, *, total: int) -> float:
-    """The last worker goes on to the end, through a crash of the broker; how long that was away."""
-    progress = story.progress("summed up", total=total)
-    wait_until(lambda: committed.count() >= BROKER_KILLED_AFTER * total, "the worker gets on")
+    """Kill the broker while the last worker finishes. Return the broker's downtime in seconds."""
+    progress = story.progress("summed", total=total)
+    wait_until(lambda: committed.count() >= BROKER_KILLED_AFTER * total, "the worker to make progress")
     killed_at = time.monotonic()
     broker.kill()
     broker.start()
@@ -147,16 +146,16 @@ def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor
         progress.reached(committed.last)
         supervisor.look(story)
 
-    wait_until(lambda: committed.count() == total, "the worker gets to the end", look)
+    wait_until(lambda: committed.count() == total, "the worker to finish", look)
     progress.done(total)
     return away_seconds
 
 
 def read_sums(broker: ServedBroker, topic: str = SUMS_TOPIC, *, partitions: int = SUMS_PARTITIONS) -> tuple[Sums, int]:
-    """The sums by carrier, of committed transactions alone, and how many records others left behind.
+    """Return the committed sums by carrier, and the number of aborted records.
 
     Raises:
-        DemoFailedError: the broker is silent.
+        DemoFailedError: the broker does not respond.
     """
     places = [TopicPartition(topic, index, 0) for index in range(partitions)]
     seen = _read(broker, places, "read_committed")
@@ -186,7 +185,7 @@ def _read(broker: ServedBroker, places: list[TopicPartition], isolation: str) ->
         while len(ended) < len(places):
             messages = consumer.consume(RECORDS_AT_ONCE, CLIENT_SECONDS_MAX)
             if not messages:
-                raise DemoFailedError(f"nothing of {places[0].topic} comes any more")
+                raise DemoFailedError(f"timed out reading topic {places[0].topic}")
             for message in messages:
                 if message.error() is None:
                     found.append((message.key() or b"", message.value() or b""))
@@ -198,18 +197,18 @@ def _read(broker: ServedBroker, places: list[TopicPartition], isolation: str) ->
 
 
 def compare_sums(story: Story, sums: Sums, expected: Sums) -> None:
-    """Tell that they are the same.
+    """Check the sums against a direct computation, and print the largest carriers.
 
     Raises:
-        DemoFailedError: they are not.
+        DemoFailedError: a sum differs.
     """
     if sums != expected:
         wrong = sorted(carrier for carrier in sums | expected if sums.get(carrier) != expected.get(carrier))
-        raise DemoFailedError(f"the sums of {', '.join(wrong)} are wrong: {sums} in place of {expected}")
+        raise DemoFailedError(f"the sums of {', '.join(wrong)} are wrong: got {sums}, expected {expected}")
     largest = sorted(expected, key=lambda carrier: -expected[carrier]["flights"])[:SHOWN_CARRIERS]
     shown = "; ".join(
         f"{carrier} {expected[carrier]['flights']:,} flights, "
         f"{expected[carrier]['minutes'] / max(1, expected[carrier]['arrived']):.1f} minutes late"
         for carrier in largest
     )
-    story.tell(f"the sums of all {len(expected)} carriers are those of a plain computation: {shown}")
+    story.tell(f"the sums of all {len(expected)} carriers match a direct computation: {shown}")

@@ -1,4 +1,4 @@
-"""What the demo does to the broker, as any Kafka client would: send the flights through a crash, read them back."""
+"""Sends the flights through a broker crash and reads them back, using an ordinary Kafka client."""
 
 import time
 from collections.abc import Sequence
@@ -14,25 +14,25 @@ from demo.story import DemoFailedError, Story
 
 TOPIC = "flights"
 PARTITIONS = 6
-CLIENT_SECONDS_MAX = 30  # for one request, and for silence
+CLIENT_SECONDS_MAX = 30  # the timeout for a request, and for making no progress
 RECORDS_BETWEEN_POLLS = 500
 RECORDS_AT_ONCE = 10_000
 
-# A connection that breaks is the point here, no news; delivery reports tell what matters.
+# Broken connections are expected here, so hide the client's logs. Delivery reports show real failures.
 SILENT: Final[dict[str, Any]] = {"log_level": 0, "error_cb": lambda _error: None}
 
 
 def create_topic(broker: ServedBroker, name: str = TOPIC, *, partitions: int = PARTITIONS) -> None:
-    """Make a topic of the demo."""
+    """Create a topic with unlimited retention."""
     admin = AdminClient({"bootstrap.servers": broker.address} | SILENT)
-    # The flights are of 2013: by the default of a week they would be too old to keep.
+    # The flights are from 2013, which is older than the default retention of one week.
     topic = NewTopic(name, num_partitions=partitions, replication_factor=1, config={"retention.ms": "-1"})
     created = admin.create_topics([topic])
     created[name].result(CLIENT_SECONDS_MAX)
 
 
 class Crash(NamedTuple):
-    """What the producer had at stake when the broker was killed, and how long it was away."""
+    """The producer's state when the broker was killed, and the broker's downtime."""
 
     acknowledged: int
     in_flight: int
@@ -40,7 +40,7 @@ class Crash(NamedTuple):
 
 
 class Sender:
-    """One idempotent producer that lives through a crash of its broker."""
+    """An idempotent producer that survives a broker crash."""
 
     def __init__(self, broker: ServedBroker, *, story: Story, total: int) -> None:
         self._broker = broker
@@ -51,7 +51,7 @@ class Sender:
             {
                 "bootstrap.servers": broker.address,
                 "enable.idempotence": True,
-                "partitioner": "murmur2_random",  # as Kafka's own client: by key, at random without one
+                "partitioner": "murmur2_random",  # like the Java client: by key, or random without one
                 "linger.ms": 20,
                 "reconnect.backoff.max.ms": 500,
             }
@@ -59,19 +59,19 @@ class Sender:
         )
 
     def send(self, flights: Sequence[Flight]) -> None:
-        """Hand flights to the producer; it sends them in the background.
+        """Queue flights for sending in the background.
 
         Raises:
-            DemoFailedError: an earlier one was given up.
+            DemoFailedError: delivery of an earlier record failed.
         """
         for count, flight in enumerate(flights):
             while not self._try_send(flight):
-                self._listen(0.05)  # its queue is full: wait for answers
+                self._listen(0.05)  # the queue is full: wait for acknowledgements
             if count % RECORDS_BETWEEN_POLLS == 0:
                 self._listen(0)
 
     def crash_broker(self) -> Crash:
-        """Kill the broker while records are on their way to it, and start it again. The producer is told nothing."""
+        """Kill the broker while records are in flight, and restart it. The producer must recover by itself."""
         while self._acknowledged == 0:
             self._listen(0.05)
         crash_at, acknowledged, in_flight = time.monotonic(), self._acknowledged, len(self._producer)
@@ -83,7 +83,7 @@ class Sender:
         """Wait until every record is acknowledged.
 
         Raises:
-            DemoFailedError: one was given up, or the broker is silent.
+            DemoFailedError: a delivery failed, or the broker does not respond.
         """
         heard_at, heard = time.monotonic(), -1
         while len(self._producer) > 0:
@@ -91,7 +91,7 @@ class Sender:
             if self._acknowledged != heard:
                 heard_at, heard = time.monotonic(), self._acknowledged
             elif time.monotonic() - heard_at > CLIENT_SECONDS_MAX:
-                raise DemoFailedError(f"{len(self._producer):,} records are not acknowledged and the broker is silent")
+                raise DemoFailedError(f"timed out with {len(self._producer):,} records still unacknowledged")
         self._progress.done(self._acknowledged)
 
     def _try_send(self, flight: Flight) -> bool:
@@ -105,7 +105,7 @@ class Sender:
         self._producer.poll(seconds)
         self._progress.reached(self._acknowledged)
         if self._first_error is not None:
-            raise DemoFailedError(f"the producer gave a record up: {self._first_error}")
+            raise DemoFailedError(f"the producer failed to deliver a record: {self._first_error}")
 
     def _on_delivery(self, error: KafkaError | None, _message: Message) -> None:
         if error is None:
@@ -115,10 +115,10 @@ class Sender:
 
 
 def read_back(broker: ServedBroker, *, story: Story) -> list[list[Flight]]:
-    """Every record of every partition, in offset order, up to the ends of this moment. Nothing is de-duplicated.
+    """Return all records of each partition in offset order, without removing duplicates.
 
     Raises:
-        DemoFailedError: the broker is silent before the ends, or offsets have a gap.
+        DemoFailedError: the broker stops responding, or the offsets have a gap.
     """
     consumer = Consumer({"bootstrap.servers": broker.address, "group.id": "demo", "enable.auto.commit": False} | SILENT)
     try:
@@ -138,7 +138,7 @@ def _read_to(ends: Sequence[int], *, consumer: Consumer, story: Story) -> list[l
     while count < total:
         messages = consumer.consume(min(RECORDS_AT_ONCE, total - count), timeout=CLIENT_SECONDS_MAX)
         if not messages:
-            raise DemoFailedError(f"the broker is silent after {count:,} of {total:,} records")
+            raise DemoFailedError(f"timed out after reading {count:,} of {total:,} records")
         for message in messages:
             _take(message, partitions)
         count += len(messages)

@@ -1,7 +1,7 @@
-"""One member of the demo's consumer group, as a process of its own that may be killed at any moment.
+"""A member process of the demo's consumer group. It may be killed at any moment.
 
-Run by `demo.group_reading`. It joins, tells what it is assigned, waits for a line on its standard input, and from then
-on notes every record it reads in a file, and only then commits its offset. It ends on SIGTERM.
+Started by `demo.group_reading`. It joins the group, reports its assignment, and waits for a line on standard input. It
+then logs each record to a file before committing the record's offset. It runs until SIGTERM.
 """
 
 import argparse
@@ -19,14 +19,13 @@ from confluent_kafka import Consumer, Message, TopicPartition
 RECORDS_AT_ONCE: Final = 2_000
 POLL_SECONDS: Final = 0.1
 SESSION_TIMEOUT_MS: Final = 6_000
-"""The shortest that a broker allows by default: so long a killed member is missed."""
+"""The smallest value that a broker allows by default. A killed member is detected after this time."""
 
 NOTE: Final = struct.Struct(">iqI")
-"""What is noted of a record: partition, offset, CRC-32 of its value."""
+"""The entry logged for each record: partition, offset and CRC-32 of the value."""
 
 
 def main() -> int:
-    """Read until told to stop."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address")
     parser.add_argument("topic")
@@ -51,7 +50,7 @@ def main() -> int:
 
 
 class Member:
-    """A consumer that reads nothing before it is told to start."""
+    """A consumer that stays paused until a line arrives on standard input."""
 
     def __init__(self, address: str, topic: str, group: str) -> None:
         self._topic = topic
@@ -71,7 +70,7 @@ class Member:
         self._consumer.subscribe([topic], on_assign=self._on_assign)
 
     def read(self) -> list[Message]:
-        """What has arrived."""
+        """Return the records that have arrived."""
         if not self._is_started and select.select([sys.stdin], [], [], 0)[0]:
             self._is_started = True
             self._consumer.resume(self._consumer.assignment())
@@ -79,7 +78,7 @@ class Member:
         return [message for message in messages if message.error() is None]
 
     def commit(self, messages: list[Message]) -> None:
-        """What was noted need not be read again."""
+        """Commit the offsets of records that have been logged."""
         if messages:
             ends: dict[Any, Any] = {message.partition(): message.offset() for message in messages}
             offsets = [TopicPartition(self._topic, partition, offset + 1) for partition, offset in ends.items()]
@@ -92,14 +91,14 @@ class Member:
     def _on_assign(self, consumer: Consumer, parts: list[TopicPartition]) -> None:
         consumer.assign(parts)
         if self._is_started:
-            consumer.resume(parts)  # one that was paused when it was here before
+            consumer.resume(parts)  # it may still be paused from an earlier assignment
         else:
             consumer.pause(parts)
         print(json.dumps({"assigned": sorted(part.partition for part in parts)}), flush=True)
 
 
 def note_of(message: Message) -> bytes:
-    """Enough to know the record again."""
+    """Return the entry that identifies a record."""
     facts: Any = (message.partition(), message.offset(), zlib.crc32(message.value() or b""))
     return NOTE.pack(*facts)
 

@@ -1,4 +1,4 @@
-"""Two members of one consumer group read the flights; one is killed, the other takes over where it had committed."""
+"""Two members of a consumer group read the flights. One is killed, and the other resumes from its offsets."""
 
 import time
 import zlib
@@ -19,16 +19,16 @@ from demo.talking_program import TalkingProgram
 
 GROUP: Final = "flight-readers"
 KILL_AFTER: Final = 0.3
-"""Of all records committed: then one of the two is killed."""
+"""The fraction of the records that is committed before one member is killed."""
 
 CLIENTS_MAX: Final = 3
-"""So many ask for offsets, one after the other."""
+"""How many clients in turn try to fetch the group's offsets."""
 LOOK_SECONDS: Final = 0.05
 MEMBER_SECONDS_MAX: Final = 60
 
 
 class GroupReading(NamedTuple):
-    """What the two noted."""
+    """The results of the consumer group step."""
 
     records: int
     read_again: int
@@ -36,7 +36,7 @@ class GroupReading(NamedTuple):
 
 
 class GroupMember(TalkingProgram):
-    """A member, and what it was assigned last."""
+    """A member process and its latest assignment."""
 
     def __init__(self, address: str, notes: Path) -> None:
         self.notes = notes
@@ -44,52 +44,47 @@ class GroupMember(TalkingProgram):
         super().__init__("demo.group_member", [address, TOPIC, GROUP, str(notes)])
 
     def start_reading(self) -> None:
-        """Tell it to."""
         self.say("go")
 
     def on_told(self, told: dict[str, Any]) -> None:
-        """It was assigned other partitions."""
+        """Record the new assignment."""
         self.assigned = told["assigned"]
 
 
 def read_as_group(
     story: Story, broker: ServedBroker, partitions: Sequence[Sequence[Flight]], *, folder: Path
 ) -> GroupReading:
-    """All records of all partitions, by a group of two of which one is killed.
+    """Read all partitions with a group of two, and kill one member partway.
 
     Raises:
-        DemoFailedError: not every record was read, one was read that is not there, or the group does not get on.
+        DemoFailedError: a record was missed or was wrong, or the group makes no progress.
     """
     total = sum(map(len, partitions))
     with ExitStack() as stack:
         members = [GroupMember(broker.address, folder / f"member-{number}") for number in (1, 2)]
         for member in members:
             stack.callback(member.stop)
-        wait_until(
-            lambda: all(len(member.assigned) == PARTITIONS // 2 for member in members), "the two share the partitions"
-        )
+        wait_until(lambda: all(len(member.assigned) == PARTITIONS // 2 for member in members), "both members to join")
         shares = " and ".join(f"partitions {', '.join(map(str, member.assigned))}" for member in members)
         story.tell(f"group {GROUP}: {shares}")
         for member in members:
             member.start_reading()
         progress = story.progress("committed by the group", total=total)
         committed = Committed(broker.address, GROUP)
-        wait_until(lambda: committed.count() >= KILL_AFTER * total, "the group commits")
+        wait_until(lambda: committed.count() >= KILL_AFTER * total, "the group to commit")
         members[0].kill()
         killed_at = time.monotonic()
         story.tell(f"kill -9 of the first member with {committed.count():,} of {total:,} records committed")
-        wait_until(lambda: len(members[1].assigned) == PARTITIONS, "the other member takes over")
+        wait_until(lambda: len(members[1].assigned) == PARTITIONS, "the other member to take over")
         away_seconds = time.monotonic() - killed_at
-        story.tell(f"the other one has all {PARTITIONS} partitions {away_seconds:.1f} s later")
-        wait_until(
-            lambda: committed.count() == total, "the group reads to the end", lambda: progress.reached(committed.last)
-        )
+        story.tell(f"the other member has all {PARTITIONS} partitions {away_seconds:.1f} s later")
+        wait_until(lambda: committed.count() == total, "the group to finish", lambda: progress.reached(committed.last))
         progress.done(total)
     return _compare(partitions, [member.notes for member in members], away_seconds=away_seconds)
 
 
 class Committed:
-    """How far the group has come, as any client can see."""
+    """Fetches a group's committed offsets with an admin client."""
 
     def __init__(self, address: str, group: str) -> None:
         self._group = group
@@ -98,12 +93,13 @@ class Committed:
         self.last = 0
 
     def count(self) -> int:
-        """The sum of the offsets it has committed.
+        """Return the sum of the group's committed offsets.
 
-        librdkafka may wait for ever for a coordinator that was away (its issue 5511): then another client asks.
+        librdkafka can hang after the coordinator restarts (librdkafka issue 5511), so a timeout retries with a new
+        client.
 
         Raises:
-            DemoFailedError: nobody gets an answer.
+            DemoFailedError: every client timed out.
         """
         wanted = ConsumerGroupTopicPartitions(
             self._group, [TopicPartition(TOPIC, index) for index in range(PARTITIONS)]
@@ -117,7 +113,7 @@ class Committed:
                 continue
             self.last = sum(max(0, part.offset) for part in answer.topic_partitions or ())
             return self.last
-        raise DemoFailedError(f"nobody tells the offsets of group {self._group} within {CLIENT_SECONDS_MAX} s")
+        raise DemoFailedError(f"could not fetch the offsets of group {self._group} within {CLIENT_SECONDS_MAX} s")
 
     def _connect(self) -> AdminClient:
         return AdminClient({"bootstrap.servers": self._address} | SILENT)
@@ -130,15 +126,15 @@ def wait_until(
     *,
     seconds_max: float = MEMBER_SECONDS_MAX,
 ) -> None:
-    """Wait for it.
+    """Poll until the condition `until` holds, calling `look` between polls.
 
     Raises:
-        DemoFailedError: it does not come.
+        DemoFailedError: the wait timed out.
     """
     give_up_at = time.monotonic() + seconds_max
     while not until():
         if time.monotonic() > give_up_at:
-            raise DemoFailedError(f"{what}: not within {seconds_max} s")
+            raise DemoFailedError(f"timed out after {seconds_max} s waiting for {what}")
         look()
         time.sleep(LOOK_SECONDS)
 
@@ -148,10 +144,10 @@ def _compare(partitions: Sequence[Sequence[Flight]], notes: Sequence[Path], *, a
     count = 0
     for path in notes:
         content = path.read_bytes()
-        whole = content[: len(content) // NOTE.size * NOTE.size]  # a kill may cut the last one
+        whole = content[: len(content) // NOTE.size * NOTE.size]  # the kill may have truncated the last entry
         for partition, offset, checksum in NOTE.iter_unpack(whole):
             if zlib.crc32(partitions[partition][offset].value) != checksum:
-                raise DemoFailedError(f"the group read another record at offset {offset} of partition {partition}")
+                raise DemoFailedError(f"the group read a wrong record at offset {offset} of partition {partition}")
             read.add((partition, offset))
             count += 1
     missing = sum(map(len, partitions)) - len(read)

@@ -1,6 +1,6 @@
-"""4,043 aircraft as journals of their 334,264 flights: the same answers with and without a replicated store.
+"""Store 334,264 flights as the event journals of 4,043 aircraft, and read them with and without replication.
 
-Run by `make demo-journal`. Ends with one line `DEMO OK {json}`, or with the reason and a non-zero exit.
+Run by `make demo-journal`. It ends with a `DEMO OK {json}` line, or with an error and a non-zero exit code.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from exactlog.journal import NO_STREAM, Appended, Conflict, Journal, Journals, N
 TOPIC: Final = "aircraft"
 PARTITIONS: Final = 6
 AT_ONCE: Final = 32
-"""So many journals are written, or read, side by side."""
+"""How many event journals are written concurrently."""
 SAMPLE: Final = 40
 REPLICATION_SECONDS_MAX: Final = 300
 
@@ -38,7 +38,7 @@ Fleet = dict[str, list[str]]
 
 
 class Flown(msgspec.Struct, tag="flown", frozen=True):
-    """An event: the aircraft has flown."""
+    """The event of one completed flight."""
 
     flight: str
 
@@ -51,24 +51,23 @@ class Aircraft(msgspec.Struct, tag="aircraft", frozen=True):
 
 
 def evolve(aircraft: Aircraft, event: object) -> Aircraft:
-    """The state behind an event."""
+    """Return the state after an event."""
     assert isinstance(event, Flown)
     return Aircraft(aircraft.flights + 1, aircraft.miles + json.loads(event.flight)["distance"])
 
 
 def main() -> int:
-    """Tell the story, and whether it ended well."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     return tell_to_its_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
-    """The demo; returns what it showed, in numbers.
+    """Run the demo and return its results.
 
     Raises:
-        DemoFailedError: something is not as promised.
+        DemoFailedError: a check failed.
     """
-    story.title("exactlog: aircraft as event-sourced journals on the log, with a replicated store.")
+    story.title("exactlog: an event journal for each aircraft, with a replicated store.")
     flights = take_flights(story)
     with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         create_topic(broker, TOPIC, partitions=PARTITIONS)
@@ -76,7 +75,7 @@ def run(story: Story) -> dict[str, Any]:
 
 
 def fleet_of(flights: Iterable[Flight]) -> Fleet:
-    """The flights whose aircraft is known, by its tail number."""
+    """Group the flights by tail number, dropping those without one."""
     fleet: Fleet = defaultdict(list)
     for flight in flights:
         if flight.key is not None:
@@ -85,7 +84,7 @@ def fleet_of(flights: Iterable[Flight]) -> Fleet:
 
 
 class Demo:
-    """The steps, one after the other, on one log and one store."""
+    """The demo's steps, which share one log and one store."""
 
     def __init__(self, story: Story, broker: ServedBroker, store: Path, fleet: Fleet) -> None:
         self._story = story
@@ -98,13 +97,15 @@ class Demo:
         self._last: dict[str, Appended] = {}
 
     async def run(self) -> dict[str, Any]:
-        """All of it; what it showed, in numbers.
+        """Run all steps and return their results.
 
         Raises:
-            DemoFailedError: something is not as promised.
+            DemoFailedError: a check failed.
         """
         events = sum(map(len, self._fleet.values()))
-        self._story.step(f"{len(self._fleet):,} aircraft are journals; each flight is an event of its aircraft")
+        self._story.step(
+            f"Append each flight as an event to the journal of its aircraft ({len(self._fleet):,} aircraft)"
+        )
         async with self._journals() as journals:
             seconds = await self._append_all(journals)
             appends = sum(min(2, len(flown)) for flown in self._fleet.values())
@@ -112,16 +113,16 @@ class Demo:
             await self._compete(journals)
             self._story.step("Replication is off: the store is empty, and every read comes from the log")
             from_log = await self._recover(journals)
-        self._story.step("Replication is on: the log is carried into SQLite")
+        self._story.step("Replication is on: the log is replicated to SQLite")
         async with self._journals(replicate=True) as journals:
             replicated = await self._wait_for_store(journals)
             from_store = await self._recover(journals)
         by_spark = await self._replicate_by_spark()
-        self._story.step("Snapshots, deletes, a purge, an expiry, with replication off again")
+        self._story.step("Snapshot, delete, purge and expire, with replication off again")
         async with self._journals() as journals:
             before = await self._end_lives(journals)
         async with self._journals(replicate=True) as journals:
-            self._story.tell("replication on once more: the same answers")
+            self._story.tell("replication is on again; checking that reads return the same results")
             after = await self._answers_after(journals, before)
             expired = await self._expire(journals)
         return {
@@ -147,7 +148,7 @@ class Demo:
     # --- writing ---------------------------------------------------------------------------------------------
 
     async def _append_all(self, journals: Journals) -> float:
-        """Each aircraft in two appends, which expect what they should find; how long it took, in seconds."""
+        """Write each aircraft with two conditional appends. Return the elapsed seconds."""
         began = time.monotonic()
         progress = self._story.progress("aircraft written", total=len(self._fleet))
 
@@ -166,7 +167,7 @@ class Demo:
         return time.monotonic() - began
 
     async def _compete(self, journals: Journals) -> None:
-        """Two writers that have seen the same last event."""
+        """Race two appends that expect the same last event, and check that exactly one succeeds."""
         tail = self._sample[0]
         seen = len(self._fleet[tail])
         endings = await asyncio.gather(
@@ -175,20 +176,22 @@ class Demo:
         won = [ending for ending in endings if isinstance(ending, Appended)]
         lost = [ending for ending in endings if isinstance(ending, Conflict)]
         if (len(won), len(lost)) != (1, 1):
-            raise DemoFailedError(f"of two writers that expect event {seen} exactly one must win: {endings}")
+            raise DemoFailedError(f"exactly one of two appends that expect event {seen} must succeed: {endings}")
         self._fleet[tail].append('{"distance":0}')
         self._last[tail] = won[0]
-        self._story.tell(f"two writers expect {tail} at event {seen}: one has {won[0].seq_nr}, the other: {lost[0]}")
+        self._story.tell(
+            f"two writers expect {tail} at event {seen}: one writes {won[0].seq_nr}, the other gets: {lost[0]}"
+        )
 
     # --- reading ---------------------------------------------------------------------------------------------
 
     async def _recover(self, journals: Journals) -> float:
-        """Recover the sample, compare it with a plain computation; the mean time of a read, in ms."""
+        """Read the sampled aircraft and compare them with the input. Return the mean read time in ms."""
         began = time.monotonic()
         for tail in self._sample:
             found = await _events(journals[TOPIC, tail])
             if found != self._fleet[tail]:
-                raise DemoFailedError(f"{tail} has {len(found)} flights in place of {len(self._fleet[tail])}")
+                raise DemoFailedError(f"{tail} has {len(found)} flights instead of {len(self._fleet[tail])}")
         mean_ms = 1000 * (time.monotonic() - began) / len(self._sample)
         taken = {
             name.partition('path="')[2].rstrip('"}'): round(count)
@@ -197,12 +200,12 @@ class Demo:
         }
         paths = ", ".join(f"{count} by {path}" for path, count in taken.items())
         self._story.tell(
-            f"{len(self._sample)} aircraft recovered in {mean_ms:.1f} ms each ({paths}); every flight is there, once"
+            f"{len(self._sample)} aircraft recovered in {mean_ms:.1f} ms each ({paths}); each flight appears once"
         )
         return mean_ms
 
     async def _wait_for_store(self, journals: Journals) -> float:
-        """Until the store has every append that was answered; how long that took, in seconds."""
+        """Wait until the store has every acknowledged append. Return the elapsed seconds."""
         began = time.monotonic()
         behind = set(self._last)
         progress = self._story.progress("aircraft replicated", total=len(behind))
@@ -222,11 +225,11 @@ class Demo:
         return time.monotonic() - began
 
     async def _replicate_by_spark(self) -> float | None:
-        """The log into a second store, by Spark; how long that took, in seconds. None where there is no Spark."""
-        self._story.step("The same log by Spark, from its start into another file")
+        """Replicate the log to a second store with Spark. Return the elapsed seconds, or None without Spark."""
+        self._story.step("Replicate the same log to a second store with Spark")
         missing = why_without_spark()
         if missing is not None:
-            self._story.tell(f"not shown here: {missing}")
+            self._story.tell(f"skipped: {missing}")
             return None
         return await asyncio.to_thread(
             replicate_by_spark,
@@ -238,7 +241,7 @@ class Demo:
         )
 
     async def _end_lives(self, journals: Journals) -> dict[str, tuple[int | None, list[str]]]:
-        """A snapshot and a delete, a purge and a new life, an expiry; what is told of each aircraft then."""
+        """Snapshot, delete, purge and set an expiry. Return what a read of each sampled aircraft then gives."""
         kept, purged, expiring = self._sample[:3]
         journal = journals[TOPIC, kept]
         async with journal.for_writing(Aircraft, evolve) as aircraft:
@@ -247,32 +250,32 @@ class Demo:
         await journal.delete(number)
         async with journal.for_writing(Aircraft, evolve) as aircraft:
             if aircraft.state != state or state.flights != len(self._fleet[kept]):
-                raise DemoFailedError(f"{kept} is not what it was before its events were deleted")
+                raise DemoFailedError(f"the state of {kept} changed when its events were deleted")
         self._story.tell(f"{kept}: {state.flights} flights, {state.miles:,} miles; snapshot, events deleted, recovered")
         await journals[TOPIC, purged].purge()
         told = await journals[TOPIC, purged].append([Flown(self._fleet[purged][0])], NO_STREAM)
-        self._story.tell(f"{purged}: purged, and begun anew with event {told.seq_nr}")
+        self._story.tell(f"{purged}: purged, and restarted at event {told.seq_nr}")
         told = await journals[TOPIC, expiring].append([Flown(self._fleet[expiring][0])], expire_after=timedelta(days=1))
         self._last[expiring] = told
-        self._story.tell(f"{expiring}: its last append says that it expires after a day")
+        self._story.tell(f"{expiring}: its last append sets it to expire after a day")
         return {tail: await _answer(journals[TOPIC, tail]) for tail in self._sample}
 
     async def _answers_after(self, journals: Journals, before: dict[str, tuple[int | None, list[str]]]) -> int:
-        for _ in range(2):  # while it replicates, and when it has
+        for _ in range(2):  # during replication, and after it
             for tail, expected in before.items():
                 if await _answer(journals[TOPIC, tail]) != expected:
-                    raise DemoFailedError(f"{tail} is told otherwise once it is replicated")
+                    raise DemoFailedError(f"reading {tail} gives a different result after replication")
             await self._wait_for_store(journals)
         return len(before)
 
     async def _expire(self, journals: Journals) -> int:
-        """Two days later by the calendar that the purge is given."""
+        """Purge expired event journals as of two days from now."""
         later = datetime.now(UTC).date() + timedelta(days=2)
         count = await journals.purge_expired([TOPIC], today=later)
         expiring = self._sample[2]
         if count != 1 or await journals[TOPIC, expiring].pointer() is not None:
-            raise DemoFailedError(f"{expiring} was to be purged, and nothing else: {count}")
-        self._story.tell(f"purge-expired, as of {later}: {expiring} is gone, and nothing else")
+            raise DemoFailedError(f"only {expiring} should have been purged, but {count} were")
+        self._story.tell(f"purge-expired as of {later}: only {expiring} was purged")
         return count
 
 
@@ -285,7 +288,7 @@ async def _answer(journal: Journal) -> tuple[int | None, list[str]]:
 
 
 async def _side_by_side(work: Any, items: Iterable[str]) -> None:  # noqa: ANN401
-    """A few at a time."""
+    """Run `work` on each item, with limited concurrency."""
     left = iter(items)
 
     async def go_on() -> None:

@@ -1,4 +1,4 @@
-"""`exactlog serve` as a process of its own: started, killed without mercy, started again at the same port."""
+"""Runs `exactlog serve` as a child process that can be killed and restarted on the same port."""
 
 import json
 import os
@@ -20,10 +20,10 @@ STOP_SECONDS_MAX = 10
 
 
 class NotReadyError(DemoFailedError):
-    """A broker did not become ready.
+    """The broker did not become ready.
 
     Attributes:
-        was_killed: whether somebody else has ended it by SIGKILL.
+        was_killed: whether it died from a SIGKILL that this class did not send.
     """
 
     def __init__(self, message: str, *, was_killed: bool) -> None:
@@ -32,17 +32,17 @@ class NotReadyError(DemoFailedError):
 
 
 class ServedBroker:
-    """One broker over one data directory; a context manager that leaves no process behind.
+    """A broker process on one data directory. As a context manager, it always ends the process.
 
     Args:
-        port: 0: any free one.
-        command: what runs `exactlog`, where it is not the one of this environment.
-        environment: what to run it with, besides this process's own.
+        port: 0 picks a free port.
+        command: the command that runs `exactlog`. The default is the one in this environment.
+        environment: additional environment variables.
 
     Attributes:
-        port: where it listens, the same after a restart.
-        ready: its ready line: version, pid, flush_mode and more.
-        start_seconds: how long the last start took, from the command to the ready line.
+        port: the listening port, which a restart keeps.
+        ready: the broker's ready line, with `version`, `pid`, `flush_mode` and other keys.
+        start_seconds: the time from the last launch to its ready line.
     """
 
     def __init__(
@@ -67,12 +67,12 @@ class ServedBroker:
 
     @property
     def address(self) -> str:
-        """What a client calls `bootstrap.servers`."""
+        """The value for `bootstrap.servers`."""
         return f"127.0.0.1:{self.port}"
 
     @property
     def has_ended(self) -> bool:
-        """Whether it does not run, whoever ended it."""
+        """True if the process is not running."""
         return self._process is None or self._process.poll() is not None
 
     def __enter__(self) -> Self:
@@ -89,13 +89,13 @@ class ServedBroker:
         self.stop()
 
     def start(self, *, kill_at: str | None = None) -> None:
-        """Start it, at the port it had before if there was one.
+        """Start the broker, on its previous port if it had one.
 
         Args:
-            kill_at: the fault point where it is to die by SIGKILL (`EXACTLOG_KILL_AT`).
+            kill_at: a crash point at which the broker kills itself (`EXACTLOG_KILL_AT`).
 
         Raises:
-            NotReadyError: it did not become ready.
+            NotReadyError: the broker did not become ready.
         """
         began = time.monotonic()
         where = ("--data-dir", str(self._data_directory), "--port", str(self.port))
@@ -107,7 +107,7 @@ class ServedBroker:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env=environment,
-                start_new_session=True,  # an interrupt at the terminal is for us; we stop it in order
+                start_new_session=True,  # keep Ctrl-C from the broker; we stop it ourselves
             )
         assert self._process.stdout is not None
         self.ready = self._wait_ready(self._process.stdout)
@@ -115,30 +115,30 @@ class ServedBroker:
         self.start_seconds = time.monotonic() - began
 
     def kill(self) -> None:
-        """SIGKILL: no goodbye, no flush."""
+        """Kill the broker with SIGKILL."""
         if self._process is not None:
             self._end(signal.SIGKILL)
 
     def stop(self) -> None:
-        """SIGTERM, and SIGKILL when that does not help."""
+        """Stop the broker with SIGTERM, or with SIGKILL after a timeout."""
         if self._process is not None:
             self._end(signal.SIGTERM)
 
     def wait_killed(self) -> None:
-        """Wait for the SIGKILL that somebody else sends.
+        """Wait for the broker to die from a SIGKILL sent by something else, such as a crash point.
 
         Raises:
-            DemoFailedError: it runs on, or ended some other way.
+            DemoFailedError: the broker kept running, or exited in another way.
         """
         code = self._wait_ended()
         if code is None:
             self.kill()
         if code != -signal.SIGKILL:
             story = self._log.read_text(errors="replace").strip()
-            raise DemoFailedError(f"the broker was not killed, its exit code is {code}; it said:\n{story}")
+            raise DemoFailedError(f"the broker was not killed, its exit code is {code}; its log:\n{story}")
 
     def _wait_ready(self, output: IO[bytes]) -> dict[str, Any]:
-        """The ready line. A broker that says nothing is killed after a while, which ends the wait."""
+        """Read the ready line. A timer kills a broker that prints nothing, which ends the blocking read."""
         assert self._process is not None
         impatience = threading.Timer(READY_SECONDS_MAX, self._process.kill)
         impatience.start()
@@ -154,11 +154,11 @@ class ServedBroker:
             self.kill()
             story = self._log.read_text(errors="replace").strip()
             said = f"{line.decode(errors='replace')}{story}"
-            raise NotReadyError(f"the broker did not start; it said:\n{said}", was_killed=was_killed)
+            raise NotReadyError(f"the broker did not start; its output:\n{said}", was_killed=was_killed)
         return dict(ready)
 
     def _wait_ended(self) -> int | None:
-        """Its exit code, once it has ended; None: it runs on."""
+        """Wait for the process and return its exit code, or None on timeout."""
         assert self._process is not None
         try:
             return self._process.wait(STOP_SECONDS_MAX)

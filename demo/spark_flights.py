@@ -1,6 +1,6 @@
-"""Spark on the log alone: the flights are sent to a broker, and then it is the last step of `demo.flights`.
+"""Send the flights to a broker and run only the Spark step of `demo.flights`.
 
-Run by `make demo-spark`. Ends with one line `DEMO OK {json}`, or with the reason and a non-zero exit.
+Run by `make demo-spark`. It ends with a `DEMO OK {json}` line, or with an error and a non-zero exit code.
 """
 
 import argparse
@@ -15,21 +15,20 @@ from demo.story import DemoFailedError, Story, tell_to_its_end
 
 
 def main() -> int:
-    """Tell the story, and whether it ended well."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     return tell_to_its_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
-    """The demo; returns what it showed, in numbers.
+    """Run the demo and return its results.
 
     Raises:
-        DemoFailedError: something is not as promised, or Spark cannot run here.
+        DemoFailedError: a check failed, or Spark cannot run here.
     """
     missing = why_without_spark()
     if missing is not None:
         raise DemoFailedError(missing)
-    story.title("exactlog: real flights as a table of Apache Spark.")
+    story.title("exactlog: real flights as an Apache Spark table.")
     flights = take_flights(story)
     with (
         temporary_folder() as folder,
@@ -39,7 +38,7 @@ def run(story: Story) -> dict[str, Any]:
         sender = Sender(broker, story=story, total=len(flights))
         sender.send(flights)
         sender.finish()
-        story.step("Spark reads the log as a table, writes back exactly once, and exports it")
+        story.step("Stream the log with Spark, write back exactly once, and export to Delta Lake")
         as_of = middle_version(folder / "data")
         spark = run_spark(story, broker, folder / "data", flights, folder=folder, as_of=as_of)
     return {"records": len(flights), **numbers_of_spark(spark)}

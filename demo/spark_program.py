@@ -1,9 +1,8 @@
-"""The flights as a table of Spark: a process of its own that may be killed at any moment.
+"""The demo's Spark driver process. It may be killed at any moment.
 
-Run by `demo.spark_stage`. It reads the topic as a stream, adds up the delays of each carrier, and writes the sums of
-every micro-batch back exactly once. With --hold-at N it stops when the Nth micro-batch is written, and Spark has not
-noted that yet, and waits to be killed. Without, it goes on to the end, reads the table as of an earlier version, and
-exports it to Delta Lake. It tells of all that on its standard output.
+Started by `demo.spark_stage`. It streams the topic and writes each micro-batch's delay sums back exactly once. With
+--hold-at N it blocks after writing the Nth micro-batch, before Spark checkpoints it. Otherwise it finishes the stream,
+reads an earlier version, and exports to Delta Lake. It reports progress as JSON lines.
 """
 
 import argparse
@@ -25,7 +24,6 @@ SINK: Final = "delays-of-carriers"
 
 
 def main() -> int:
-    """Work until told to stop, or to the end."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address")
     parser.add_argument("data", type=Path)
@@ -49,7 +47,7 @@ def main() -> int:
 
 
 def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
-    """From the log into sums, a micro-batch after the other, until all that is there is summed up."""
+    """Sum all available flights, one micro-batch at a time."""
     sink = exactly_once_sink(bootstrap=arguments.address, topic=arguments.target, txn_app_id=SINK)
     batches_before_hold = arguments.hold_at
 
@@ -74,7 +72,7 @@ def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
 
 
 def sums_of(flights: "DataFrame") -> "DataFrame":
-    """By carrier: how many flights, how many of them with a known delay at arrival, and its sum in minutes, as JSON."""
+    """Return each carrier's flight count, count of known arrival delays and total delay, as JSON."""
     from pyspark.sql import functions as sf  # noqa: PLC0415  an extra
 
     flight = sf.from_json(sf.col("value").cast("string"), COLUMNS)
@@ -92,14 +90,14 @@ def sums_of(flights: "DataFrame") -> "DataFrame":
 
 
 def read_table(spark: "SparkSession", arguments: argparse.Namespace, *, as_of: int | None) -> int:
-    """How many records the first partition has, now or as of a version."""
+    """Count the records of partition 0, now or at an earlier version."""
     directory = arguments.data / f"topic={arguments.source}-part=0"
     table = spark.read.format("exactlog").option("path", str(directory)).schema("offset BIGINT")
     return (table if as_of is None else table.option("versionAsOf", as_of)).load().count()
 
 
 def tell(**told: Any) -> None:  # noqa: ANN401
-    """A line for who has started this."""
+    """Send a JSON line to the parent process."""
     print(json.dumps(told), flush=True)
 
 

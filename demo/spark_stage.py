@@ -1,4 +1,4 @@
-"""Spark on the log: sums written back exactly once though the writer is killed, an earlier version, a Delta export."""
+"""The Spark step: exactly-once writes across a killed driver, time travel, and a Delta Lake export."""
 
 import time
 from collections.abc import Sequence
@@ -20,11 +20,11 @@ SUMS_TOPIC: Final = "carrier-delays-of-spark"
 SUMS_PARTITIONS: Final = 3
 HOLD_AT: Final = 2
 SPARK_SECONDS_MAX: Final = 240
-"""Until Spark has started, or got on, on a machine that does other things too."""
+"""The timeout for one Spark run, with room for a busy machine."""
 
 
 class SparkStage(NamedTuple):
-    """What the stage showed."""
+    """The results of the Spark step."""
 
     batches: int
     batches_replayed: int
@@ -34,11 +34,11 @@ class SparkStage(NamedTuple):
 
 
 class RunningSpark(TalkingProgram):
-    """The Spark program, and what it has told.
+    """The Spark driver process and what it has reported.
 
     Attributes:
-        batches: the micro-batches that it has written, by number.
-        told: everything else.
+        batches: the ids of the micro-batches that it has written.
+        told: the latest value of every reported key.
     """
 
     def __init__(self, broker: ServedBroker, data: Path, folder: Path, *, options: Sequence[str]) -> None:
@@ -48,14 +48,14 @@ class RunningSpark(TalkingProgram):
         super().__init__("demo.spark_program", [*places, *options])
 
     def on_told(self, told: dict[str, Any]) -> None:
-        """It has got on."""
+        """Record a progress report."""
         if "batch" in told:
             self.batches.append(told["batch"])
         self.told |= told
 
 
 def why_without_spark() -> str | None:
-    """Why the stage cannot run here; None where it can."""
+    """Return the reason why Spark cannot run here, or None if it can."""
     from exactlog.pipeline.spark.spark_requirements import (  # noqa: PLC0415  looks for extras
         require_java,
         require_lakehouse,
@@ -74,10 +74,10 @@ def why_without_spark() -> str | None:
 def run_spark(
     story: Story, broker: ServedBroker, data: Path, flights: Sequence[Flight], *, folder: Path, as_of: Version
 ) -> SparkStage:
-    """Everything that Spark does here, against plain computations.
+    """Run the Spark step and check its results against direct computations.
 
     Raises:
-        DemoFailedError: something is not as promised.
+        DemoFailedError: a check failed.
     """
     create_topic(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     work = folder / "spark"
@@ -85,13 +85,13 @@ def run_spark(
     killed = _stream_and_kill(story, broker, data, work)
     spark = RunningSpark(broker, data, work, options=["--as-of", str(as_of.number)])
     try:
-        _wait(lambda: spark.has_ended, "Spark comes to its end")
+        _wait(lambda: spark.has_ended, "Spark to finish")
     finally:
         spark.stop()
     if "exported" not in spark.told:
-        raise DemoFailedError("the Spark program ended before it was done")
+        raise DemoFailedError("the Spark driver exited before it finished")
     replayed = len(set(spark.batches) & set(killed))
-    story.tell(f"started again: micro-batch {killed[-1]} was replayed, and found written; then it went on to the end")
+    story.tell(f"restarted: Spark replayed micro-batch {killed[-1]}, the sink skipped it, and the stream finished")
     sums, _ = read_sums(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     expected = delays_by_carrier(flight.value for flight in flights)
     compare_sums(story, sums, expected)
@@ -102,34 +102,34 @@ def run_spark(
 
 
 def _stream_and_kill(story: Story, broker: ServedBroker, data: Path, work: Path) -> list[int]:
-    """The first writer, killed when a micro-batch is written and Spark does not know it yet; the batches it wrote."""
+    """Kill the first driver between writing a micro-batch and checkpointing it. Return the written batch ids."""
     began = time.monotonic()
     spark = RunningSpark(broker, data, work, options=["--hold-at", str(HOLD_AT)])
     try:
-        _wait(lambda: len(spark.batches) >= HOLD_AT or spark.has_ended, "Spark writes its first micro-batches")
+        _wait(lambda: len(spark.batches) >= HOLD_AT or spark.has_ended, "Spark's first micro-batches")
     finally:
         spark.kill()
     if len(spark.batches) < HOLD_AT:
-        raise DemoFailedError("the Spark program ended by itself")
+        raise DemoFailedError("the Spark driver exited unexpectedly")
     story.tell(
-        f"Spark {spark.told['session']} reads the directory as a stream; after {time.monotonic() - began:.0f} s "
-        f"{len(spark.batches)} micro-batches of sums are written"
+        f"Spark {spark.told['session']} streamed the data directory and wrote {len(spark.batches)} micro-batches of "
+        f"sums in {time.monotonic() - began:.0f} s"
     )
-    story.tell("kill -9 of the writer, with the last one committed to the log and unknown to Spark's own checkpoint")
+    story.tell("kill -9 of the driver: the last micro-batch is committed to the log but not to Spark's checkpoint")
     return spark.batches
 
 
 def _check_as_of(story: Story, told: dict[str, Any], as_of: Version) -> None:
     if told["as_of"] != as_of.end_offset:
-        raise DemoFailedError(f"version {as_of.number} has {as_of.end_offset:,} records, and Spark reads {told}")
+        raise DemoFailedError(f"version {as_of.number} has {as_of.end_offset:,} records, but Spark reported {told}")
     story.tell(
-        f'spark.read.format("exactlog").option("versionAsOf", {as_of.number}): {told["as_of"]:,} records of partition '
-        f"0 in place of {told['table']:,} today"
+        f'spark.read.format("exactlog").option("versionAsOf", {as_of.number}): {told["as_of"]:,} of the '
+        f"{told['table']:,} records of partition 0"
     )
 
 
 def _check_export(story: Story, target: Path, told: dict[str, Any], expected: Sums) -> None:
-    """The Delta table, opened without Spark."""
+    """Open the Delta table without Spark and check its sums."""
     from deltalake import DeltaTable  # noqa: PLC0415  an extra
 
     rows = DeltaTable(target).to_pyarrow_table(columns=["value"]).column("value")
@@ -144,8 +144,8 @@ def _check_export(story: Story, target: Path, told: dict[str, Any], expected: Su
                 sums["arrived"] += 1
                 sums["minutes"] += delay
     if found != expected or told["exported"] != len(rows):
-        raise DemoFailedError("the Delta table does not hold what the log does")
-    story.tell(f"exported to Delta Lake: {len(rows):,} rows, opened by deltalake without Spark, and the sums agree")
+        raise DemoFailedError("the Delta table differs from the log")
+    story.tell(f"exported {len(rows):,} rows to Delta Lake; read without Spark, they give the same sums")
 
 
 def _wait(is_so: Any, what: str) -> None:  # noqa: ANN401

@@ -1,4 +1,4 @@
-"""How the demo tells what it does: numbered steps, a line a second while one runs, a bar on a terminal."""
+"""The demos' output: numbered steps, progress bars or lines, a summary and the final result line."""
 
 import json
 import signal
@@ -16,11 +16,11 @@ EXIT_INTERRUPTED = 130
 
 
 class DemoFailedError(Exception):
-    """The demo cannot go on, or did not show what it promises."""
+    """The demo cannot continue, or one of its checks failed."""
 
 
 class Story:
-    """Prints the steps to one stream."""
+    """Prints a demo's steps to a stream."""
 
     def __init__(self, out: TextIO = sys.stdout) -> None:
         self._out = out
@@ -29,40 +29,39 @@ class Story:
 
     @property
     def seconds(self) -> float:
-        """How long it has been told for."""
+        """The time since the demo started."""
         return time.monotonic() - self._began
 
     def title(self, text: str) -> None:
-        """What this is, before the first step."""
         self._print(text)
 
     def step(self, text: str) -> None:
-        """A new step begins."""
+        """Begin the next numbered step."""
         self._step += 1
         self._print(f"\n{self._step}. {text}")
 
     def tell(self, text: str) -> None:
-        """Something worth knowing within a step."""
+        """Print a line within the current step."""
         self._print(f"   {text}")
 
     def end(self, line: str) -> None:
-        """The last line."""
+        """Print the summary and the final line."""
         self._print(f"\n{line}")
 
     def progress(self, doing: str, *, total: int) -> "Progress":
-        """Something that counts up to `total`."""
+        """Start a progress display that counts up to `total`."""
         return Progress(doing, total=total, out=self._out)
 
     def _print(self, text: str) -> None:
-        over_a_bar = "\r\x1b[K" if self._out.isatty() else ""  # which is drawn again below
+        over_a_bar = "\r\x1b[K" if self._out.isatty() else ""  # the bar is redrawn on the next line
         print(over_a_bar + text, file=self._out, flush=True)
 
 
 def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
-    """Tell a story, and how it ended, in one last line; the exit code.
+    """Run a demo, print its result, and return the exit code.
 
     Args:
-        run: tells it, and returns what it showed, in numbers.
+        run: runs the demo and returns the entries of the `DEMO OK` line.
     """
     story = Story()
     is_interrupted = False
@@ -77,7 +76,7 @@ def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
     try:
         summary = run(story)
     except BaseException as ending:
-        # Not by its type: confluent-kafka (2.16) makes a TypeError of an interrupt that meets its constructors.
+        # Check the flag instead of the type: confluent-kafka 2.16 turns an interrupt in a constructor into a TypeError.
         if is_interrupted:
             print("\nDEMO INTERRUPTED", file=sys.stderr)
             return EXIT_INTERRUPTED
@@ -90,7 +89,7 @@ def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
 
 
 class Progress:
-    """How far something has come: a bar that moves on a terminal, elsewhere a line a second while it moves."""
+    """Shows progress as a bar on a terminal, and elsewhere as at most one line per second."""
 
     def __init__(self, doing: str, *, total: int, out: TextIO) -> None:
         self._doing = doing
@@ -102,19 +101,19 @@ class Progress:
         self._shown: int | None = None
 
     def reached(self, count: int) -> None:
-        """Say how far it is, when it is time to."""
+        """Update the display, unless it was updated too recently."""
         if time.monotonic() >= self._next_at:
             self._next_at = time.monotonic() + self._interval
             self._show(count)
 
     def done(self, count: int) -> None:
-        """Say where it ended."""
+        """Show the final count."""
         self._show(count)
         if self._is_terminal:
             print(file=self._out, flush=True)
 
     def _show(self, count: int) -> None:
-        share = 100 * count // self._total / 100 if self._total else 1.0  # rounded down: 100% is all
+        share = 100 * count // self._total / 100 if self._total else 1.0  # rounded down, so that 100% means finished
         text = f"{self._doing} {count:,} of {self._total:,} ({share:.0%})"
         if self._is_terminal:
             filled = round(share * BAR_CELLS)

@@ -1,4 +1,4 @@
-"""A program of the demo that tells on its standard output how it gets on, and that may be killed at any moment."""
+"""A child process of a demo that reports its progress on standard output."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ from demo.exchange import CLIENT_SECONDS_MAX
 
 
 class TalkingProgram:
-    """One of them: it tells JSON objects, a line each."""
+    """Runs a module that prints one JSON object per line."""
 
     def __init__(self, module: str, arguments: Sequence[str]) -> None:
         self._process = subprocess.Popen(
@@ -21,27 +21,27 @@ class TalkingProgram:
         self._listening.start()
 
     def on_told(self, told: dict[str, Any]) -> None:
-        """Is called with each object, on a thread of its own."""
+        """Handle one object. This is called on a reader thread."""
         raise NotImplementedError
 
     @property
     def has_ended(self) -> bool:
-        """Whether it does not run."""
+        """True if the process has exited."""
         return self._process.poll() is not None
 
     def say(self, line: str) -> None:
-        """Tell it something."""
+        """Write a line to the process's standard input."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n")
         self._process.stdin.flush()
 
     def kill(self) -> None:
-        """SIGKILL: it leaves no group, ends no transaction, and commits nothing more."""
+        """Send SIGKILL, so that the process cannot leave its group, end its transaction or commit."""
         self._process.kill()
         self._end()
 
     def stop(self) -> None:
-        """SIGTERM, and SIGKILL when that does not help."""
+        """Send SIGTERM, and SIGKILL after a timeout."""
         self._process.terminate()
         try:
             self._process.wait(CLIENT_SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""A partition directory as the table it is, read with the `exactlog log` commands while the broker runs."""
+"""Reads a partition as a versioned table, using the `exactlog` commands while the broker runs."""
 
 import json
 import subprocess
@@ -19,25 +19,25 @@ class Version(NamedTuple):
 
 
 def versions_of(directory: Path) -> list[Version]:
-    """Every version of a partition, oldest first."""
+    """Return all versions of a partition, oldest first."""
     newest_first = _json_lines("log", "versions", directory, "--all")
     return [Version(row["version"], row["timestamp"], row["end_offset"]) for row in reversed(newest_first)]
 
 
 def read_as_of(directory: Path, version: int) -> list[Flight]:
-    """The records of a partition as they were at a version."""
+    """Return the records of a partition at a version."""
     rows = _json_lines("log", "read", directory, "--as-of", version)
     return [Flight(row["key"].encode() if row["key"] is not None else None, row["value"].encode()) for row in rows]
 
 
 def append_expecting(address: str, topic: str, version: int, value: str) -> subprocess.CompletedProcess[str]:
-    """An append that holds only while a version is the newest one."""
+    """Append a value only if `version` is the partition's latest version."""
     command = [str(EXACTLOG), "-b", address, "produce", topic, "--expect-version", str(version)]
     return subprocess.run(command, input=f"{value}\n", capture_output=True, text=True, check=False)
 
 
 def audit(data: Path) -> dict[str, Any]:
-    """What `exactlog log verify` finds in a data directory, beside the broker."""
+    """Return the report of `exactlog log verify` for a data directory."""
     command = [str(EXACTLOG), "log", "verify", str(data), "--json"]
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode != 0:

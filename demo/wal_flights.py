@@ -1,6 +1,6 @@
-"""336,776 real flights in a write-ahead log of four regions, a table for each carrier; its writer is killed half-way.
+"""Write 336,776 real flights to a write-ahead log with one table per carrier, and kill the writer halfway.
 
-Run by `make demo-wal`. Ends with one line `DEMO OK {json}`, or with the reason and a non-zero exit.
+Run by `make demo-wal`. It ends with a `DEMO OK {json}` line, or with an error and a non-zero exit code.
 """
 
 import argparse
@@ -23,14 +23,14 @@ WRITER_SECONDS_MAX: Final = 120
 
 
 class Replay(NamedTuple):
-    """What was read back."""
+    """The result of replaying the regions."""
 
     entries: int
     seconds: float
 
 
 class RunningWriter(TalkingProgram):
-    """The writer, and how many entries of each table it was told are there."""
+    """The writer process and the number of acknowledged entries in each table."""
 
     def __init__(self, broker: ServedBroker) -> None:
         self.acknowledged: dict[int, int] = {}
@@ -39,26 +39,25 @@ class RunningWriter(TalkingProgram):
 
     @property
     def count(self) -> int:
-        """How many entries are acknowledged."""
+        """The total number of acknowledged entries."""
         return sum(self.acknowledged.copy().values())
 
     def on_told(self, told: dict[str, Any]) -> None:
-        """It has got on."""
+        """Record a progress report."""
         self.is_done = "done" in told
         self.acknowledged |= {int(table): count for table, count in told.get("acknowledged", {}).items()}
 
 
 def main() -> int:
-    """Tell the story, and whether it ended well."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     return tell_to_its_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
-    """The demo; returns what it showed, in numbers.
+    """Run the demo and return its results.
 
     Raises:
-        DemoFailedError: something is not as promised.
+        DemoFailedError: a check failed.
     """
     story.title("exactlog: real flights in a write-ahead log that many tables share.")
     flights = take_flights(story)
@@ -67,13 +66,13 @@ def run(story: Story) -> dict[str, Any]:
 
 
 def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dict[str, Any]:
-    """The steps, on a broker that is empty; returns what they showed, in numbers.
+    """Run the steps on an empty broker and return their results.
 
     Raises:
-        DemoFailedError: something is not as promised.
+        DemoFailedError: a check failed.
     """
     tables = tables_of(flights)
-    story.step(f"A writer takes {len(REGIONS)} regions and puts each flight into the table of its carrier")
+    story.step(f"A writer opens {len(REGIONS)} regions and writes each flight to its carrier's table")
     story.tell(f"{len(tables)} carriers are {len(tables)} tables: {', '.join(carriers_of(flights))}")
     acknowledged = write_until_killed(story, broker, total=len(flights))
     replay = asyncio.run(replay_and_compare(story, broker, tables, acknowledged))
@@ -91,31 +90,31 @@ def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dic
 
 
 def write_until_killed(story: Story, broker: ServedBroker, *, total: int) -> dict[int, int]:
-    """The first writer, killed half-way; how many entries of each table it was told are there."""
+    """Kill the first writer halfway. Return the number of acknowledged entries in each table."""
     writer = RunningWriter(broker)
     try:
         wait_until(
             lambda: writer.count >= total // 2 or writer.has_ended,
-            "the writer is half-way",
+            "the writer to get halfway",
             seconds_max=WRITER_SECONDS_MAX,
         )
     finally:
         writer.kill()
-    story.tell(f"kill -9 of the writer after {writer.count:,} acknowledged entries, with more on their way")
+    story.tell(f"kill -9 of the writer after {writer.count:,} acknowledged entries, with more in flight")
     if not 0 < writer.count < total:
-        raise DemoFailedError("the writer was to be killed while it writes")
+        raise DemoFailedError("the writer was not in the middle of its work when it was killed")
     return writer.acknowledged
 
 
 async def replay_and_compare(
     story: Story, broker: ServedBroker, tables: Tables, acknowledged: dict[int, int]
 ) -> Replay:
-    """Another owner takes the regions, and replays them: nothing acknowledged is missing, nothing is there twice.
+    """Replay the regions as a new owner, and check that no acknowledged entry is missing or duplicated.
 
     Raises:
-        DemoFailedError: it is not so.
+        DemoFailedError: the check failed.
     """
-    story.step("Another owner opens the regions and replays them, all four side by side")
+    story.step("A new owner opens the four regions and replays them concurrently")
     began = time.monotonic()
     found: Tables = {table: [] for table in tables}
 
@@ -131,49 +130,49 @@ async def replay_and_compare(
         seconds = time.monotonic() - began
         for table, entries in found.items():
             if entries != tables[table][: len(entries)] or len(entries) < acknowledged.get(table, 0):
-                raise DemoFailedError(f"table {table} does not hold what was written to it")
+                raise DemoFailedError(f"table {table} differs from what was written to it")
         await _fence(story, broker, regions[0])
     count = sum(map(len, found.values()))
     surplus = count - sum(acknowledged.values())
     story.tell(f"{count:,} entries in {seconds:.2f} s: every acknowledged one, in order, sequences without a gap")
-    story.tell(f"{surplus:,} of them had been committed and their writer never learnt it; no batch is there in part")
+    story.tell(f"{surplus:,} of them were committed but not yet acknowledged; no batch is partial")
     return Replay(count, seconds)
 
 
 async def _fence(story: Story, broker: ServedBroker, old: Region[bytes]) -> None:
-    """Who takes a region fences its owner of before."""
+    """Check that opening a region fences its previous owner."""
     async with Wal.open(f"kafka://{broker.address}", namespace=NAMESPACE) as other:
         await other.open_region(old.region)
         try:
             await old.write(next(table for table in range(1, 100) if region_of(table) == old.region), [b"too late"])
         except RegionFenced as error:
-            story.tell(f"a third one takes region {old.region}; the second one's next write: {error}")
+            story.tell(f"a third owner opens region {old.region}; the second owner's next write fails: {error}")
             return
     raise DemoFailedError("two owners of a region could write")
 
 
 def write_the_rest(story: Story, broker: ServedBroker, *, total: int) -> None:
-    """A writer that goes on where the tables stand."""
-    story.step("The writer is started again, and goes on where each table stands")
+    """Start a second writer, which resumes at each table's last sequence number."""
+    story.step("The writer restarts and resumes each table")
     writer = RunningWriter(broker)
     try:
-        wait_until(lambda: writer.has_ended, "the writer has written all", seconds_max=WRITER_SECONDS_MAX)
+        wait_until(lambda: writer.has_ended, "the writer to finish", seconds_max=WRITER_SECONDS_MAX)
     finally:
         writer.stop()
     if not writer.is_done:
-        raise DemoFailedError("the writer ended before all was written")
+        raise DemoFailedError("the writer exited before it finished")
     story.tell(f"all {total:,} flights are in the log")
 
 
 async def flush_and_clean(
     story: Story, broker: ServedBroker, tables: Tables, carriers: Sequence[str]
 ) -> dict[str, int]:
-    """Tables are flushed elsewhere and marked; what no table needs any more is deleted.
+    """Mark tables as flushed, and check that cleaning deletes only entries that no table needs.
 
     Raises:
-        DemoFailedError: something that was to stay is gone, or the other way round.
+        DemoFailedError: cleaning deleted too much or too little.
     """
-    story.step("Tables are flushed, all but the smallest of each region, and the log is cleaned")
+    story.step("Mark all tables but the smallest of each region as flushed, and clean the log")
     async with Wal.open(f"kafka://{broker.address}", namespace=NAMESPACE, clean_interval_s=None) as wal:
         regions = {number: await wal.open_region(number) for number in REGIONS}
         kept = {
@@ -190,28 +189,30 @@ async def flush_and_clean(
             story.tell(_tell(result, await region.stats(), carriers))
             left = [entry.payload async for entry in region.scan()]
             if left != tables[kept[number]]:
-                raise DemoFailedError(f"region {number} was to keep the table of {carriers[kept[number] - 1]}, whole")
-        story.step("Those are flushed too")
+                raise DemoFailedError(
+                    f"region {number} should have kept the whole table of {carriers[kept[number] - 1]}"
+                )
+        story.step("Mark the remaining tables as flushed, and clean again")
         for number, region in regions.items():
             await region.mark_deleted(kept[number], await region.sequence_num(kept[number]), durable=True)
             result = await region.clean()
             deleted[1] += result.log_start
             story.tell(_tell(result, await region.stats(), carriers))
             if [entry async for entry in region.scan()] or result.pin is not None:
-                raise DemoFailedError(f"region {number} was to be empty")
+                raise DemoFailedError(f"region {number} should be empty")
             counts = {table: await region.sequence_num(table) for table in tables if region_of(table) == number}
             if counts != {table: len(tables[table]) for table in counts}:
-                raise DemoFailedError(f"region {number} has lost count of its tables")
-        story.tell("and each table still knows how far it has come: the next entry gets the next sequence")
+                raise DemoFailedError(f"region {number} lost the sequence numbers of its tables")
+        story.tell("each table keeps its sequence number, so numbering continues with the next entry")
     return {"offsets_freed_at_first": deleted[0], "offsets_freed": deleted[1]}
 
 
 def _tell(result: CleanResult, stats: Any, carriers: Sequence[str]) -> str:  # noqa: ANN401
-    freed = f"region {result.region}: the log begins at offset {result.log_start:,} of {stats.end:,} now"
+    freed = f"region {result.region}: the log now starts at offset {result.log_start:,} of {stats.end:,}"
     if result.pin is None:
-        return f"{freed}; no table needs anything of it"
+        return f"{freed}; no table needs any entry"
     pin = result.pin
-    return f"{freed}: entry {pin.sequence} of table {pin.table} ({carriers[pin.table - 1]}) lies there, not yet flushed"
+    return f"{freed}, held by unflushed entry {pin.sequence} of table {pin.table} ({carriers[pin.table - 1]})"
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""The writer of `demo.wal_flights`: every flight into the table of its carrier, in regions, until it is killed.
+"""The writer process of `demo.wal_flights`: writes each flight to its carrier's table.
 
     python -m demo.wal_writer HOST:PORT
 
-It goes on where the tables stand, and tells after each round how many entries of each table are acknowledged.
+It resumes at each table's last sequence number, and reports the acknowledged sequence numbers after each batch.
 """
 
 import asyncio
@@ -24,18 +24,17 @@ Tables = dict[int, list[bytes]]
 
 
 def carriers_of(flights: Sequence[Flight]) -> list[str]:
-    """The carriers in order of their codes; the table of a carrier is its place in it, from 1 on."""
+    """Return the sorted carrier codes. A carrier's table id is its position in the list, counted from 1."""
     return sorted({carrier_of(flight) for flight in flights})
 
 
 def carrier_of(flight: Flight) -> str:
-    """Its code."""
     carrier: str = json.loads(flight.value)["carrier"]
     return carrier
 
 
 def tables_of(flights: Sequence[Flight]) -> Tables:
-    """All entries of each table, in the order in which they are written."""
+    """Return the entries of each table in write order."""
     table_of = {carrier: table for table, carrier in enumerate(carriers_of(flights), 1)}
     tables: Tables = {table: [] for table in table_of.values()}
     for flight in flights:
@@ -44,12 +43,11 @@ def tables_of(flights: Sequence[Flight]) -> Tables:
 
 
 def region_of(table: int) -> int:
-    """In which region a table is."""
     return REGIONS[table % len(REGIONS)]
 
 
 async def write_all(address: str, flights: Sequence[Flight]) -> None:
-    """Write what is not there yet."""
+    """Write the flights that are not in the log yet."""
     tables = tables_of(flights)
     async with Wal.open(f"kafka://{address}", namespace=NAMESPACE) as wal:
         regions = {number: await wal.open_region(number, create=True) for number in REGIONS}
@@ -61,7 +59,7 @@ async def write_all(address: str, flights: Sequence[Flight]) -> None:
 
 
 async def _write_region(region: Region[bytes], number: int, rest: dict[int, Iterator[bytes]]) -> None:
-    """Write the rest of the tables of one region, side by side: one batch of all of them at a time."""
+    """Write the remaining entries of one region, in batches that span all of its tables."""
     own = {table: entries for table, entries in rest.items() if region_of(table) == number}
     while True:
         batch = {table: some for table, entries in own.items() if (some := list(islice(entries, ROUND_FLIGHTS)))}
@@ -72,7 +70,6 @@ async def _write_region(region: Region[bytes], number: int, rest: dict[int, Iter
 
 
 def main() -> int:
-    """Run until all is written."""
     (address,) = sys.argv[1:]
     asyncio.run(write_all(address, read_flights(fetch_archive(CACHE))))
     print(json.dumps({"done": True}), flush=True)

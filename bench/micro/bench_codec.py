@@ -1,7 +1,7 @@
-"""What one message costs to decode and to encode, in microseconds: `python -m bench.micro.bench_codec`.
+"""Measure the microseconds to decode and encode one message: `python -m bench.micro.bench_codec`.
 
-The messages are those of a transaction and of the metadata a client asks for first. The best of several runs is shown:
-on a shared machine the others measure the neighbours.
+The messages are those of a transaction and of a client's first Metadata request. The best of several runs is shown,
+because slower runs reflect other load on the machine.
 """
 
 import argparse
@@ -162,7 +162,7 @@ MESSAGES: tuple[tuple[Message, int], ...] = (
 
 
 class Cost(NamedTuple):
-    """What one message costs."""
+    """The timings of one message."""
 
     message: str
     size_bytes: int
@@ -172,7 +172,7 @@ class Cost(NamedTuple):
 
 
 def measure(repeats: int) -> Iterator[Cost]:
-    """The costs of all messages, the best of so many repeats each."""
+    """Yield the best of `repeats` timings for each message."""
     for message, version in MESSAGES:
         encoded = encode_bytes(message, version)
         view = memoryview(encoded)
@@ -194,7 +194,7 @@ def _best_us(call: Callable[[], object], repeats: int) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Microseconds to decode and encode one message.")
     parser.add_argument("--repeats", type=int, default=20)
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print JSON lines")
     arguments = parser.parse_args()
     if not arguments.json:
         print(f"{'message':<32} {'bytes':>6} {'decode':>8} {'of view':>8} {'encode':>8}")

@@ -41,6 +41,6 @@ def test_a_broker_that_tells_nobody_fails_the_demo(
 
     with (
         exactlog_own_broker.faults.delay("OffsetFetch", HOUR_MS),
-        pytest.raises(DemoFailedError, match="nobody tells the offsets of group readers within 3 s"),
+        pytest.raises(DemoFailedError, match="group readers within 3 s"),
     ):
         committed.count()

@@ -16,5 +16,5 @@ def test_every_aircraft_is_told_alike_with_and_without_its_store(tmp_path: Path)
     assert (shown["journals"], shown["events"], shown["expired"]) == (4_043, 334_264, 1)
     assert shown["answers_compared"] > 0
     assert shown["replicated_by_spark_events_per_second"] or not in_ci()
-    assert "expected its last event to be 575, but its last event is 576" in told
+    assert "at event 575: one writes 576" in told
     assert list(tmp_path.iterdir()) == []

@@ -15,5 +15,5 @@ def test_every_flight_is_recovered_and_what_is_flushed_is_cleaned(tmp_path: Path
     assert (shown["entries"], shown["tables"], shown["regions"]) == (336_776, 16, 4)
     assert 0 < shown["acknowledged_at_kill"] <= shown["recovered_entries"] < shown["entries"]
     assert 0 < shown["offsets_freed_at_first"] < shown["offsets_freed"]
-    assert "has another owner now" in told
+    assert "next write fails" in told
     assert list(tmp_path.iterdir()) == []

@@ -44,7 +44,7 @@ def test_without_the_library_journals_are_measured_alone(monkeypatch, capsys):
 
     measure({}, no_numbers(), SMALLEST)
 
-    assert "pip install 'exactlog[eventsourcing]'" in capsys.readouterr().err
+    assert "'.[eventsourcing]'" in capsys.readouterr().err
 
 
 def test_the_table_has_the_ratio_to_the_peer_beside_each_number():

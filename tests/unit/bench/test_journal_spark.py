@@ -154,7 +154,7 @@ def test_what_a_command_prints_is_told_with_its_time():
 
     assert at_s > job.began_s
     assert printed
-    with pytest.raises(MeasurementError, match="does not say 'hello'"):
+    with pytest.raises(MeasurementError, match="'hello'"):
         job.wait_until_said("hello")
 
 

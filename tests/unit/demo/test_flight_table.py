@@ -54,7 +54,7 @@ def test_what_is_missing_is_null_and_so_is_the_key(tmp_path: Path) -> None:
 def test_an_archive_that_is_not_the_one_we_know_is_refused(tmp_path: Path) -> None:
     archive = make_archive(tmp_path)
 
-    with pytest.raises(DemoFailedError, match="not the archive we know"):
+    with pytest.raises(DemoFailedError, match="SHA-256"):
         fetch_archive(tmp_path)
 
     assert archive.exists(), "only the user throws files away"
