@@ -31,7 +31,9 @@ from tests.peers.go_programs import build_go_program
 WARM_UP: Final = 400
 """Transactions to run before counting, because the first ones open partitions and fill caches."""
 SIGNAL_SECONDS: Final = 0.5
-_PASSED_OVER: Final = frozenset(dis.opmap[name] for name in ("CACHE", "NOP", "RESUME", "PRECALL") if name in dis.opmap)
+_IGNORED_OPCODES: Final = frozenset(
+    dis.opmap[name] for name in ("CACHE", "NOP", "RESUME", "PRECALL") if name in dis.opmap
+)
 """These opcodes only prepare others and cost almost nothing."""
 
 
@@ -59,7 +61,7 @@ class BytecodeCounts:
         return self._trace_frame
 
     def _trace_frame(self, frame: FrameType, event: str, _argument: Any) -> Any:
-        if event == "opcode" and frame.f_code.co_code[frame.f_lasti] not in _PASSED_OVER:
+        if event == "opcode" and frame.f_code.co_code[frame.f_lasti] not in _IGNORED_OPCODES:
             self.by_code[frame.f_code] += 1
         return self._trace_frame
 

@@ -94,7 +94,7 @@ def measure(logs: Mapping[str, Log], numbers: Numbers, sizes: Sizes) -> None:
     """Measure each broker in turn, and then the `eventsourcing` library if it is installed."""
     for name, start in logs.items():
         with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder, start(Path(folder)) as url:
-            asyncio.run(measure_journals(url, Path(folder), partial(note_number, numbers, name), sizes))
+            asyncio.run(measure_journals(url, Path(folder), partial(record_number, numbers, name), sizes))
     if find_spec("eventsourcing") is None:
         hint = "run pip install '.[eventsourcing]' in a clone of exactlog"
         print(f"bench: skipping the eventsourcing library, which is not installed: {hint}", file=sys.stderr)
@@ -103,14 +103,14 @@ def measure(logs: Mapping[str, Log], numbers: Numbers, sizes: Sizes) -> None:
 
     with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder:
         env = {"PERSISTENCE_MODULE": "eventsourcing.sqlite", "SQLITE_DBNAME": f"{folder}/events.sqlite"}
-        measure_recorder(env, partial(note_number, numbers, ON_SQLITE), sizes)
+        measure_recorder(env, partial(record_number, numbers, ON_SQLITE), sizes)
     with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder, exactlog(Path(folder)) as url:
         store = f"sqlite:///{folder}/journals.sqlite"
         env = {"PERSISTENCE_MODULE": "exactlog.journal.eventsourcing", "EXACTLOG_URL": url, "EXACTLOG_STORE_URL": store}
-        measure_recorder(env, partial(note_number, numbers, ON_EXACTLOG), sizes)
+        measure_recorder(env, partial(record_number, numbers, ON_EXACTLOG), sizes)
 
 
-def note_number(numbers: Numbers, name: str, what: str, number: float) -> None:
+def record_number(numbers: Numbers, name: str, what: str, number: float) -> None:
     """Record and print one measurement."""
     numbers[what][name].append(number)
     print(f"  {what:<72} {name:<28} {number:>10,.1f}", file=sys.stderr)

@@ -32,7 +32,7 @@ EVENTS_IN_APPEND: Final = 10
 POLL_RECORDS_MAX: Final = 500
 """The default `max.poll.records` of Kafka's consumer."""
 PACE_S: Final = 0.02
-LOOK_S: Final = 0.002
+POLL_S: Final = 0.002
 WAIT_S_MAX: Final = 120.0
 QUIET: Final = "quiet"
 """An empty topic."""
@@ -129,9 +129,9 @@ class Entities:
         """Append `count` events, and return when they are durable and accepted."""
         journal = self._journals[self._topic, f"entity-{entity}"]
         last = self._last.get(entity)
-        told = await journal.append([EVENT] * count, NO_STREAM if last is None else last)
-        self._last[entity] = told.seq_nr
-        return told
+        appended = await journal.append([EVENT] * count, NO_STREAM if last is None else last)
+        self._last[entity] = appended.seq_nr
+        return appended
 
     async def fill(self, *, events: int, of: int) -> None:
         """Append `events` events in total, spread over `of` concurrent entities."""
@@ -149,7 +149,7 @@ async def measure_appends(url: str, note: Note, sizes: Sizes) -> None:
     async with Journals.open(url) as journals:
         entities = Entities(journals, "appends")
         appends = [partial(entities.append, entity, 1) for entity in range(ENTITIES)]
-        await append_at_once(appends, seconds=sizes.seconds, times=[])  # warm up, which a JVM needs
+        await append_concurrently(appends, seconds=sizes.seconds, times=[])  # warm up, which a JVM needs
         for batch in BATCH_EVENTS:
             times: list[float] = []
             end = time.monotonic() + sizes.seconds
@@ -162,23 +162,23 @@ async def measure_appends(url: str, note: Note, sizes: Sizes) -> None:
             note_times(note, append_row(batch), times)
         times = []
         began = time.monotonic()
-        await append_at_once(appends, seconds=sizes.seconds, times=times)
+        await append_concurrently(appends, seconds=sizes.seconds, times=times)
         note(f"{AT_ONCE}, appends/s", len(times) / (time.monotonic() - began))
         note_percentiles(note, AT_ONCE, times)
 
 
-async def append_at_once(
+async def append_concurrently(
     appends: Sequence[Callable[[], Awaitable[Appended]]], *, seconds: float, times: list[float]
 ) -> None:
     """Repeat all appends concurrently, and add each duration in seconds to `times`."""
     end = time.monotonic() + seconds
 
-    async def go_on(append: Callable[[], Awaitable[Appended]]) -> None:
+    async def repeat(append: Callable[[], Awaitable[Appended]]) -> None:
         while (began := time.monotonic()) < end:
             _ = await append()
             times.append(time.monotonic() - began)
 
-    _ = await asyncio.gather(*map(go_on, appends))
+    _ = await asyncio.gather(*map(repeat, appends))
 
 
 # --- recovery ---------------------------------------------------------------------------------------------------------
@@ -242,8 +242,8 @@ class Reads:
         found = await count_events(journals["one", "entity-0"])
         seconds = time.monotonic() - began
         if found != self._sizes.events or taken.value != before + 1:
-            story = journals.metrics.snapshot()
-            raise MeasurementError(f"{recovery.name}: read {found} events, expected {self._sizes.events}: {story}")
+            metrics = journals.metrics.snapshot()
+            raise MeasurementError(f"{recovery.name}: read {found} events, expected {self._sizes.events}: {metrics}")
         return seconds
 
 
@@ -282,7 +282,7 @@ async def time_lag(entities: Entities, client: Client, store: JournalStore, size
     waiting: dict[int, float] = {}
     lags: list[float] = []
 
-    async def look() -> None:
+    async def poll_store() -> None:
         give_up_at = time.monotonic() + WAIT_S_MAX
         while len(lags) < sizes.lag_appends:
             pointer = await store.pointer(TopicPartition("lag", 0))
@@ -291,14 +291,14 @@ async def time_lag(entities: Entities, client: Client, store: JournalStore, size
                 raise MeasurementError(f"{len(lags)} of {sizes.lag_appends} appends were replicated")
             seen = [offset for offset in waiting if pointer is not None and offset <= pointer.offset]
             lags.extend(now - waiting.pop(offset) for offset in seen)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(look())
+        tasks.create_task(poll_store())
         for number in range(sizes.lag_appends):
             began = time.monotonic()
-            told = await entities.append(number % ENTITIES, 1)
-            waiting[told.offset] = began
+            appended = await entities.append(number % ENTITIES, 1)
+            waiting[appended.offset] = began
             await asyncio.sleep(max(0.0, began + PACE_S - time.monotonic()))
     return lags
 
@@ -317,7 +317,7 @@ async def until_replicated(client: Client, store: JournalStore, topic: str) -> N
     """
     count = await client.partition_count(topic)
     ends = await client.list_offsets({TopicPartition(topic, partition): LATEST for partition in range(count)})
-    last = {place.partition: listed.offset - 1 for place, listed in ends.items() if listed.offset}
+    last = {topic_partition.partition: listed.offset - 1 for topic_partition, listed in ends.items() if listed.offset}
     give_up_at = time.monotonic() + WAIT_S_MAX
     while True:
         pointers = await store.pointers(topic)
@@ -325,7 +325,7 @@ async def until_replicated(client: Client, store: JournalStore, topic: str) -> N
             return
         if time.monotonic() > give_up_at:
             raise MeasurementError(f"{topic} is replicated to {pointers} instead of {last} after {WAIT_S_MAX:.0f} s")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
 
 
 # --- consumers --------------------------------------------------------------------------------------------------------
@@ -333,28 +333,28 @@ async def until_replicated(client: Client, store: JournalStore, topic: str) -> N
 
 async def measure_consumer(url: str, client: Client, note: Note, sizes: Sizes) -> None:
     """Measure the three parts of a log read: creating a consumer, seeking and polling."""
-    place = TopicPartition("one", 0)
-    end = int((await client.list_offsets({place: LATEST}))[place].offset or 0)
+    topic_partition = TopicPartition("one", 0)
+    end = int((await client.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0)
     count = min(POLL_RECORDS_MAX, end // 2)
     chance = random.Random(1)
     inits, seeks, polls = [], [], []
     for _ in range(sizes.consumers):
         began = time.monotonic()
         async with connect(url) as new:
-            _ = await new.list_offsets({place: LATEST})
+            _ = await new.list_offsets({topic_partition: LATEST})
             inits.append(time.monotonic() - began)
-        seeks.append(await time_records(client, place, chance.randrange(end), count=1))
-        polls.append(await time_records(client, place, chance.randrange(end - count), count=count))
+        seeks.append(await time_records(client, topic_partition, chance.randrange(end), count=1))
+        polls.append(await time_records(client, topic_partition, chance.randrange(end - count), count=count))
     note("consumer init: connected, the end offset known, P50, ms", 1000 * statistics.median(inits))
     note("consumer seek: to an offset, its record there, P50, ms", 1000 * statistics.median(seeks))
     note(f"consumer poll: up to {POLL_RECORDS_MAX} records there, P50, ms", 1000 * statistics.median(polls))
 
 
-async def time_records(client: Client, place: TopicPartition, offset: int, *, count: int) -> float:
+async def time_records(client: Client, topic_partition: TopicPartition, offset: int, *, count: int) -> float:
     """Return the seconds taken to read `count` records from an offset."""
     began = time.monotonic()
-    ends = {place: Offset(offset + count)}
-    async with closing(client.consume({place: Offset(offset)}, ends=ends)) as records:
+    ends = {topic_partition: Offset(offset + count)}
+    async with closing(client.consume({topic_partition: Offset(offset)}, ends=ends)) as records:
         async for _ in records:
             pass
     return time.monotonic() - began

@@ -17,7 +17,7 @@ from demo.served_broker import EXACTLOG
 SAMPLE_S: Final = 0.2
 WAIT_S_MAX: Final = 1_800.0
 STOP_S_MAX: Final = 120.0
-LINES_TOLD: Final = 15
+ERROR_LINES_SHOWN: Final = 15
 JVM: Final = "java"
 
 
@@ -52,9 +52,9 @@ class Job:
         self.began_s = 0.0
         self.peak = Resident(0.0, 0.0)
         self._arguments = arguments
-        self._said: list[Line] = []
-        self._printed: list[Line] = []
-        self._has_said = threading.Condition()
+        self._stderr: list[Line] = []
+        self._stdout: list[Line] = []
+        self._new_line = threading.Condition()
         self._is_over = threading.Event()
 
     def __enter__(self) -> Self:
@@ -70,8 +70,8 @@ class Job:
         assert self._running.stdout is not None
         assert self._running.stderr is not None
         watchers = (
-            (self._note, (self._running.stderr, self._said)),
-            (self._note, (self._running.stdout, self._printed)),
+            (self._note, (self._running.stderr, self._stderr)),
+            (self._note, (self._running.stdout, self._stdout)),
         )
         self._threads = [threading.Thread(target=what, args=of, daemon=True) for what, of in watchers]
         self._threads.append(threading.Thread(target=self._sample, daemon=True))
@@ -89,22 +89,22 @@ class Job:
         for thread in self._threads:
             thread.join()
 
-    def wait_until_said(self, words: str) -> float:
+    def wait_for_message(self, words: str) -> float:
         """Wait for `words` on standard error, and return the time when they first appeared.
 
         Raises:
             MeasurementError: the command exited first, or the wait timed out.
         """
         give_up_at = time.monotonic() + WAIT_S_MAX
-        with self._has_said:
+        with self._new_line:
             while time.monotonic() < give_up_at:
-                told = next((line.at_s for line in self._said if words in line.text), None)
-                if told is not None:
-                    return told
+                printed_at = next((line.at_s for line in self._stderr if words in line.text), None)
+                if printed_at is not None:
+                    return printed_at
                 if self.has_ended:
                     break
-                self._has_said.wait(SAMPLE_S)
-        raise MeasurementError(f"{self._named} did not print {words!r}\n{self._story()}")
+                self._new_line.wait(SAMPLE_S)
+        raise MeasurementError(f"{self._named} did not print {words!r}\n{self._stderr_tail()}")
 
     @property
     def has_ended(self) -> bool:
@@ -120,12 +120,12 @@ class Job:
         try:
             code = self._running.wait(WAIT_S_MAX)
         except subprocess.TimeoutExpired:
-            raise MeasurementError(f"{self._named} did not finish in time\n{self._story()}") from None
+            raise MeasurementError(f"{self._named} did not finish in time\n{self._stderr_tail()}") from None
         for thread in self._threads[:2]:
             thread.join()
-        if code != 0 or not self._printed:
-            raise MeasurementError(f"{self._named} ended with {code}\n{self._story()}")
-        return self._printed[-1].at_s, "".join(line.text for line in self._printed)
+        if code != 0 or not self._stdout:
+            raise MeasurementError(f"{self._named} ended with {code}\n{self._stderr_tail()}")
+        return self._stdout[-1].at_s, "".join(line.text for line in self._stdout)
 
     def stop(self) -> None:
         """Send SIGTERM and wait for the command to exit, with any exit code."""
@@ -133,25 +133,25 @@ class Job:
         try:
             self._running.wait(STOP_S_MAX)
         except subprocess.TimeoutExpired:
-            raise MeasurementError(f"{self._named} did not stop in time\n{self._story()}") from None
+            raise MeasurementError(f"{self._named} did not stop in time\n{self._stderr_tail()}") from None
 
     def require_running(self) -> None:
         """Raise MeasurementError if the command has exited."""
         if self.has_ended:
-            raise MeasurementError(f"{self._named} has ended\n{self._story()}")
+            raise MeasurementError(f"{self._named} has ended\n{self._stderr_tail()}")
 
     @property
     def _named(self) -> str:
         return f"exactlog {' '.join(self._arguments)}"
 
-    def _story(self) -> str:
-        return "".join(line.text for line in self._said[-LINES_TOLD:])
+    def _stderr_tail(self) -> str:
+        return "".join(line.text for line in self._stderr[-ERROR_LINES_SHOWN:])
 
     def _note(self, stream: IO[str], lines: list[Line]) -> None:
         for text in stream:
-            with self._has_said:
+            with self._new_line:
                 lines.append(Line(time.monotonic(), text))
-                self._has_said.notify_all()
+                self._new_line.notify_all()
         stream.close()
 
     def _sample(self) -> None:

@@ -81,7 +81,7 @@ def records_of(load: Load) -> Iterator[NewRecord]:
     """Yield the records, cycling through the event journals."""
     chance = random.Random(load.topic)
     keys = [JournalKey(load.topic, f"journal-{number:06}") for number in range(load.journals)]
-    places = [partition_of_key(key.id.encode(), partition_count=load.partitions) for key in keys]
+    partition_of_journal = [partition_of_key(key.id.encode(), partition_count=load.partitions) for key in keys]
     expiring = RecordMetadata(expire_after=SOON)
     for number in range(load.before, load.before + load.appends):
         turn, journal = divmod(number, load.journals)
@@ -93,7 +93,7 @@ def records_of(load: Load) -> Iterator[NewRecord]:
         )
         record = encode_action(keys[journal], append, timestamp_ms=0)  # the client sets the timestamp
         headers = tuple((name, value or b"") for name, value in record.headers)
-        yield NewRecord(places[journal], record.key or b"", record.value or b"", headers)
+        yield NewRecord(partition_of_journal[journal], record.key or b"", record.value or b"", headers)
 
 
 class Writing:

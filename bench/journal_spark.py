@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.journal import Numbers, note_number
+from bench.journal import Numbers, record_number
 from bench.journal_spark_cases import QUICK, Engine, Measuring, Sizes
 from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
@@ -106,7 +106,7 @@ def measure(kind: str, engines: Sequence[Engine], numbers: Numbers, sizes: Sizes
         KINDS[kind](Path(name)) as stores,
         ServedBroker(Path(name) / "data", log=Path(name) / "broker.log") as broker,
     ):
-        notes = {engine: partial(note_number, numbers, column(engine, kind)) for engine in Engine}
+        notes = {engine: partial(record_number, numbers, column(engine, kind)) for engine in Engine}
         asyncio.run(Measuring(broker.address, Path(name), stores, notes, sizes).run(engines))
 
 

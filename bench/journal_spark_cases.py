@@ -34,7 +34,7 @@ from tests.peers import PROJECT
 
 PARTITIONS: Final = 4
 BACKLOG: Final = "backlog"
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 """The interval between polls of the pointers. A measured lag is too high by at most this much."""
 WARM_UP_SHARE: Final = 10
 SPARK_IS_UP: Final = " runs on "
@@ -67,14 +67,14 @@ class Sizes:
 QUICK: Final = Sizes(events=2_000, journals=40, rate=100, seconds=5, warm_seconds=3)
 
 
-class Look(NamedTuple):
+class Sample(NamedTuple):
     """A sample of a topic's replication pointers, as offsets by partition."""
 
     at_s: float
     pointers: Mapping[int, int]
 
 
-def lags_of(appended: Sequence[Appended], looks: Sequence[Look]) -> list[float]:
+def lags_of(appended: Sequence[Appended], samples: Sequence[Sample]) -> list[float]:
     """Return the seconds from each append to the first sample that includes it.
 
     Raises:
@@ -82,9 +82,9 @@ def lags_of(appended: Sequence[Appended], looks: Sequence[Look]) -> list[float]:
     """
     times: defaultdict[int, list[float]] = defaultdict(list)
     reached: defaultdict[int, list[int]] = defaultdict(list)
-    for look in looks:
-        for partition, offset in look.pointers.items():
-            times[partition].append(look.at_s)
+    for sample in samples:
+        for partition, offset in sample.pointers.items():
+            times[partition].append(sample.at_s)
             reached[partition].append(offset)
     lags = []
     for append in appended:
@@ -156,7 +156,7 @@ class Measuring:
         async with journal_store(self._stores(_store_of(engine))) as store:
             with Job(*self._replicate(engine, BACKLOG, store=_store_of(engine))) as job:
                 done_s = await self._until_replicated(store, BACKLOG, job)
-                up_s = job.wait_until_said("replicating into" if engine is Engine.EMBEDDED else SPARK_IS_UP)
+                up_s = job.wait_for_message("replicating into" if engine is Engine.EMBEDDED else SPARK_IS_UP)
                 if engine is Engine.EMBEDDED:
                     job.stop()
                 else:
@@ -180,20 +180,20 @@ class Measuring:
         times = self._folder / f"{topic}.json"
         before, rate = sizes.rate * sizes.warm_seconds, float(sizes.rate)
         await self._create(topic)
-        looks: list[Look] = []
+        samples: list[Sample] = []
         async with journal_store(self._stores(_store_of(engine))) as store:
             with Job(*self._replicate(engine, topic, store=_store_of(engine), follow=True)) as job:
                 await asyncio.to_thread(self._write, self._load(topic, appends=before, rate=rate))
                 _ = await self._until_replicated(store, topic, job)
-                looking = asyncio.create_task(self._look(store, topic, looks, job))
+                sampling = asyncio.create_task(self._sample(store, topic, samples, job))
                 load = self._load(topic, appends=sizes.rate * sizes.seconds, before=before, rate=rate, times=str(times))
                 await asyncio.to_thread(self._write, load)
                 _ = await self._until_replicated(store, topic, job)
-                looking.cancel()
-                _ = await asyncio.gather(looking, return_exceptions=True)
-                looks.append(await _look(store, topic))
+                sampling.cancel()
+                _ = await asyncio.gather(sampling, return_exceptions=True)
+                samples.append(await _sample(store, topic))
                 job.stop()
-        lags = lags_of(read_times(times), looks)
+        lags = lags_of(read_times(times), samples)
         self._notes[engine](f"{what}, P50, ms", 1000 * statistics.median(lags))
         self._notes[engine](f"{what}, P95, ms", 1000 * last_quantile(lags, n=20))
         if engine is Engine.SPARK:
@@ -201,14 +201,14 @@ class Measuring:
             self._notes[engine](f"{what}, a micro-batch, P50, ms", 1000 * statistics.median(seconds))
         self._notes[engine](f"{what}, resident at most, MB", job.peak.all_mb)
 
-    async def _look(self, store: JournalStore, topic: str, looks: list[Look], job: Job) -> None:
+    async def _sample(self, store: JournalStore, topic: str, samples: list[Sample], job: Job) -> None:
         """Record a sample whenever the pointers move, until cancelled."""
         while True:
-            look = await _look(store, topic)
-            if not looks or look.pointers != looks[-1].pointers:
-                looks.append(look)
+            sample = await _sample(store, topic)
+            if not samples or sample.pointers != samples[-1].pointers:
+                samples.append(sample)
             job.require_running()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     # --- verifying and purging ----------------------------------------------------------------------------------------
 
@@ -254,7 +254,7 @@ class Measuring:
         """Run a job to completion, record its rates and return its report."""
         with Job("-b", self._address, "-o", "json", *command) as job:
             at_s, printed = job.wait()
-            up_s = job.wait_until_said(SPARK_IS_UP) if engine is Engine.SPARK else None
+            up_s = job.wait_for_message(SPARK_IS_UP) if engine is Engine.SPARK else None
         report = msgspec.json.decode(printed)
         self._note_rates(engine, what, unit, count=count(report), began_s=job.began_s, up_s=up_s, at_s=at_s)
         return report
@@ -321,25 +321,25 @@ class Measuring:
             MeasurementError: the job exited first, or the wait timed out.
         """
         async with connect(f"kafka://{self._address}") as client:
-            places = {TopicPartition(topic, partition): LATEST for partition in range(PARTITIONS)}
-            listed = await client.list_offsets(places)
-        last = {place.partition: int(found.offset or 0) - 1 for place, found in listed.items()}
+            topic_partitions = {TopicPartition(topic, partition): LATEST for partition in range(PARTITIONS)}
+            listed = await client.list_offsets(topic_partitions)
+        last = {topic_partition.partition: int(found.offset or 0) - 1 for topic_partition, found in listed.items()}
         give_up_at = time.monotonic() + WAIT_S_MAX
         while True:
             has_ended = job.has_ended  # read first, so that the sample includes all work of an exited job
-            look = await _look(store, topic)
-            if all(look.pointers.get(partition, -1) >= offset for partition, offset in last.items()):
-                return look.at_s
+            sample = await _sample(store, topic)
+            if all(sample.pointers.get(partition, -1) >= offset for partition, offset in last.items()):
+                return sample.at_s
             if has_ended:
                 job.require_running()
-            if look.at_s > give_up_at:
-                raise MeasurementError(f"{topic} is replicated to {look.pointers} instead of {last}")
-            await asyncio.sleep(LOOK_S)
+            if sample.at_s > give_up_at:
+                raise MeasurementError(f"{topic} is replicated to {sample.pointers} instead of {last}")
+            await asyncio.sleep(POLL_S)
 
 
-async def _look(store: JournalStore, topic: str) -> Look:
+async def _sample(store: JournalStore, topic: str) -> Sample:
     found = await store.pointers(topic)
-    return Look(time.monotonic(), {partition: pointer.offset for partition, pointer in found.items()})
+    return Sample(time.monotonic(), {partition: pointer.offset for partition, pointer in found.items()})
 
 
 def _store_of(engine: Engine) -> str:

@@ -115,11 +115,11 @@ def frame_of(request: Message, version: int) -> bytes:
 
 async def run_load(address: str, frames: list[bytes], seconds: float) -> dict[str, float]:
     """Return the request rate and latencies, using one connection per frame."""
-    place = address_of(address)
+    parsed = address_of(address)
     loop = asyncio.get_running_loop()
     requesters = []
     for frame in frames:
-        _, requester = await loop.create_connection(partial(Requester, frame), place.host, place.port)
+        _, requester = await loop.create_connection(partial(Requester, frame), parsed.host, parsed.port)
         requesters.append(requester)
     await asyncio.sleep(WARM_UP_S)
     for requester in requesters:
@@ -156,8 +156,8 @@ class Setting:
             CreateTopicsRequest(topics=(topic,), timeout_ms=10_000), CreateTopicsResponse, version=5
         )
         for _ in range(COORDINATOR_TRIES):
-            answer = await self.connection.request(self.metadata(), MetadataResponse, version=9)
-            if answer.topics[0].error_code == 0:
+            response = await self.connection.request(self.metadata(), MetadataResponse, version=9)
+            if response.topics[0].error_code == 0:
                 return
             await asyncio.sleep(0.05)
         raise LoadError(f"topic {self.topic} has no leader")
@@ -202,8 +202,8 @@ class Member:
         """Wait until the group has a coordinator."""
         for _ in range(COORDINATOR_TRIES):
             request = FindCoordinatorRequest(key=self.group_id, key_type=0)
-            answer = await self._connection.request(request, FindCoordinatorResponse, version=3)
-            if answer.error_code == 0:
+            response = await self._connection.request(request, FindCoordinatorResponse, version=3)
+            if response.error_code == 0:
                 return
             await asyncio.sleep(0.1)
         raise LoadError(f"group {self.group_id} has no coordinator")
@@ -242,8 +242,8 @@ class Member:
         """Heartbeat and rejoin on every rebalance, until cancelled."""
         while True:
             await asyncio.sleep(HEARTBEAT_S)
-            answer = await self._connection.request(self.heartbeat(), HeartbeatResponse, version=3)
-            if answer.error_code == REBALANCE_ERROR:
+            response = await self._connection.request(self.heartbeat(), HeartbeatResponse, version=3)
+            if response.error_code == REBALANCE_ERROR:
                 await self.join()
 
     def heartbeat(self) -> HeartbeatRequest:

@@ -43,7 +43,7 @@ DESCRIPTORS_MORE_MAX = 2
 P99_GROWTH_MAX = 2.0
 
 
-class Round(NamedTuple):
+class Iteration(NamedTuple):
     """The broker's measurements after one iteration."""
 
     resident_mb: float
@@ -62,20 +62,20 @@ def main() -> int:
     except PeerMissingError as missing:
         print(f"soak: {missing}", file=sys.stderr)
         return 1
-    rounds: list[Round] = []
+    rounds: list[Iteration] = []
     with EXACTLOG_COMMIT.start() as system:
         for number in range(1, count + 1):
-            rounds.append(one_round(loadgen, system))
+            rounds.append(run_iteration(loadgen, system))
             print(f"iteration {number:>3} of {count}: {describe(rounds[-1])}", flush=True)
-    complaints = judge(rounds)
-    for complaint in complaints:
-        print(f"SOAK FAILED: {complaint}", file=sys.stderr)
-    if not complaints:
+    problems = find_growth(rounds)
+    for problem in problems:
+        print(f"SOAK FAILED: {problem}", file=sys.stderr)
+    if not problems:
         print(f"SOAK OK {json.dumps({'minutes': minutes, **rounds[-1]._asdict()})}")
-    return 1 if complaints else 0
+    return 1 if problems else 0
 
 
-def one_round(loadgen: Path, system: System) -> Round:
+def run_iteration(loadgen: Path, system: System) -> Iteration:
     """Write with and without transactions, read the records back, and measure the broker."""
     with ThreadPoolExecutor(1) as beside:
         transactions = beside.submit(run_transactions, loadgen, system)
@@ -84,7 +84,7 @@ def one_round(loadgen: Path, system: System) -> Round:
     run_load(loadgen, system, "consume", *RECORDS)
     run_load(loadgen, system, "consume", *COMMITTED)
     descriptors = len(list(Path(f"/proc/{system.pid}/fd").iterdir()))
-    return Round(resident(system), descriptors, float(written["p99_ms"]), float(ended["commit_p99_ms"]))
+    return Iteration(resident(system), descriptors, float(written["p99_ms"]), float(ended["commit_p99_ms"]))
 
 
 def run_transactions(loadgen: Path, system: System) -> dict[str, Any]:
@@ -111,31 +111,31 @@ def run_load(loadgen: Path, system: System, verb: str, *options: str) -> dict[st
     return outcome
 
 
-def judge(rounds: Sequence[Round]) -> list[str]:
+def find_growth(rounds: Sequence[Iteration]) -> list[str]:
     """Return a message for each measurement that grew too much."""
     third = len(rounds) // 3
     middle, last = (_medians(part) for part in (rounds[third : 2 * third], rounds[-third:]))
-    complaints = []
+    problems = []
     growth_mb = last.resident_mb - middle.resident_mb
     if growth_mb > RESIDENT_GROWTH_MB_ALLOWED and last.resident_mb > middle.resident_mb * RESIDENT_GROWTH_MAX:
-        complaints.append(f"memory grew from {middle.resident_mb:.1f} to {last.resident_mb:.1f} MB")
+        problems.append(f"memory grew from {middle.resident_mb:.1f} to {last.resident_mb:.1f} MB")
     if last.descriptors > middle.descriptors + DESCRIPTORS_MORE_MAX:
-        complaints.append(f"open descriptors grew from {middle.descriptors} to {last.descriptors}")
+        problems.append(f"open descriptors grew from {middle.descriptors} to {last.descriptors}")
     if last.p99_ms > middle.p99_ms * P99_GROWTH_MAX:
-        complaints.append(f"the P99 of a write grew from {middle.p99_ms:.1f} to {last.p99_ms:.1f} ms")
+        problems.append(f"the P99 of a write grew from {middle.p99_ms:.1f} to {last.p99_ms:.1f} ms")
     if last.commit_p99_ms > middle.commit_p99_ms * P99_GROWTH_MAX:
-        complaints.append(f"the P99 of a commit grew from {middle.commit_p99_ms:.1f} to {last.commit_p99_ms:.1f} ms")
-    return complaints
+        problems.append(f"the P99 of a commit grew from {middle.commit_p99_ms:.1f} to {last.commit_p99_ms:.1f} ms")
+    return problems
 
 
-def describe(seen: Round) -> str:
+def describe(seen: Iteration) -> str:
     """Format one iteration's measurements."""
     latencies = f"P99 of a write {seen.p99_ms:.1f} ms, of a commit {seen.commit_p99_ms:.1f} ms"
     return f"{seen.resident_mb:.1f} MB resident, {seen.descriptors} descriptors, {latencies}"
 
 
-def _medians(rounds: Sequence[Round]) -> Round:
-    return Round(*(statistics.median(column) for column in zip(*rounds, strict=True)))
+def _medians(rounds: Sequence[Iteration]) -> Iteration:
+    return Iteration(*(statistics.median(column) for column in zip(*rounds, strict=True)))
 
 
 if __name__ == "__main__":

@@ -51,6 +51,6 @@ def _of_file(path: Path) -> Iterator[MicroBatch]:
     marked = f'"{PROGRESS}"'.encode()
     for line in path.read_bytes().splitlines():
         if marked in line:
-            told = msgspec.json.decode(line, type=_Event).progress
-            rows = sum(source.num_input_rows for source in told.sources)
-            yield MicroBatch(rows, told.duration_ms["triggerExecution"] / 1000)
+            progress = msgspec.json.decode(line, type=_Event).progress
+            rows = sum(source.num_input_rows for source in progress.sources)
+            yield MicroBatch(rows, progress.duration_ms["triggerExecution"] / 1000)

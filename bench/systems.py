@@ -80,7 +80,7 @@ class KafkaServer:
 
     def __init__(self) -> None:
         self._broker = ApacheKafka(heap=KAFKA_HEAP)
-        self._broker.remove_folder = remove_when_all_is_measured
+        self._broker.remove_folder = remove_at_exit
 
     def __enter__(self) -> Self:
         self._broker.__enter__()
@@ -115,7 +115,7 @@ class ExactlogServer:
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             folder = Path(tempfile.mkdtemp(prefix="exactlog-bench-"))
-            remove_when_all_is_measured(folder)
+            remove_at_exit(folder)
             broker = self._broker = stack.enter_context(
                 ServedBroker(
                     folder / "data",
@@ -157,7 +157,7 @@ def run_by(python: Path, kinds: Sequence[SystemKind]) -> list[SystemKind]:
     return [kind if kind is KAFKA else replace(kind, python=python) for kind in kinds]
 
 
-def remove_when_all_is_measured(folder: Path) -> None:
+def remove_at_exit(folder: Path) -> None:
     """Delete the folder at exit, because ext4 creates files slowly just after many were deleted."""
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
 

@@ -150,8 +150,8 @@ def _note(measurements: Measurements, case: TransactionCase, kind: SystemKind, r
     measurements.add(f"{case.name}, txn/s", kind, result["ops_per_s"])
     measurements.add(f"{case.name}, commit P50, ms", kind, result["commit_p50_ms"])
     measurements.add(f"{case.name}, commit P99, ms", kind, result["commit_p99_ms"])
-    told = f"{result['ops_per_s']:>10,.0f} txn/s, commit P99 {result['commit_p99_ms']:,.1f} ms"
-    print(f"  {case.name:<28} {kind.name:<20} {told}", file=sys.stderr)
+    summary = f"{result['ops_per_s']:>10,.0f} txn/s, commit P99 {result['commit_p99_ms']:,.1f} ms"
+    print(f"  {case.name:<28} {kind.name:<20} {summary}", file=sys.stderr)
 
 
 def run_transactions(loadgen: Path, case: TransactionCase, system: System, *, seconds: float) -> dict[str, Any]:

@@ -165,7 +165,7 @@ def main() -> int:
         for name, backend in BACKENDS.items():
             with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder:
                 asyncio.run(
-                    measure(backend(Path(folder)), partial(note_number, numbers, name), seconds=arguments.seconds)
+                    measure(backend(Path(folder)), partial(record_number, numbers, name), seconds=arguments.seconds)
                 )
     table = markdown(numbers)
     print(table)
@@ -174,7 +174,7 @@ def main() -> int:
     return 0
 
 
-def note_number(numbers: Numbers, name: str, what: str, number: float) -> None:
+def record_number(numbers: Numbers, name: str, what: str, number: float) -> None:
     """Record one measurement."""
     numbers[what][name].append(number)
 

@@ -20,7 +20,7 @@ from exactlog.eos import SyncTransaction, transaction_sync
 INSTANCE: Final = "delay-worker"
 """Both the static group member id and the transactional id, so that a new worker replaces the previous one."""
 
-RECORDS_AT_ONCE: Final = 4_000
+RECORDS_PER_POLL: Final = 4_000
 POLL_SECONDS: Final = 0.2
 STEP_MS: Final = 8_000
 RETRIES: Final = 20
@@ -35,16 +35,16 @@ def main() -> int:
     parser.add_argument("group")
     parser.add_argument("--hold-at", type=int, default=NO_HOLD)
     arguments = parser.parse_args()
-    is_wanted = True
+    is_running = True
 
     def stop(*_: object) -> None:
-        nonlocal is_wanted
-        is_wanted = False
+        nonlocal is_running
+        is_running = False
 
     signal.signal(signal.SIGTERM, stop)
     worker = Worker(arguments)
-    while is_wanted:
-        worker.carry_on()
+    while is_running:
+        worker.run_transaction()
     worker.close()
     return 0
 
@@ -70,7 +70,7 @@ class Worker:
         self._producer = Producer(common | {"transactional.id": INSTANCE})
         self._transaction = transaction_sync(self._producer, self._consumer, timeout_ms=STEP_MS, retries=RETRIES)
 
-    def carry_on(self) -> None:
+    def run_transaction(self) -> None:
         """Process the flights that have arrived, up to a limit, in one transaction."""
         count = self._transaction.run(self._sum_up)
         if count:
@@ -81,7 +81,7 @@ class Worker:
         self._consumer.close()
 
     def _sum_up(self, txn: SyncTransaction) -> int:
-        messages = self._consumer.consume(RECORDS_AT_ONCE, POLL_SECONDS)
+        messages = self._consumer.consume(RECORDS_PER_POLL, POLL_SECONDS)
         values = [message.value() or b"" for message in messages if message.error() is None]
         for carrier, sums in delays_by_carrier(values).items():
             txn.send(self._target, json.dumps(sums).encode(), key=carrier.encode())

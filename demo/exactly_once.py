@@ -9,13 +9,13 @@ from typing import Any, Final, NamedTuple, Self
 
 from confluent_kafka import Consumer, TopicPartition
 
+from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
-from demo.exchange import CLIENT_SECONDS_MAX, RECORDS_AT_ONCE, SILENT, TOPIC, create_topic
+from demo.exchange import CLIENT_SECONDS_MAX, RECORDS_PER_POLL, SILENT, TOPIC, create_topic
 from demo.flight_table import Flight
 from demo.group_reading import Committed, wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
-from demo.talking_program import TalkingProgram
 
 GROUP: Final = "delay-statistics"
 SUMS_TOPIC: Final = "carrier-delays"
@@ -41,7 +41,7 @@ class ExactlyOnce(NamedTuple):
     broker_away_seconds: float
 
 
-class RunningWorker(TalkingProgram):
+class RunningWorker(ChildProgram):
     """A worker process and the progress that it has reported.
 
     Attributes:
@@ -59,11 +59,11 @@ class RunningWorker(TalkingProgram):
         """Return True if the worker will commit nothing more."""
         return self.held > 0 or self.has_ended
 
-    def on_told(self, told: dict[str, Any]) -> None:
+    def on_report(self, reported: dict[str, Any]) -> None:
         """Record a committed or held transaction."""
-        self.held = told.get("held", self.held)
-        if "committed" in told:
-            self.committed.append(told["committed"])
+        self.held = reported.get("held", self.held)
+        if "committed" in reported:
+            self.committed.append(reported["committed"])
 
 
 class Supervisor:
@@ -75,7 +75,7 @@ class Supervisor:
     def __init__(self, address: str) -> None:
         self._address = address
         self._workers = [RunningWorker(address)]
-        self._heard_at, self._heard = time.monotonic(), 0
+        self._progress_at, self._progress_count = time.monotonic(), 0
 
     def __enter__(self) -> Self:
         return self
@@ -90,15 +90,15 @@ class Supervisor:
         """The number of transactions that all workers have reported."""
         return sum(len(worker.committed) for worker in self._workers)
 
-    def look(self, story: Story) -> None:
+    def check(self, story: Story) -> None:
         """Replace the worker if it has stalled."""
-        if self.transactions != self._heard:
-            self._heard_at, self._heard = time.monotonic(), self.transactions
-        elif time.monotonic() - self._heard_at > SILENCE_SECONDS_MAX:
-            story.tell(f"the worker committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and a new one takes over")
+        if self.transactions != self._progress_count:
+            self._progress_at, self._progress_count = time.monotonic(), self.transactions
+        elif time.monotonic() - self._progress_at > SILENCE_SECONDS_MAX:
+            story.detail(f"the worker committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and a new one takes over")
             self._workers[-1].kill()
             self._workers.append(RunningWorker(self._address))
-            self._heard_at = time.monotonic()
+            self._progress_at = time.monotonic()
 
 
 def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> ExactlyOnce:
@@ -120,7 +120,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
             raise DemoFailedError("a worker exited unexpectedly")
         transactions += len(worker.committed)
         summed_up += sum(worker.committed)
-        story.tell(
+        story.detail(
             f"kill -9 of the worker after {summed_up:,} flights, with {worker.held:,} more in an open transaction"
         )
     with Supervisor(broker.address) as supervisor:
@@ -128,7 +128,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
     transactions += supervisor.transactions
     sums, aborted = read_sums(broker)
     compare_sums(story, sums, delays_by_carrier(flight.value for flight in flights))
-    story.tell(f"{transactions:,} transactions committed; {aborted:,} aborted records were hidden from consumers")
+    story.detail(f"{transactions:,} transactions committed; {aborted:,} aborted records were hidden from consumers")
     return ExactlyOnce(len(flights), transactions, aborted, len(HOLDS_AT), away_seconds)
 
 
@@ -140,13 +140,13 @@ def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor
     broker.kill()
     broker.start()
     away_seconds = time.monotonic() - killed_at
-    story.tell(f"kill -9 of the broker after {committed.last:,} flights; back after {away_seconds:.2f} s")
+    story.detail(f"kill -9 of the broker after {committed.last:,} flights; back after {away_seconds:.2f} s")
 
-    def look() -> None:
+    def on_poll() -> None:
         progress.reached(committed.last)
-        supervisor.look(story)
+        supervisor.check(story)
 
-    wait_until(lambda: committed.count() == total, "the worker to finish", look)
+    wait_until(lambda: committed.count() == total, "the worker to finish", on_poll)
     progress.done(total)
     return away_seconds
 
@@ -157,16 +157,16 @@ def read_sums(broker: ServedBroker, topic: str = SUMS_TOPIC, *, partitions: int 
     Raises:
         DemoFailedError: the broker does not respond.
     """
-    places = [TopicPartition(topic, index, 0) for index in range(partitions)]
-    seen = _read(broker, places, "read_committed")
-    everything = _read(broker, places, "read_uncommitted")
+    topic_partitions = [TopicPartition(topic, index, 0) for index in range(partitions)]
+    seen = _read(broker, topic_partitions, "read_committed")
+    everything = _read(broker, topic_partitions, "read_uncommitted")
     sums: dict[str, Counter[str]] = {}
     for carrier, value in seen:
         sums.setdefault(carrier.decode(), Counter()).update(json.loads(value))
     return {carrier: dict(counted) for carrier, counted in sums.items()}, len(everything) - len(seen)
 
 
-def _read(broker: ServedBroker, places: list[TopicPartition], isolation: str) -> list[tuple[bytes, bytes]]:
+def _read(broker: ServedBroker, topic_partitions: list[TopicPartition], isolation: str) -> list[tuple[bytes, bytes]]:
     consumer = Consumer(
         {
             "bootstrap.servers": broker.address,
@@ -178,14 +178,14 @@ def _read(broker: ServedBroker, places: list[TopicPartition], isolation: str) ->
         }
         | SILENT
     )
-    consumer.assign(places)
+    consumer.assign(topic_partitions)
     found: list[tuple[bytes, bytes]] = []
     ended: set[int | None] = set()
     try:
-        while len(ended) < len(places):
-            messages = consumer.consume(RECORDS_AT_ONCE, CLIENT_SECONDS_MAX)
+        while len(ended) < len(topic_partitions):
+            messages = consumer.consume(RECORDS_PER_POLL, CLIENT_SECONDS_MAX)
             if not messages:
-                raise DemoFailedError(f"timed out reading topic {places[0].topic}")
+                raise DemoFailedError(f"timed out reading topic {topic_partitions[0].topic}")
             for message in messages:
                 if message.error() is None:
                     found.append((message.key() or b"", message.value() or b""))
@@ -211,4 +211,4 @@ def compare_sums(story: Story, sums: Sums, expected: Sums) -> None:
         f"{expected[carrier]['minutes'] / max(1, expected[carrier]['arrived']):.1f} minutes late"
         for carrier in largest
     )
-    story.tell(f"the sums of all {len(expected)} carriers match a direct computation: {shown}")
+    story.detail(f"the sums of all {len(expected)} carriers match a direct computation: {shown}")

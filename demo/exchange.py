@@ -16,7 +16,7 @@ TOPIC = "flights"
 PARTITIONS = 6
 CLIENT_SECONDS_MAX = 30  # the timeout for a request, and for making no progress
 RECORDS_BETWEEN_POLLS = 500
-RECORDS_AT_ONCE = 10_000
+RECORDS_PER_POLL = 10_000
 
 # Broken connections are expected here, so hide the client's logs. Delivery reports show real failures.
 SILENT: Final[dict[str, Any]] = {"log_level": 0, "error_cb": lambda _error: None}
@@ -66,14 +66,14 @@ class Sender:
         """
         for count, flight in enumerate(flights):
             while not self._try_send(flight):
-                self._listen(0.05)  # the queue is full: wait for acknowledgements
+                self._poll(0.05)  # the queue is full: wait for acknowledgements
             if count % RECORDS_BETWEEN_POLLS == 0:
-                self._listen(0)
+                self._poll(0)
 
     def crash_broker(self) -> Crash:
         """Kill the broker while records are in flight, and restart it. The producer must recover by itself."""
         while self._acknowledged == 0:
-            self._listen(0.05)
+            self._poll(0.05)
         crash_at, acknowledged, in_flight = time.monotonic(), self._acknowledged, len(self._producer)
         self._broker.kill()
         self._broker.start()
@@ -85,12 +85,12 @@ class Sender:
         Raises:
             DemoFailedError: a delivery failed, or the broker does not respond.
         """
-        heard_at, heard = time.monotonic(), -1
+        progress_at, progress_count = time.monotonic(), -1
         while len(self._producer) > 0:
-            self._listen(0.1)
-            if self._acknowledged != heard:
-                heard_at, heard = time.monotonic(), self._acknowledged
-            elif time.monotonic() - heard_at > CLIENT_SECONDS_MAX:
+            self._poll(0.1)
+            if self._acknowledged != progress_count:
+                progress_at, progress_count = time.monotonic(), self._acknowledged
+            elif time.monotonic() - progress_at > CLIENT_SECONDS_MAX:
                 raise DemoFailedError(f"timed out with {len(self._producer):,} records still unacknowledged")
         self._progress.done(self._acknowledged)
 
@@ -101,7 +101,7 @@ class Sender:
             return False
         return True
 
-    def _listen(self, seconds: float) -> None:
+    def _poll(self, seconds: float) -> None:
         self._producer.poll(seconds)
         self._progress.reached(self._acknowledged)
         if self._first_error is not None:
@@ -136,7 +136,7 @@ def _read_to(ends: Sequence[int], *, consumer: Consumer, story: Story) -> list[l
     partitions: list[list[Flight]] = [[] for _ in ends]
     count = 0
     while count < total:
-        messages = consumer.consume(min(RECORDS_AT_ONCE, total - count), timeout=CLIENT_SECONDS_MAX)
+        messages = consumer.consume(min(RECORDS_PER_POLL, total - count), timeout=CLIENT_SECONDS_MAX)
         if not messages:
             raise DemoFailedError(f"timed out after reading {count:,} of {total:,} records")
         for message in messages:

@@ -16,12 +16,12 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, Message, TopicPartition
 
-RECORDS_AT_ONCE: Final = 2_000
+RECORDS_PER_POLL: Final = 2_000
 POLL_SECONDS: Final = 0.1
 SESSION_TIMEOUT_MS: Final = 6_000
 """The smallest value that a broker allows by default. A killed member is detected after this time."""
 
-NOTE: Final = struct.Struct(">iqI")
+ENTRY: Final = struct.Struct(">iqI")
 """The entry logged for each record: partition, offset and CRC-32 of the value."""
 
 
@@ -32,18 +32,18 @@ def main() -> int:
     parser.add_argument("group")
     parser.add_argument("notes", type=Path)
     arguments = parser.parse_args()
-    is_wanted = True
+    is_running = True
 
     def stop(*_: object) -> None:
-        nonlocal is_wanted
-        is_wanted = False
+        nonlocal is_running
+        is_running = False
 
     signal.signal(signal.SIGTERM, stop)
     member = Member(arguments.address, arguments.topic, arguments.group)
-    with arguments.notes.open("wb", buffering=0) as notes:
-        while is_wanted:
+    with arguments.read_log.open("wb", buffering=0) as read_log:
+        while is_running:
             messages = member.read()
-            notes.write(b"".join(map(note_of, messages)))
+            read_log.write(b"".join(map(entry_of, messages)))
             member.commit(messages)
     member.close()
     return 0
@@ -74,7 +74,7 @@ class Member:
         if not self._is_started and select.select([sys.stdin], [], [], 0)[0]:
             self._is_started = True
             self._consumer.resume(self._consumer.assignment())
-        messages = self._consumer.consume(RECORDS_AT_ONCE, timeout=POLL_SECONDS)
+        messages = self._consumer.consume(RECORDS_PER_POLL, timeout=POLL_SECONDS)
         return [message for message in messages if message.error() is None]
 
     def commit(self, messages: list[Message]) -> None:
@@ -97,10 +97,10 @@ class Member:
         print(json.dumps({"assigned": sorted(part.partition for part in parts)}), flush=True)
 
 
-def note_of(message: Message) -> bytes:
+def entry_of(message: Message) -> bytes:
     """Return the entry that identifies a record."""
     facts: Any = (message.partition(), message.offset(), zlib.crc32(message.value() or b""))
-    return NOTE.pack(*facts)
+    return ENTRY.pack(*facts)
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+from demo.child_program import ChildProgram
 from demo.exchange import CLIENT_SECONDS_MAX, PARTITIONS, SILENT, TOPIC
 from demo.flight_table import Flight
-from demo.group_member import NOTE
+from demo.group_member import ENTRY
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
-from demo.talking_program import TalkingProgram
 
 GROUP: Final = "flight-readers"
 KILL_AFTER: Final = 0.3
@@ -23,7 +23,7 @@ KILL_AFTER: Final = 0.3
 
 CLIENTS_MAX: Final = 3
 """How many clients in turn try to fetch the group's offsets."""
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 MEMBER_SECONDS_MAX: Final = 60
 
 
@@ -35,20 +35,20 @@ class GroupReading(NamedTuple):
     away_seconds: float
 
 
-class GroupMember(TalkingProgram):
+class GroupMember(ChildProgram):
     """A member process and its latest assignment."""
 
-    def __init__(self, address: str, notes: Path) -> None:
-        self.notes = notes
+    def __init__(self, address: str, read_log: Path) -> None:
+        self.read_log = read_log
         self.assigned: list[int] = []
-        super().__init__("demo.group_member", [address, TOPIC, GROUP, str(notes)])
+        super().__init__("demo.group_member", [address, TOPIC, GROUP, str(read_log)])
 
     def start_reading(self) -> None:
-        self.say("go")
+        self.send_line("go")
 
-    def on_told(self, told: dict[str, Any]) -> None:
+    def on_report(self, reported: dict[str, Any]) -> None:
         """Record the new assignment."""
-        self.assigned = told["assigned"]
+        self.assigned = reported["assigned"]
 
 
 def read_as_group(
@@ -66,7 +66,7 @@ def read_as_group(
             stack.callback(member.stop)
         wait_until(lambda: all(len(member.assigned) == PARTITIONS // 2 for member in members), "both members to join")
         shares = " and ".join(f"partitions {', '.join(map(str, member.assigned))}" for member in members)
-        story.tell(f"group {GROUP}: {shares}")
+        story.detail(f"group {GROUP}: {shares}")
         for member in members:
             member.start_reading()
         progress = story.progress("committed by the group", total=total)
@@ -74,13 +74,13 @@ def read_as_group(
         wait_until(lambda: committed.count() >= KILL_AFTER * total, "the group to commit")
         members[0].kill()
         killed_at = time.monotonic()
-        story.tell(f"kill -9 of the first member with {committed.count():,} of {total:,} records committed")
+        story.detail(f"kill -9 of the first member with {committed.count():,} of {total:,} records committed")
         wait_until(lambda: len(members[1].assigned) == PARTITIONS, "the other member to take over")
         away_seconds = time.monotonic() - killed_at
-        story.tell(f"the other member has all {PARTITIONS} partitions {away_seconds:.1f} s later")
+        story.detail(f"the other member has all {PARTITIONS} partitions {away_seconds:.1f} s later")
         wait_until(lambda: committed.count() == total, "the group to finish", lambda: progress.reached(committed.last))
         progress.done(total)
-    return _compare(partitions, [member.notes for member in members], away_seconds=away_seconds)
+    return _compare(partitions, [member.read_log for member in members], away_seconds=away_seconds)
 
 
 class Committed:
@@ -122,11 +122,11 @@ class Committed:
 def wait_until(
     until: Callable[[], bool],
     what: str,
-    look: Callable[[], None] = lambda: None,
+    on_poll: Callable[[], None] = lambda: None,
     *,
     seconds_max: float = MEMBER_SECONDS_MAX,
 ) -> None:
-    """Poll until the condition `until` holds, calling `look` between polls.
+    """Poll until the condition `until` holds, calling `on_poll` between polls.
 
     Raises:
         DemoFailedError: the wait timed out.
@@ -135,17 +135,17 @@ def wait_until(
     while not until():
         if time.monotonic() > give_up_at:
             raise DemoFailedError(f"timed out after {seconds_max} s waiting for {what}")
-        look()
-        time.sleep(LOOK_SECONDS)
+        on_poll()
+        time.sleep(POLL_SECONDS)
 
 
-def _compare(partitions: Sequence[Sequence[Flight]], notes: Sequence[Path], *, away_seconds: float) -> GroupReading:
+def _compare(partitions: Sequence[Sequence[Flight]], read_log: Sequence[Path], *, away_seconds: float) -> GroupReading:
     read: set[tuple[int, int]] = set()
     count = 0
-    for path in notes:
+    for path in read_log:
         content = path.read_bytes()
-        whole = content[: len(content) // NOTE.size * NOTE.size]  # the kill may have truncated the last entry
-        for partition, offset, checksum in NOTE.iter_unpack(whole):
+        whole = content[: len(content) // ENTRY.size * ENTRY.size]  # the kill may have truncated the last entry
+        for partition, offset, checksum in ENTRY.iter_unpack(whole):
             if zlib.crc32(partitions[partition][offset].value) != checksum:
                 raise DemoFailedError(f"the group read a wrong record at offset {offset} of partition {partition}")
             read.add((partition, offset))

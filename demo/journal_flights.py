@@ -19,16 +19,16 @@ import msgspec
 
 from demo.exchange import create_topic
 from demo.flight_table import Flight
-from demo.flights import take_flights, temporary_folder
+from demo.flights import load_flights, temporary_folder
 from demo.journal_spark import replicate_by_spark
 from demo.served_broker import ServedBroker
-from demo.spark_stage import why_without_spark
-from demo.story import DemoFailedError, Story, tell_to_its_end
+from demo.spark_stage import spark_unavailable_reason
+from demo.story import DemoFailedError, Story, run_to_end
 from exactlog.journal import NO_STREAM, Appended, Conflict, Journal, Journals, NotYetReplicated
 
 TOPIC: Final = "aircraft"
 PARTITIONS: Final = 6
-AT_ONCE: Final = 32
+CONCURRENCY: Final = 32
 """How many event journals are written concurrently."""
 SAMPLE: Final = 40
 REPLICATION_SECONDS_MAX: Final = 300
@@ -58,7 +58,7 @@ def evolve(aircraft: Aircraft, event: object) -> Aircraft:
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return tell_to_its_end(run)
+    return run_to_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -68,7 +68,7 @@ def run(story: Story) -> dict[str, Any]:
         DemoFailedError: a check failed.
     """
     story.title("exactlog: an event journal for each aircraft, with a replicated store.")
-    flights = take_flights(story)
+    flights = load_flights(story)
     with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         create_topic(broker, TOPIC, partitions=PARTITIONS)
         return asyncio.run(Demo(story, broker, folder / "aircraft.sqlite", fleet_of(flights)).run())
@@ -109,7 +109,7 @@ class Demo:
         async with self._journals() as journals:
             seconds = await self._append_all(journals)
             appends = sum(min(2, len(flown)) for flown in self._fleet.values())
-            self._story.tell(f"{events:,} events in {appends:,} appends, {seconds:.1f} s")
+            self._story.detail(f"{events:,} events in {appends:,} appends, {seconds:.1f} s")
             await self._compete(journals)
             self._story.step("Replication is off: the store is empty, and every read comes from the log")
             from_log = await self._recover(journals)
@@ -120,10 +120,10 @@ class Demo:
         by_spark = await self._replicate_by_spark()
         self._story.step("Snapshot, delete, purge and expire, with replication off again")
         async with self._journals() as journals:
-            before = await self._end_lives(journals)
+            before = await self._delete_and_expire(journals)
         async with self._journals(replicate=True) as journals:
-            self._story.tell("replication is on again; checking that reads return the same results")
-            after = await self._answers_after(journals, before)
+            self._story.detail("replication is on again; checking that reads return the same results")
+            after = await self._compare_after_replication(journals, before)
             expired = await self._expire(journals)
         return {
             "journals": len(self._fleet),
@@ -156,13 +156,13 @@ class Demo:
             events = [Flown(flight) for flight in self._fleet[tail]]
             half = len(events) // 2
             journal = journals[TOPIC, tail]
-            told = await journal.append(events[: half or 1], NO_STREAM)
+            appended = await journal.append(events[: half or 1], NO_STREAM)
             if half:
-                told = await journal.append(events[half:], told.seq_nr)
-            self._last[tail] = told
+                appended = await journal.append(events[half:], appended.seq_nr)
+            self._last[tail] = appended
             progress.reached(len(self._last))
 
-        await _side_by_side(write, self._fleet)
+        await _concurrently(write, self._fleet)
         progress.done(len(self._last))
         return time.monotonic() - began
 
@@ -170,16 +170,16 @@ class Demo:
         """Race two appends that expect the same last event, and check that exactly one succeeds."""
         tail = self._sample[0]
         seen = len(self._fleet[tail])
-        endings = await asyncio.gather(
+        results = await asyncio.gather(
             *(journals[TOPIC, tail].append([Flown('{"distance":0}')], seen) for _ in range(2)), return_exceptions=True
         )
-        won = [ending for ending in endings if isinstance(ending, Appended)]
-        lost = [ending for ending in endings if isinstance(ending, Conflict)]
+        won = [result for result in results if isinstance(result, Appended)]
+        lost = [result for result in results if isinstance(result, Conflict)]
         if (len(won), len(lost)) != (1, 1):
-            raise DemoFailedError(f"exactly one of two appends that expect event {seen} must succeed: {endings}")
+            raise DemoFailedError(f"exactly one of two appends that expect event {seen} must succeed: {results}")
         self._fleet[tail].append('{"distance":0}')
         self._last[tail] = won[0]
-        self._story.tell(
+        self._story.detail(
             f"two writers expect {tail} at event {seen}: one writes {won[0].seq_nr}, the other gets: {lost[0]}"
         )
 
@@ -199,7 +199,7 @@ class Demo:
             if name.startswith("exactlog_journal_reads_total") and count
         }
         paths = ", ".join(f"{count} by {path}" for path, count in taken.items())
-        self._story.tell(
+        self._story.detail(
             f"{len(self._sample)} aircraft recovered in {mean_ms:.1f} ms each ({paths}); each flight appears once"
         )
         return mean_ms
@@ -207,29 +207,29 @@ class Demo:
     async def _wait_for_store(self, journals: Journals) -> float:
         """Wait until the store has every acknowledged append. Return the elapsed seconds."""
         began = time.monotonic()
-        behind = set(self._last)
-        progress = self._story.progress("aircraft replicated", total=len(behind))
-        while behind:
+        pending = set(self._last)
+        progress = self._story.progress("aircraft replicated", total=len(pending))
+        while pending:
             if time.monotonic() - began > REPLICATION_SECONDS_MAX:
-                raise DemoFailedError(f"{len(behind)} aircraft are not replicated")
-            for tail in sorted(behind):
+                raise DemoFailedError(f"{len(pending)} aircraft are not replicated")
+            for tail in sorted(pending):
                 try:
                     async for _ in journals[TOPIC, tail].read_replicated(1, 1, at_least=self._last[tail]):
                         pass
                 except NotYetReplicated:
                     await asyncio.sleep(0.2)
                     break
-                behind.discard(tail)
-                progress.reached(len(self._last) - len(behind))
+                pending.discard(tail)
+                progress.reached(len(self._last) - len(pending))
         progress.done(len(self._last))
         return time.monotonic() - began
 
     async def _replicate_by_spark(self) -> float | None:
         """Replicate the log to a second store with Spark. Return the elapsed seconds, or None without Spark."""
         self._story.step("Replicate the same log to a second store with Spark")
-        missing = why_without_spark()
+        missing = spark_unavailable_reason()
         if missing is not None:
-            self._story.tell(f"skipped: {missing}")
+            self._story.detail(f"skipped: {missing}")
             return None
         return await asyncio.to_thread(
             replicate_by_spark,
@@ -240,7 +240,7 @@ class Demo:
             folder=self._file.parent,
         )
 
-    async def _end_lives(self, journals: Journals) -> dict[str, tuple[int | None, list[str]]]:
+    async def _delete_and_expire(self, journals: Journals) -> dict[str, tuple[int | None, list[str]]]:
         """Snapshot, delete, purge and set an expiry. Return what a read of each sampled aircraft then gives."""
         kept, purged, expiring = self._sample[:3]
         journal = journals[TOPIC, kept]
@@ -251,19 +251,25 @@ class Demo:
         async with journal.for_writing(Aircraft, evolve) as aircraft:
             if aircraft.state != state or state.flights != len(self._fleet[kept]):
                 raise DemoFailedError(f"the state of {kept} changed when its events were deleted")
-        self._story.tell(f"{kept}: {state.flights} flights, {state.miles:,} miles; snapshot, events deleted, recovered")
+        self._story.detail(
+            f"{kept}: {state.flights} flights, {state.miles:,} miles; snapshot, events deleted, recovered"
+        )
         await journals[TOPIC, purged].purge()
-        told = await journals[TOPIC, purged].append([Flown(self._fleet[purged][0])], NO_STREAM)
-        self._story.tell(f"{purged}: purged, and restarted at event {told.seq_nr}")
-        told = await journals[TOPIC, expiring].append([Flown(self._fleet[expiring][0])], expire_after=timedelta(days=1))
-        self._last[expiring] = told
-        self._story.tell(f"{expiring}: its last append sets it to expire after a day")
-        return {tail: await _answer(journals[TOPIC, tail]) for tail in self._sample}
+        appended = await journals[TOPIC, purged].append([Flown(self._fleet[purged][0])], NO_STREAM)
+        self._story.detail(f"{purged}: purged, and restarted at event {appended.seq_nr}")
+        appended = await journals[TOPIC, expiring].append(
+            [Flown(self._fleet[expiring][0])], expire_after=timedelta(days=1)
+        )
+        self._last[expiring] = appended
+        self._story.detail(f"{expiring}: its last append sets it to expire after a day")
+        return {tail: await _read_state(journals[TOPIC, tail]) for tail in self._sample}
 
-    async def _answers_after(self, journals: Journals, before: dict[str, tuple[int | None, list[str]]]) -> int:
+    async def _compare_after_replication(
+        self, journals: Journals, before: dict[str, tuple[int | None, list[str]]]
+    ) -> int:
         for _ in range(2):  # during replication, and after it
             for tail, expected in before.items():
-                if await _answer(journals[TOPIC, tail]) != expected:
+                if await _read_state(journals[TOPIC, tail]) != expected:
                     raise DemoFailedError(f"reading {tail} gives a different result after replication")
             await self._wait_for_store(journals)
         return len(before)
@@ -275,7 +281,7 @@ class Demo:
         expiring = self._sample[2]
         if count != 1 or await journals[TOPIC, expiring].pointer() is not None:
             raise DemoFailedError(f"only {expiring} should have been purged, but {count} were")
-        self._story.tell(f"purge-expired as of {later}: only {expiring} was purged")
+        self._story.detail(f"purge-expired as of {later}: only {expiring} was purged")
         return count
 
 
@@ -283,19 +289,19 @@ async def _events(journal: Journal) -> list[str]:
     return [record.event.flight async for record in journal.read() if isinstance(record.event, Flown)]
 
 
-async def _answer(journal: Journal) -> tuple[int | None, list[str]]:
+async def _read_state(journal: Journal) -> tuple[int | None, list[str]]:
     return await journal.pointer(), await _events(journal)
 
 
-async def _side_by_side(work: Any, items: Iterable[str]) -> None:  # noqa: ANN401
+async def _concurrently(work: Any, items: Iterable[str]) -> None:  # noqa: ANN401
     """Run `work` on each item, with limited concurrency."""
     left = iter(items)
 
-    async def go_on() -> None:
+    async def drain() -> None:
         for item in left:
             await work(item)
 
-    await asyncio.gather(*(go_on() for _ in range(AT_ONCE)))
+    await asyncio.gather(*(drain() for _ in range(CONCURRENCY)))
 
 
 if __name__ == "__main__":

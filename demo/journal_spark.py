@@ -28,16 +28,16 @@ def replicate_by_spark(story: Story, *, address: str, topic: str, embedded: Path
     """
     store = folder / "by-spark.sqlite"
     job = ["replicate-journal", "-b", address, "--topic", topic]
-    places = ["--store", f"sqlite:///{store}", "--checkpoint", str(folder / "checkpoint")]
+    locations = ["--store", f"sqlite:///{store}", "--checkpoint", str(folder / "checkpoint")]
     began = time.monotonic()
-    command = [str(EXACTLOG), "pipeline", *job, *places, "--json"]
+    command = [str(EXACTLOG), "pipeline", *job, *locations, "--json"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=SPARK_SECONDS_MAX, check=False)
     seconds = time.monotonic() - began
     if ended.returncode != 0:
         raise DemoFailedError(f"the Spark replication job failed: {ended.stderr[-2_000:]}")
     report = json.loads(ended.stdout.splitlines()[-1])
     rows = {table: compare_rows(table, columns, embedded, store) for table, columns in ROWS.items()}
-    story.tell(
+    story.detail(
         f"{report['actions']:,} actions in {report['batches']} micro-batches, {seconds:.1f} s including Spark's "
         f"startup; {rows['journal']:,} events of {rows['metajournal']:,} journals are equal in both stores"
     )
@@ -52,7 +52,7 @@ def compare_rows(table: str, columns: str, one: Path, other: Path) -> int:
     """
     with closing(sqlite3.connect(f"file:{one}?mode=ro", uri=True)) as connection:
         connection.execute("ATTACH ? AS other", (f"file:{other}?mode=ro",))
-        mine, theirs = (f"SELECT {columns} FROM {place}.{table}" for place in ("main", "other"))  # noqa: S608  constants
+        mine, theirs = (f"SELECT {columns} FROM {schema}.{table}" for schema in ("main", "other"))  # noqa: S608  constants
         for left, right in ((mine, theirs), (theirs, mine)):
             differing = connection.execute(f"SELECT count(*) FROM ({left} EXCEPT {right})").fetchone()[0]  # noqa: S608
             if differing:

@@ -140,11 +140,11 @@ class ServedBroker:
     def _wait_ready(self, output: IO[bytes]) -> dict[str, Any]:
         """Read the ready line. A timer kills a broker that prints nothing, which ends the blocking read."""
         assert self._process is not None
-        impatience = threading.Timer(READY_SECONDS_MAX, self._process.kill)
-        impatience.start()
+        watchdog = threading.Timer(READY_SECONDS_MAX, self._process.kill)
+        watchdog.start()
         line = output.readline()
-        is_late = impatience.finished.is_set()
-        impatience.cancel()
+        is_late = watchdog.finished.is_set()
+        watchdog.cancel()
         try:
             ready = json.loads(line)
         except ValueError:

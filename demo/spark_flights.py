@@ -8,15 +8,15 @@ import sys
 from typing import Any
 
 from demo.exchange import Sender
-from demo.flights import middle_version, numbers_of_spark, serve, take_flights, temporary_folder
+from demo.flights import load_flights, middle_version, numbers_of_spark, serve, temporary_folder
 from demo.served_broker import ServedBroker
-from demo.spark_stage import run_spark, why_without_spark
-from demo.story import DemoFailedError, Story, tell_to_its_end
+from demo.spark_stage import run_spark, spark_unavailable_reason
+from demo.story import DemoFailedError, Story, run_to_end
 
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return tell_to_its_end(run)
+    return run_to_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -25,11 +25,11 @@ def run(story: Story) -> dict[str, Any]:
     Raises:
         DemoFailedError: a check failed, or Spark cannot run here.
     """
-    missing = why_without_spark()
+    missing = spark_unavailable_reason()
     if missing is not None:
         raise DemoFailedError(missing)
     story.title("exactlog: real flights as an Apache Spark table.")
-    flights = take_flights(story)
+    flights = load_flights(story)
     with (
         temporary_folder() as folder,
         ServedBroker(folder / "data", log=folder / "broker.log") as broker,

@@ -34,14 +34,14 @@ def main() -> int:
     parser.add_argument("--as-of", type=int, default=0)
     arguments = parser.parse_args()
     spark = session(app_name="flights")
-    tell(session=spark.version)
+    report_progress(session=spark.version)
     stream_sums(spark, arguments)
-    tell(table=read_table(spark, arguments, as_of=None))
-    tell(as_of=read_table(spark, arguments, as_of=arguments.as_of))
+    report_progress(table=read_table(spark, arguments, as_of=None))
+    report_progress(as_of=read_table(spark, arguments, as_of=arguments.as_of))
     report = export_delta(
         spark, target=arguments.folder / "delta", path=arguments.data, topics=[arguments.source], schema=COLUMNS
     )
-    tell(exported=report.rows, delta_version=report.target_version)
+    report_progress(exported=report.rows, delta_version=report.target_version)
     spark.stop()
     return 0
 
@@ -55,7 +55,7 @@ def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
         nonlocal batches_before_hold
         sink(sums_of(flights), batch_id)
         batches_before_hold -= 1
-        tell(batch=batch_id)
+        report_progress(batch=batch_id)
         if not batches_before_hold:
             threading.Event().wait()
 
@@ -96,9 +96,9 @@ def read_table(spark: "SparkSession", arguments: argparse.Namespace, *, as_of: i
     return (table if as_of is None else table.option("versionAsOf", as_of)).load().count()
 
 
-def tell(**told: Any) -> None:  # noqa: ANN401
+def report_progress(**fields: Any) -> None:  # noqa: ANN401
     """Send a JSON line to the parent process."""
-    print(json.dumps(told), flush=True)
+    print(json.dumps(fields), flush=True)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
 from demo.exactly_once import Sums, compare_sums, read_sums
 from demo.exchange import TOPIC, create_topic
@@ -12,7 +13,6 @@ from demo.flight_table import Flight
 from demo.group_reading import wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
-from demo.talking_program import TalkingProgram
 from demo.versions import Version
 from exactlog.core.model.errors import ExactlogError
 
@@ -33,28 +33,28 @@ class SparkStage(NamedTuple):
     delta_version: int
 
 
-class RunningSpark(TalkingProgram):
+class RunningSpark(ChildProgram):
     """The Spark driver process and what it has reported.
 
     Attributes:
         batches: the ids of the micro-batches that it has written.
-        told: the latest value of every reported key.
+        reported: the latest value of every reported key.
     """
 
     def __init__(self, broker: ServedBroker, data: Path, folder: Path, *, options: Sequence[str]) -> None:
         self.batches: list[int] = []
-        self.told: dict[str, Any] = {}
-        places = [broker.address, str(data), TOPIC, SUMS_TOPIC, str(folder)]
-        super().__init__("demo.spark_program", [*places, *options])
+        self.reported: dict[str, Any] = {}
+        locations = [broker.address, str(data), TOPIC, SUMS_TOPIC, str(folder)]
+        super().__init__("demo.spark_program", [*locations, *options])
 
-    def on_told(self, told: dict[str, Any]) -> None:
+    def on_report(self, reported: dict[str, Any]) -> None:
         """Record a progress report."""
-        if "batch" in told:
-            self.batches.append(told["batch"])
-        self.told |= told
+        if "batch" in reported:
+            self.batches.append(reported["batch"])
+        self.reported |= reported
 
 
-def why_without_spark() -> str | None:
+def spark_unavailable_reason() -> str | None:
     """Return the reason why Spark cannot run here, or None if it can."""
     from exactlog.pipeline.spark.spark_requirements import (  # noqa: PLC0415  looks for extras
         require_java,
@@ -88,17 +88,19 @@ def run_spark(
         _wait(lambda: spark.has_ended, "Spark to finish")
     finally:
         spark.stop()
-    if "exported" not in spark.told:
+    if "exported" not in spark.reported:
         raise DemoFailedError("the Spark driver exited before it finished")
     replayed = len(set(spark.batches) & set(killed))
-    story.tell(f"restarted: Spark replayed micro-batch {killed[-1]}, the sink skipped it, and the stream finished")
+    story.detail(f"restarted: Spark replayed micro-batch {killed[-1]}, the sink skipped it, and the stream finished")
     sums, _ = read_sums(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     expected = delays_by_carrier(flight.value for flight in flights)
     compare_sums(story, sums, expected)
-    _check_as_of(story, spark.told, as_of)
-    _check_export(story, work / "delta", spark.told, expected)
+    _check_as_of(story, spark.reported, as_of)
+    _check_export(story, work / "delta", spark.reported, expected)
     batches = len({*killed, *spark.batches})
-    return SparkStage(batches, replayed, spark.told["as_of"], spark.told["exported"], spark.told["delta_version"])
+    return SparkStage(
+        batches, replayed, spark.reported["as_of"], spark.reported["exported"], spark.reported["delta_version"]
+    )
 
 
 def _stream_and_kill(story: Story, broker: ServedBroker, data: Path, work: Path) -> list[int]:
@@ -111,24 +113,24 @@ def _stream_and_kill(story: Story, broker: ServedBroker, data: Path, work: Path)
         spark.kill()
     if len(spark.batches) < HOLD_AT:
         raise DemoFailedError("the Spark driver exited unexpectedly")
-    story.tell(
-        f"Spark {spark.told['session']} streamed the data directory and wrote {len(spark.batches)} micro-batches of "
+    story.detail(
+        f"Spark {spark.reported['session']} streamed the data directory and wrote {len(spark.batches)} micro-batches of "
         f"sums in {time.monotonic() - began:.0f} s"
     )
-    story.tell("kill -9 of the driver: the last micro-batch is committed to the log but not to Spark's checkpoint")
+    story.detail("kill -9 of the driver: the last micro-batch is committed to the log but not to Spark's checkpoint")
     return spark.batches
 
 
-def _check_as_of(story: Story, told: dict[str, Any], as_of: Version) -> None:
-    if told["as_of"] != as_of.end_offset:
-        raise DemoFailedError(f"version {as_of.number} has {as_of.end_offset:,} records, but Spark reported {told}")
-    story.tell(
-        f'spark.read.format("exactlog").option("versionAsOf", {as_of.number}): {told["as_of"]:,} of the '
-        f"{told['table']:,} records of partition 0"
+def _check_as_of(story: Story, reported: dict[str, Any], as_of: Version) -> None:
+    if reported["as_of"] != as_of.end_offset:
+        raise DemoFailedError(f"version {as_of.number} has {as_of.end_offset:,} records, but Spark reported {reported}")
+    story.detail(
+        f'spark.read.format("exactlog").option("versionAsOf", {as_of.number}): {reported["as_of"]:,} of the '
+        f"{reported['table']:,} records of partition 0"
     )
 
 
-def _check_export(story: Story, target: Path, told: dict[str, Any], expected: Sums) -> None:
+def _check_export(story: Story, target: Path, reported: dict[str, Any], expected: Sums) -> None:
     """Open the Delta table without Spark and check its sums."""
     from deltalake import DeltaTable  # noqa: PLC0415  an extra
 
@@ -143,10 +145,10 @@ def _check_export(story: Story, target: Path, told: dict[str, Any], expected: Su
             if delay is not None:
                 sums["arrived"] += 1
                 sums["minutes"] += delay
-    if found != expected or told["exported"] != len(rows):
+    if found != expected or reported["exported"] != len(rows):
         raise DemoFailedError("the Delta table differs from the log")
-    story.tell(f"exported {len(rows):,} rows to Delta Lake; read without Spark, they give the same sums")
+    story.detail(f"exported {len(rows):,} rows to Delta Lake; read without Spark, they give the same sums")
 
 
-def _wait(is_so: Any, what: str) -> None:  # noqa: ANN401
-    wait_until(is_so, what, seconds_max=SPARK_SECONDS_MAX)
+def _wait(condition: Any, what: str) -> None:  # noqa: ANN401
+    wait_until(condition, what, seconds_max=SPARK_SECONDS_MAX)

@@ -40,7 +40,7 @@ class Story:
         self._step += 1
         self._print(f"\n{self._step}. {text}")
 
-    def tell(self, text: str) -> None:
+    def detail(self, text: str) -> None:
         """Print a line within the current step."""
         self._print(f"   {text}")
 
@@ -57,7 +57,7 @@ class Story:
         print(over_a_bar + text, file=self._out, flush=True)
 
 
-def tell_to_its_end(run: Callable[[Story], dict[str, Any]]) -> int:
+def run_to_end(run: Callable[[Story], dict[str, Any]]) -> int:
     """Run a demo, print its result, and return the exit code.
 
     Args:

@@ -10,12 +10,12 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from demo.child_program import ChildProgram
 from demo.flight_table import Flight
-from demo.flights import take_flights, temporary_folder
+from demo.flights import load_flights, temporary_folder
 from demo.group_reading import wait_until
 from demo.served_broker import ServedBroker
-from demo.story import DemoFailedError, Story, tell_to_its_end
-from demo.talking_program import TalkingProgram
+from demo.story import DemoFailedError, Story, run_to_end
 from demo.wal_writer import NAMESPACE, REGIONS, Tables, carriers_of, region_of, tables_of
 from exactlog.wal import CleanResult, Region, RegionFenced, Wal
 
@@ -29,7 +29,7 @@ class Replay(NamedTuple):
     seconds: float
 
 
-class RunningWriter(TalkingProgram):
+class RunningWriter(ChildProgram):
     """The writer process and the number of acknowledged entries in each table."""
 
     def __init__(self, broker: ServedBroker) -> None:
@@ -42,15 +42,15 @@ class RunningWriter(TalkingProgram):
         """The total number of acknowledged entries."""
         return sum(self.acknowledged.copy().values())
 
-    def on_told(self, told: dict[str, Any]) -> None:
+    def on_report(self, reported: dict[str, Any]) -> None:
         """Record a progress report."""
-        self.is_done = "done" in told
-        self.acknowledged |= {int(table): count for table, count in told.get("acknowledged", {}).items()}
+        self.is_done = "done" in reported
+        self.acknowledged |= {int(table): count for table, count in reported.get("acknowledged", {}).items()}
 
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return tell_to_its_end(run)
+    return run_to_end(run)
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -60,7 +60,7 @@ def run(story: Story) -> dict[str, Any]:
         DemoFailedError: a check failed.
     """
     story.title("exactlog: real flights in a write-ahead log that many tables share.")
-    flights = take_flights(story)
+    flights = load_flights(story)
     with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         return run_on(story, broker, flights)
 
@@ -73,7 +73,7 @@ def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dic
     """
     tables = tables_of(flights)
     story.step(f"A writer opens {len(REGIONS)} regions and writes each flight to its carrier's table")
-    story.tell(f"{len(tables)} carriers are {len(tables)} tables: {', '.join(carriers_of(flights))}")
+    story.detail(f"{len(tables)} carriers are {len(tables)} tables: {', '.join(carriers_of(flights))}")
     acknowledged = write_until_killed(story, broker, total=len(flights))
     replay = asyncio.run(replay_and_compare(story, broker, tables, acknowledged))
     write_the_rest(story, broker, total=len(flights))
@@ -100,7 +100,7 @@ def write_until_killed(story: Story, broker: ServedBroker, *, total: int) -> dic
         )
     finally:
         writer.kill()
-    story.tell(f"kill -9 of the writer after {writer.count:,} acknowledged entries, with more in flight")
+    story.detail(f"kill -9 of the writer after {writer.count:,} acknowledged entries, with more in flight")
     if not 0 < writer.count < total:
         raise DemoFailedError("the writer was not in the middle of its work when it was killed")
     return writer.acknowledged
@@ -134,8 +134,8 @@ async def replay_and_compare(
         await _fence(story, broker, regions[0])
     count = sum(map(len, found.values()))
     surplus = count - sum(acknowledged.values())
-    story.tell(f"{count:,} entries in {seconds:.2f} s: every acknowledged one, in order, sequences without a gap")
-    story.tell(f"{surplus:,} of them were committed but not yet acknowledged; no batch is partial")
+    story.detail(f"{count:,} entries in {seconds:.2f} s: every acknowledged one, in order, sequences without a gap")
+    story.detail(f"{surplus:,} of them were committed but not yet acknowledged; no batch is partial")
     return Replay(count, seconds)
 
 
@@ -146,7 +146,7 @@ async def _fence(story: Story, broker: ServedBroker, old: Region[bytes]) -> None
         try:
             await old.write(next(table for table in range(1, 100) if region_of(table) == old.region), [b"too late"])
         except RegionFenced as error:
-            story.tell(f"a third owner opens region {old.region}; the second owner's next write fails: {error}")
+            story.detail(f"a third owner opens region {old.region}; the second owner's next write fails: {error}")
             return
     raise DemoFailedError("two owners of a region could write")
 
@@ -161,7 +161,7 @@ def write_the_rest(story: Story, broker: ServedBroker, *, total: int) -> None:
         writer.stop()
     if not writer.is_done:
         raise DemoFailedError("the writer exited before it finished")
-    story.tell(f"all {total:,} flights are in the log")
+    story.detail(f"all {total:,} flights are in the log")
 
 
 async def flush_and_clean(
@@ -186,7 +186,7 @@ async def flush_and_clean(
                     await region.mark_deleted(table, await region.sequence_num(table))
             result = await region.clean()
             deleted[0] += result.log_start
-            story.tell(_tell(result, await region.stats(), carriers))
+            story.detail(_describe_cleaning(result, await region.stats(), carriers))
             left = [entry.payload async for entry in region.scan()]
             if left != tables[kept[number]]:
                 raise DemoFailedError(
@@ -197,17 +197,17 @@ async def flush_and_clean(
             await region.mark_deleted(kept[number], await region.sequence_num(kept[number]), durable=True)
             result = await region.clean()
             deleted[1] += result.log_start
-            story.tell(_tell(result, await region.stats(), carriers))
+            story.detail(_describe_cleaning(result, await region.stats(), carriers))
             if [entry async for entry in region.scan()] or result.pin is not None:
                 raise DemoFailedError(f"region {number} should be empty")
             counts = {table: await region.sequence_num(table) for table in tables if region_of(table) == number}
             if counts != {table: len(tables[table]) for table in counts}:
                 raise DemoFailedError(f"region {number} lost the sequence numbers of its tables")
-        story.tell("each table keeps its sequence number, so numbering continues with the next entry")
+        story.detail("each table keeps its sequence number, so numbering continues with the next entry")
     return {"offsets_freed_at_first": deleted[0], "offsets_freed": deleted[1]}
 
 
-def _tell(result: CleanResult, stats: Any, carriers: Sequence[str]) -> str:  # noqa: ANN401
+def _describe_cleaning(result: CleanResult, stats: Any, carriers: Sequence[str]) -> str:  # noqa: ANN401
     freed = f"region {result.region}: the log now starts at offset {result.log_start:,} of {stats.end:,}"
     if result.pin is None:
         return f"{freed}; no table needs any entry"

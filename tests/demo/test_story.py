@@ -12,7 +12,7 @@ pytestmark = pytest.mark.xdist_group("own_spark")
 TOLD = """
 import signal, sys
 from confluent_kafka import Producer
-from demo.story import DemoFailedError, tell_to_its_end
+from demo.story import DemoFailedError, run_to_end
 
 def in_our_own_code(story):
     signal.raise_signal(signal.{name})
@@ -35,7 +35,7 @@ def in_disguise(error):
 def with_a_bug(story):
     raise TypeError("a bug")
 
-sys.exit(tell_to_its_end({where}))
+sys.exit(run_to_end({where}))
 """
 DISGUISES = [f"in_disguise({error})" for error in ("TypeError", "SystemError", "DemoFailedError")]
 

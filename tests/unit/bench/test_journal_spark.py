@@ -16,7 +16,7 @@ from bench.journal_jobs import Job, Resident, family_of, resident_of_family
 from bench.journal_load import Appended, Load, read_times, records_of
 from bench.journal_load import main as write
 from bench.journal_spark import CASSANDRA, SQLITE, column, markdown
-from bench.journal_spark_cases import Engine, Look, Measuring, Sizes, lags_of
+from bench.journal_spark_cases import Engine, Measuring, Sample, Sizes, lags_of
 from bench.spark_progress import MicroBatch, micro_batches, settings_of_progress
 from bench.workloads import MeasurementError
 from exactlog.core.journal.event_journal_format import decode_action
@@ -73,23 +73,23 @@ def test_what_is_written_comes_to_stand_where_its_times_say(tmp_path):
 
 
 def test_a_lag_ends_with_the_first_look_that_finds_the_append():
-    looks = [Look(1.0, {}), Look(2.0, {0: 4}), Look(3.0, {0: 4, 1: 0}), Look(5.0, {0: 9, 1: 7})]
+    samples = [Sample(1.0, {}), Sample(2.0, {0: 4}), Sample(3.0, {0: 4, 1: 0}), Sample(5.0, {0: 9, 1: 7})]
     appended = [Appended(0, 4, 1.5), Appended(0, 5, 1.5), Appended(1, 0, 2.75)]
 
-    assert lags_of(appended, looks) == [0.5, 3.5, 0.25]
+    assert lags_of(appended, samples) == [0.5, 3.5, 0.25]
 
 
 def test_an_append_that_never_came_is_no_lag():
     with pytest.raises(MeasurementError, match="offset 5 of partition 0"):
-        lags_of([Appended(0, 5, 1.0)], [Look(2.0, {0: 4})])
+        lags_of([Appended(0, 5, 1.0)], [Sample(2.0, {0: 4})])
 
 
 @given(st.lists(st.integers(0, 3), min_size=1, max_size=30))
 def test_a_look_after_each_append_tells_each_lag(gaps):
     appended = [Appended(0, number, float(number * 10)) for number in range(len(gaps))]
-    looks = [Look(each.at_s + gap, {0: each.offset}) for each, gap in zip(appended, gaps, strict=True)]
+    samples = [Sample(each.at_s + gap, {0: each.offset}) for each, gap in zip(appended, gaps, strict=True)]
 
-    assert lags_of(appended, looks) == [float(gap) for gap in gaps]
+    assert lags_of(appended, samples) == [float(gap) for gap in gaps]
 
 
 def test_micro_batches_are_those_that_had_rows(tmp_path):
@@ -155,7 +155,7 @@ def test_what_a_command_prints_is_told_with_its_time():
     assert at_s > job.began_s
     assert printed
     with pytest.raises(MeasurementError, match="'hello'"):
-        job.wait_until_said("hello")
+        job.wait_for_message("hello")
 
 
 def test_a_command_that_fails_is_no_measurement():

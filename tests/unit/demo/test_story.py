@@ -57,7 +57,7 @@ def test_on_a_terminal_a_line_takes_the_place_of_a_bar_that_still_moves(monkeypa
     story = Story(out)
 
     story.progress("read", total=4).reached(1)
-    story.tell("killed")
+    story.detail("killed")
 
     assert out.getvalue().rpartition("\r")[2] == "\x1b[K   killed\n"
 
@@ -67,7 +67,7 @@ def test_steps_are_numbered() -> None:
     story = Story(out)
 
     story.step("first")
-    story.tell("detail")
+    story.detail("detail")
     story.step("second")
 
     assert out.getvalue() == "\n1. first\n   detail\n\n2. second\n"

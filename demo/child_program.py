@@ -10,17 +10,17 @@ from typing import Any
 from demo.exchange import CLIENT_SECONDS_MAX
 
 
-class TalkingProgram:
+class ChildProgram:
     """Runs a module that prints one JSON object per line."""
 
     def __init__(self, module: str, arguments: Sequence[str]) -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-m", module, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        self._listening = threading.Thread(target=self._listen, daemon=True)
-        self._listening.start()
+        self._reader = threading.Thread(target=self._read_reports, daemon=True)
+        self._reader.start()
 
-    def on_told(self, told: dict[str, Any]) -> None:
+    def on_report(self, reported: dict[str, Any]) -> None:
         """Handle one object. This is called on a reader thread."""
         raise NotImplementedError
 
@@ -29,7 +29,7 @@ class TalkingProgram:
         """True if the process has exited."""
         return self._process.poll() is not None
 
-    def say(self, line: str) -> None:
+    def send_line(self, line: str) -> None:
         """Write a line to the process's standard input."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n")
@@ -51,12 +51,12 @@ class TalkingProgram:
 
     def _end(self) -> None:
         self._process.wait()
-        self._listening.join()
+        self._reader.join()
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
 
-    def _listen(self) -> None:
+    def _read_reports(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:
-            self.on_told(json.loads(line))
+            self.on_report(json.loads(line))
