@@ -58,7 +58,7 @@ class Settings:
             click.echo(line, err=True)
 
 
-def global_options(*, is_root: bool) -> list[click.Parameter]:
+def global_options(*, is_root: bool) -> list[click.Option]:
     """Create the global options for one command. Only the root reads the environment, so a flag always wins."""
     return [
         click.Option(

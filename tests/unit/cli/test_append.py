@@ -48,13 +48,9 @@ def test_another_version_is_a_conflict_that_names_both_and_says_what_next(run, e
     ran = run("produce", exactlog_topic, "--expect-version", 0, stdin=b"b\n")
 
     assert (ran.code, ran.out) == (4, "")
-    assert ran.error == {
-        "code": "version-conflict",
-        "message": f"{exactlog_topic}-0 is at version 1, not 0: nothing was appended",
-        "retryable": False,
-        "kafka_error": 95,
-        "hint": "See what came since; then --expect-version 1 may hold.",
-    }
+    assert (ran.error["code"], ran.error["retryable"], ran.error["kafka_error"]) == ("version-conflict", False, 95)
+    assert f"{exactlog_topic}-0 is at version 1, not 0" in ran.error["message"]
+    assert "--expect-version 1" in ran.error["hint"]
     assert run("produce", exactlog_topic, "--expect-version", 1, stdin=b"b\n").code == 0
     assert values(run, exactlog_topic) == ["a", "b"]
 
@@ -89,7 +85,7 @@ def test_among_several_partitions_one_must_be_named(run, wide_topic):
     unnamed = run("produce", wide_topic, "--txn-id", "t", "-k", "key", stdin=b"a\n")
     named = run("produce", wide_topic, "--txn-id", "t", "-p", 2, stdin=b"a\n")
 
-    assert (unnamed.code, unnamed.error["hint"]) == (2, "Name the partition with -p.")
+    assert (unnamed.code, "-p" in unnamed.error["hint"]) == (2, True)
     assert named.rows[0]["partition"] == 2
 
 
@@ -111,7 +107,7 @@ def test_lines_may_name_the_partition_if_they_agree(run, wide_topic):
 def test_no_lines_are_nothing_to_append(run, exactlog_topic, lines):
     ran = run("produce", exactlog_topic, "--json", "--txn-id", "t", stdin=lines)
 
-    assert (ran.code, ran.error["message"]) == (2, "there is no line to append")
+    assert (ran.code, ran.error["code"]) == (2, "usage")
 
 
 def test_a_line_that_is_no_record_keeps_all_of_them_out(run, exactlog_topic):

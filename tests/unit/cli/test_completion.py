@@ -28,7 +28,7 @@ def context(exactlog_broker):
 @pytest.fixture
 def patient(monkeypatch):
     """A shell that waits: it is not the time that is tested."""
-    monkeypatch.setattr(completion_names, "PATIENCE_MS", 60_000)
+    monkeypatch.setattr(completion_names, "COMPLETION_TIMEOUT_MS", 60_000)
 
 
 def completed(line, program=("-m", "exactlog.cli.main")):

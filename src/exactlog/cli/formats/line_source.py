@@ -3,6 +3,7 @@
 import asyncio
 import io
 import os
+import stat
 from collections.abc import AsyncIterator
 from typing import BinaryIO, Final
 
@@ -41,11 +42,13 @@ async def _read(stream: BinaryIO) -> bytes:
 
 
 async def _wait_readable(descriptor: int) -> None:
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        return  # always readable; epoll rejects a regular file, and kqueue never reports its end
     loop = asyncio.get_running_loop()
     is_readable = asyncio.Event()
     try:
         loop.add_reader(descriptor, is_readable.set)
-    except PermissionError:  # epoll rejects regular files, which are always readable
+    except (OSError, NotImplementedError):  # a device that cannot be polled, such as /dev/null: read it directly
         return
     try:
         await is_readable.wait()

@@ -75,3 +75,13 @@ async def test_waiting_for_a_pipe_can_be_given_up():
 async def test_the_null_device_is_empty():
     with os.fdopen(os.open(os.devnull, os.O_RDONLY), "rb") as stream:
         assert await all_lines(stream) == []
+
+
+async def test_regular_file_is_read_where_the_poller_never_reports_it(tmp_path, monkeypatch):
+    """The kqueue poller of macOS accepts a regular file but does not report its end."""
+    path = tmp_path / "lines"
+    path.write_bytes(b"a\nb\n")
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_reader", lambda *_: None)
+
+    with path.open("rb") as stream:
+        assert await asyncio.wait_for(all_lines(stream), 20) == [b"a", b"b"]
