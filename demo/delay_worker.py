@@ -10,8 +10,9 @@ import signal
 import sys
 import threading
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 from confluent_kafka import Consumer, Producer
 
 from demo.exchange import SILENT
@@ -20,11 +21,20 @@ from exactlog.eos import SyncTransaction, transaction_sync
 INSTANCE: Final = "delay-worker"
 """Both the static group member id and the transactional id, so that a new worker replaces the previous one."""
 
-RECORDS_PER_POLL: Final = 4_000
 POLL_SECONDS: Final = 0.2
 STEP_MS: Final = 8_000
 RETRIES: Final = 20
 NO_HOLD: Final = -1
+
+
+class _Delay(msgspec.Struct):
+    """The two fields that the sums need. Decoding only these is much faster than decoding a whole flight."""
+
+    carrier: str
+    arr_delay: int | None
+
+
+_decode_delay: Final = msgspec.json.Decoder(_Delay).decode
 
 
 def main() -> int:
@@ -33,6 +43,7 @@ def main() -> int:
     parser.add_argument("source")
     parser.add_argument("target")
     parser.add_argument("group")
+    parser.add_argument("--batch", type=int, required=True, help="maximum flights per transaction")
     parser.add_argument("--hold-at", type=int, default=NO_HOLD)
     arguments = parser.parse_args()
     is_running = True
@@ -54,6 +65,7 @@ class Worker:
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._target = arguments.target
+        self._batch = arguments.batch
         self._transactions_before_hold = arguments.hold_at
         common = {"bootstrap.servers": arguments.address} | SILENT
         self._consumer = Consumer(
@@ -81,7 +93,7 @@ class Worker:
         self._consumer.close()
 
     def _sum_up(self, txn: SyncTransaction) -> int:
-        messages = self._consumer.consume(RECORDS_PER_POLL, POLL_SECONDS)
+        messages = self._consumer.consume(self._batch, POLL_SECONDS)
         values = [message.value() or b"" for message in messages if message.error() is None]
         for carrier, sums in delays_by_carrier(values).items():
             txn.send(self._target, json.dumps(sums).encode(), key=carrier.encode())
@@ -98,12 +110,12 @@ def delays_by_carrier(values: Iterable[bytes]) -> dict[str, dict[str, int]]:
     """Return, per carrier, the number of flights, the number with a known arrival delay, and the total delay."""
     found: dict[str, dict[str, int]] = {}
     for value in values:
-        flight: dict[str, Any] = json.loads(value)
-        sums = found.setdefault(flight["carrier"], {"flights": 0, "arrived": 0, "minutes": 0})
+        flight = _decode_delay(value)
+        sums = found.setdefault(flight.carrier, {"flights": 0, "arrived": 0, "minutes": 0})
         sums["flights"] += 1
-        if flight["arr_delay"] is not None:
+        if flight.arr_delay is not None:
             sums["arrived"] += 1
-            sums["minutes"] += flight["arr_delay"]
+            sums["minutes"] += flight.arr_delay
     return found
 
 

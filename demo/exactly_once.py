@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
-from demo.exchange import CLIENT_SECONDS_MAX, RECORDS_PER_POLL, SILENT, TOPIC, create_topic
+from demo.exchange import CLIENT_SECONDS_MAX, SILENT, TOPIC, create_topic
 from demo.flight_table import Flight
 from demo.group_reading import Committed, wait_until
 from demo.served_broker import ServedBroker
@@ -27,6 +27,9 @@ BROKER_KILLED_AFTER: Final = 0.6
 """The fraction of the flights that is processed before the broker is killed."""
 
 SILENCE_SECONDS_MAX: Final = 5
+TRANSACTIONS_MIN: Final = 40
+"""A small input is split into at least this many transactions, so that every kill interrupts work."""
+FLIGHTS_PER_TRANSACTION_MAX: Final = 4_000
 SHOWN_CARRIERS: Final = 3
 Sums = dict[str, dict[str, int]]
 
@@ -49,11 +52,11 @@ class RunningWorker(ChildProgram):
         held: the number of flights in the transaction that it holds open, or 0.
     """
 
-    def __init__(self, address: str, *, hold_at: int | None = None) -> None:
+    def __init__(self, address: str, *, batch: int, hold_at: int | None = None) -> None:
         self.committed: list[int] = []
         self.held = 0
         hold = [] if hold_at is None else ["--hold-at", str(hold_at)]
-        super().__init__("demo.delay_worker", [address, TOPIC, SUMS_TOPIC, GROUP, *hold])
+        super().__init__("demo.delay_worker", [address, TOPIC, SUMS_TOPIC, GROUP, "--batch", str(batch), *hold])
 
     def holds_or_has_ended(self) -> bool:
         """Return True if the worker will commit nothing more."""
@@ -72,9 +75,11 @@ class Supervisor:
     librdkafka can hang in `send_offsets_to_transaction` after its coordinator restarts (librdkafka issue 5511).
     """
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, *, batch: int) -> None:
         self._address = address
-        self._workers = [RunningWorker(address)]
+        self._batch = batch
+        self._timeout_seconds = SILENCE_SECONDS_MAX
+        self._workers = [RunningWorker(address, batch=batch)]
         self._progress_at, self._progress_count = time.monotonic(), 0
 
     def __enter__(self) -> Self:
@@ -94,10 +99,13 @@ class Supervisor:
         """Replace the worker if it has stalled."""
         if self.transactions != self._progress_count:
             self._progress_at, self._progress_count = time.monotonic(), self.transactions
-        elif time.monotonic() - self._progress_at > SILENCE_SECONDS_MAX:
-            story.detail(f"the worker committed nothing for {SILENCE_SECONDS_MAX} s: kill -9, and a new one takes over")
+        elif time.monotonic() - self._progress_at > self._timeout_seconds:
+            story.detail(
+                f"the worker committed nothing for {self._timeout_seconds} s: kill -9, and a new one takes over"
+            )
             self._workers[-1].kill()
-            self._workers.append(RunningWorker(self._address))
+            self._workers.append(RunningWorker(self._address, batch=self._batch))
+            self._timeout_seconds *= 2  # on a busy machine, a new worker may need longer just to start
             self._progress_at = time.monotonic()
 
 
@@ -109,9 +117,10 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
     """
     create_topic(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     committed = Committed(broker.address, GROUP)
+    batch = min(FLIGHTS_PER_TRANSACTION_MAX, len(flights) // TRANSACTIONS_MIN)
     transactions = summed_up = 0
     for hold_at in HOLDS_AT:
-        worker = RunningWorker(broker.address, hold_at=hold_at)
+        worker = RunningWorker(broker.address, batch=batch, hold_at=hold_at)
         try:
             wait_until(worker.holds_or_has_ended, "the worker to open a transaction")
         finally:
@@ -123,7 +132,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
         story.detail(
             f"kill -9 of the worker after {summed_up:,} flights, with {worker.held:,} more in an open transaction"
         )
-    with Supervisor(broker.address) as supervisor:
+    with Supervisor(broker.address, batch=batch) as supervisor:
         away_seconds = _finish(story, broker, committed, supervisor, total=len(flights))
     transactions += supervisor.transactions
     sums, aborted = read_sums(broker)
@@ -135,7 +144,11 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
 def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor: Supervisor, *, total: int) -> float:
     """Kill the broker while the last worker finishes. Return the broker's downtime in seconds."""
     progress = story.progress("summed", total=total)
-    wait_until(lambda: committed.count() >= BROKER_KILLED_AFTER * total, "the worker to make progress")
+    wait_until(
+        lambda: committed.count() >= BROKER_KILLED_AFTER * total,
+        "the worker to make progress",
+        lambda: progress.reached(committed.last),
+    )
     killed_at = time.monotonic()
     broker.kill()
     broker.start()
@@ -183,14 +196,17 @@ def _read(broker: ServedBroker, topic_partitions: list[TopicPartition], isolatio
     ended: set[int | None] = set()
     try:
         while len(ended) < len(topic_partitions):
-            messages = consumer.consume(RECORDS_PER_POLL, CLIENT_SECONDS_MAX)
-            if not messages:
+            # Use poll: consume(n) would wait for its whole timeout, because fewer than n records exist.
+            message = consumer.poll(CLIENT_SECONDS_MAX)
+            if message is None:
                 raise DemoFailedError(f"timed out reading topic {topic_partitions[0].topic}")
-            for message in messages:
-                if message.error() is None:
-                    found.append((message.key() or b"", message.value() or b""))
-                else:
-                    ended.add(message.partition())
+            error = message.error()
+            if error is None:
+                found.append((message.key() or b"", message.value() or b""))
+            elif error.code() == KafkaError._PARTITION_EOF:  # noqa: SLF001  the library's public name
+                ended.add(message.partition())
+            else:
+                raise DemoFailedError(f"reading topic {topic_partitions[0].topic} failed: {error}")
     finally:
         consumer.close()
     return found

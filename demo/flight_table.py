@@ -7,14 +7,16 @@ once and checked against a SHA-256 digest, and the table is read directly from t
 import csv
 import hashlib
 import io
-import json
 import subprocess
 import sys
 import tarfile
 import zipfile
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
+
+import msgspec
 
 from demo.story import DemoFailedError
 
@@ -56,14 +58,14 @@ def fetch_archive(cache: Path) -> Path:
     return archive
 
 
-def read_flights(archive: Path) -> list[Flight]:
-    """Return the table's rows, in order, as JSON records. Missing values are null."""
+def read_flights(archive: Path, *, count: int | None = None) -> list[Flight]:
+    """Return the table's first `count` rows (all by default) as JSON records. Missing values are null."""
     with (
         tarfile.open(archive) as package,
         zipfile.ZipFile(_member(package, TABLE)) as zipped,
         zipped.open("flights.csv") as table,
     ):
-        return list(_flights(csv.reader(io.TextIOWrapper(table, encoding="utf-8", newline=""))))
+        return list(islice(_flights(csv.reader(io.TextIOWrapper(table, encoding="utf-8", newline=""))), count))
 
 
 def _member(package: tarfile.TarFile, name: str) -> io.BytesIO:
@@ -76,11 +78,11 @@ def _flights(rows: Iterator[list[str]]) -> Iterator[Flight]:
     columns = next(rows)
     tail_number = columns.index("tailnum")
     is_text = [column in TEXT_COLUMNS for column in columns]
-    encode = json.JSONEncoder(separators=(",", ":")).encode
+    encode = msgspec.json.Encoder().encode
     for row in rows:
         values = [
             None if field == MISSING else field if text else int(field)
             for field, text in zip(row, is_text, strict=True)
         ]
         key = None if row[tail_number] == MISSING else row[tail_number].encode()
-        yield Flight(key, encode(dict(zip(columns, values, strict=True))).encode())
+        yield Flight(key, encode(dict(zip(columns, values, strict=True))))

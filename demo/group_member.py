@@ -30,7 +30,7 @@ def main() -> int:
     parser.add_argument("address")
     parser.add_argument("topic")
     parser.add_argument("group")
-    parser.add_argument("notes", type=Path)
+    parser.add_argument("read_log", type=Path)
     arguments = parser.parse_args()
     is_running = True
 

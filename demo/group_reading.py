@@ -71,7 +71,11 @@ def read_as_group(
             member.start_reading()
         progress = story.progress("committed by the group", total=total)
         committed = Committed(broker.address, GROUP)
-        wait_until(lambda: committed.count() >= KILL_AFTER * total, "the group to commit")
+        wait_until(
+            lambda: committed.count() >= KILL_AFTER * total,
+            "the group to commit",
+            lambda: progress.reached(committed.last),
+        )
         members[0].kill()
         killed_at = time.monotonic()
         story.detail(f"kill -9 of the first member with {committed.count():,} of {total:,} records committed")

@@ -17,7 +17,8 @@ from exactlog.pipeline import exactly_once_sink, export_delta, session
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
-ROWS_PER_BATCH: Final = 60_000
+SHORT_RUN_JAVA_OPTIONS: Final = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+"""The driver runs for seconds, so the optimizing compiler and the parallel collector cost more than they save."""
 NO_HOLD: Final = -1
 COLUMNS: Final = "carrier STRING, arr_delay INT"
 SINK: Final = "delays-of-carriers"
@@ -30,12 +31,14 @@ def main() -> int:
     parser.add_argument("source")
     parser.add_argument("target")
     parser.add_argument("folder", type=Path)
+    parser.add_argument("--batch", type=int, required=True, help="maximum rows per micro-batch")
     parser.add_argument("--hold-at", type=int, default=NO_HOLD)
     parser.add_argument("--as-of", type=int, default=0)
     arguments = parser.parse_args()
-    spark = session(app_name="flights")
+    spark = session(app_name="flights", config={"spark.driver.extraJavaOptions": SHORT_RUN_JAVA_OPTIONS})
     report_progress(session=spark.version)
     stream_sums(spark, arguments)
+    report_progress(streamed=True)
     report_progress(table=read_table(spark, arguments, as_of=None))
     report_progress(as_of=read_table(spark, arguments, as_of=arguments.as_of))
     report = export_delta(
@@ -63,7 +66,7 @@ def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
         spark.readStream.format("exactlog")
         .option("path", str(arguments.data))
         .option("topics", arguments.source)
-        .option("maxRowsPerTrigger", ROWS_PER_BATCH)
+        .option("maxRowsPerTrigger", arguments.batch)
         .schema("value BINARY")
         .load()
     )

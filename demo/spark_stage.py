@@ -1,7 +1,8 @@
 """The Spark step: exactly-once writes across a killed driver, time travel, and a Delta Lake export."""
 
+import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +20,10 @@ from exactlog.core.model.errors import ExactlogError
 SUMS_TOPIC: Final = "carrier-delays-of-spark"
 SUMS_PARTITIONS: Final = 3
 HOLD_AT: Final = 2
+MICRO_BATCHES_MIN: Final = 3
+"""Enough for one micro-batch before the replayed one and one after it. Each has a fixed cost of seconds."""
+STAGES: Final = ("session", "streamed", "table", "as_of", "exported")
+"""The keys that a complete run reports, in order."""
 SPARK_SECONDS_MAX: Final = 240
 """The timeout for one Spark run, with room for a busy machine."""
 
@@ -82,14 +87,21 @@ def run_spark(
     create_topic(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
     work = folder / "spark"
     work.mkdir()
-    killed = _stream_and_kill(story, broker, data, work)
-    spark = RunningSpark(broker, data, work, options=["--as-of", str(as_of.number)])
+    batch = ["--batch", str(math.ceil(len(flights) / MICRO_BATCHES_MIN))]
+    killed = _stream_and_kill(story, broker, data, work, options=batch)
+    progress = story.progress("Spark stages finished:", total=len(STAGES))
+    spark = RunningSpark(broker, data, work, options=[*batch, "--as-of", str(as_of.number)])
     try:
-        _wait(lambda: spark.has_ended, "Spark to finish")
+        _wait(
+            lambda: spark.has_ended,
+            "Spark to finish",
+            lambda: progress.reached(sum(stage in spark.reported for stage in STAGES)),
+        )
     finally:
         spark.stop()
     if "exported" not in spark.reported:
         raise DemoFailedError("the Spark driver exited before it finished")
+    progress.done(len(STAGES))
     replayed = len(set(spark.batches) & set(killed))
     story.detail(f"restarted: Spark replayed micro-batch {killed[-1]}, the sink skipped it, and the stream finished")
     sums, _ = read_sums(broker, SUMS_TOPIC, partitions=SUMS_PARTITIONS)
@@ -103,18 +115,26 @@ def run_spark(
     )
 
 
-def _stream_and_kill(story: Story, broker: ServedBroker, data: Path, work: Path) -> list[int]:
+def _stream_and_kill(
+    story: Story, broker: ServedBroker, data: Path, work: Path, *, options: Sequence[str]
+) -> list[int]:
     """Kill the first driver between writing a micro-batch and checkpointing it. Return the written batch ids."""
     began = time.monotonic()
-    spark = RunningSpark(broker, data, work, options=["--hold-at", str(HOLD_AT)])
+    progress = story.progress("micro-batches written:", total=HOLD_AT)
+    spark = RunningSpark(broker, data, work, options=[*options, "--hold-at", str(HOLD_AT)])
     try:
-        _wait(lambda: len(spark.batches) >= HOLD_AT or spark.has_ended, "Spark's first micro-batches")
+        _wait(
+            lambda: len(spark.batches) >= HOLD_AT or spark.has_ended,
+            "Spark's first micro-batches",
+            lambda: progress.reached(len(spark.batches)),
+        )
     finally:
         spark.kill()
     if len(spark.batches) < HOLD_AT:
         raise DemoFailedError("the Spark driver exited unexpectedly")
+    progress.done(HOLD_AT)
     story.detail(
-        f"Spark {spark.reported['session']} streamed the data directory and wrote {len(spark.batches)} micro-batches of "
+        f"Spark {spark.reported['session']} streamed the log and wrote {len(spark.batches)} micro-batches of "
         f"sums in {time.monotonic() - began:.0f} s"
     )
     story.detail("kill -9 of the driver: the last micro-batch is committed to the log but not to Spark's checkpoint")
@@ -150,5 +170,5 @@ def _check_export(story: Story, target: Path, reported: dict[str, Any], expected
     story.detail(f"exported {len(rows):,} rows to Delta Lake; read without Spark, they give the same sums")
 
 
-def _wait(condition: Any, what: str) -> None:  # noqa: ANN401
-    wait_until(condition, what, seconds_max=SPARK_SECONDS_MAX)
+def _wait(condition: Callable[[], bool], what: str, on_poll: Callable[[], None]) -> None:
+    wait_until(condition, what, on_poll, seconds_max=SPARK_SECONDS_MAX)

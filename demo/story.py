@@ -26,6 +26,7 @@ class Story:
         self._out = out
         self._began = time.monotonic()
         self._step = 0
+        self._summary: list[tuple[str, str]] = []
 
     @property
     def seconds(self) -> float:
@@ -44,8 +45,17 @@ class Story:
         """Print a line within the current step."""
         self._print(f"   {text}")
 
+    def summarize(self, subject: str, result: str) -> None:
+        """Add a row to the summary that `end` prints."""
+        self._summary.append((subject, result))
+
     def end(self, line: str) -> None:
         """Print the summary and the final line."""
+        if self._summary:
+            self._print(f"\nSummary ({self.seconds:.0f} s)")
+            width = max(len(subject) for subject, _ in self._summary)
+            for subject, result in self._summary:
+                self.detail(f"{subject:<{width}}  {result}")
         self._print(f"\n{line}")
 
     def progress(self, doing: str, *, total: int) -> "Progress":
