@@ -1,0 +1,33 @@
+"""The generated command reference in docs/cli.md."""
+
+import pytest
+
+from tools import cli_page
+
+
+def test_page_is_current():
+    page = cli_page.PAGE.read_text(encoding="utf-8")
+
+    assert cli_page.render(page) == page, "run python -m tools.cli_page"
+
+
+def test_reference_lists_own_options_but_not_global_or_hidden_ones():
+    lines = cli_page.render(cli_page.MARKER).splitlines()
+
+    [produce] = [line for line in lines if line.startswith("- `produce TOPIC ")]
+    [consume] = [line for line in lines if line.startswith("- `consume TOPIC ")]
+    assert "[--json]" in produce
+    assert "[-p|--partition N]..." in consume
+    assert not {"[--json]", "[--as-of", "[-b|--bootstrap"} & set(consume.split())
+
+
+@pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])
+def test_stale_page_is_reported_or_rewritten(tmp_path, monkeypatch, arguments, code, is_rewritten):
+    page = tmp_path / "cli.md"
+    page.write_text(f"By hand.\n{cli_page.MARKER}\nstale\n")
+    monkeypatch.setattr(cli_page, "PAGE", page)
+    monkeypatch.setattr("sys.argv", ["cli_page", *arguments])
+
+    assert cli_page.main() == code
+    assert page.read_text().startswith("By hand.\n")
+    assert ("stale" not in page.read_text().splitlines()) is is_rewritten
