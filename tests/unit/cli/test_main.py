@@ -23,7 +23,7 @@ print(sorted(heavy & set(sys.modules)), sorted(ours))
 """
 
 ALL_THAT_HELP_NEEDS = [
-    *(f"exactlog.cli.{name}" for name in ("errors", "exit_codes", "main", "output", "settings")),
+    *(f"exactlog.cli.{name}" for name in ("errors", "exit_codes", "formats", "formats.output", "main", "settings")),
     *(f"exactlog.core.{name}" for name in ("model", "model.error_code", "model.errors")),
 ]
 
