@@ -215,10 +215,7 @@ def read_by_group(
     """
     story.step("Read them with a consumer group of two, and kill one member")
     reading = read_as_group(story, broker, partitions, folder=folder)
-    story.detail(
-        f"{reading.records:,} records read, 0 missed; {reading.read_again:,} read twice because the killed member "
-        "had not committed them"
-    )
+    story.detail(f"{reading.records:,} records read, 0 missed; {reading.read_again:,} uncommitted ones were read again")
     return reading
 
 
