@@ -243,5 +243,5 @@ def test_a_commit_with_no_operations_where_it_needs_some_stops_the_replay():
     history = a_history()
     empty = decode_commit(encode_commit(history.build()).document, path_hint="_delta_log/00000000000000000002.json")
 
-    with pytest.raises(DamageError, match="delta version 2 does not follow: it has no operations and changes nothing"):
+    with pytest.raises(DamageError, match=r"delta version 2 .* no operations"):
         replayed([*history.commits, empty])

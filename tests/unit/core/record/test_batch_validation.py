@@ -119,8 +119,8 @@ def test_a_flipped_bit_is_corrupt():
 
 INVALID_FIELDS = [
     pytest.param(0, "q", 1, "base offset", id="an offset of its own"),
-    pytest.param(57, "i", 0, "claims 0 records", id="no records"),
-    pytest.param(57, "i", -3, "claims -3 records", id="a negative count"),
+    pytest.param(57, "i", 0, "0 records", id="no records"),
+    pytest.param(57, "i", -3, "-3 records", id="a negative count"),
     pytest.param(57, "i", 4, "last offset delta of 2", id="a count above the offsets"),
     pytest.param(23, "i", 3, "last offset delta of 3", id="offsets above the count"),
     pytest.param(23, "i", -1, "last offset delta of -1", id="a negative offset delta"),

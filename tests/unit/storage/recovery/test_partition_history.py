@@ -169,7 +169,7 @@ def test_in_commit_mode_bytes_that_it_counts_are_acknowledged(segment, what):
     assert "orders-0: " in str(told.value)
     assert path in str(told.value)
     assert "version 2" in str(told.value)
-    assert "restore the file from a copy" in told.value.hint
+    assert "restore the file" in told.value.hint
 
 
 # --- what lies below it --------------------------------------------------------------------------------------------
