@@ -1,11 +1,15 @@
-"""A real Apache Kafka: one KRaft node on loopback ports, in a temporary folder, stopped by its process id.
+"""A real Apache Kafka on loopback ports, in temporary folders: one KRaft node, or a cluster of three.
 
-The jars come from Maven into `.cache/`. Settings are Kafka's own, except what one node alone needs.
+Maven downloads the jars into `.cache/`. A single node keeps Kafka's defaults, except those that need several nodes.
 """
 
 import base64
+import os
+import signal
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import ClassVar
 
@@ -81,14 +85,17 @@ class ApacheKafka(JavaServer):
 
     def start(self, jars: Path, folder: Path) -> None:
         """See `JavaServer`."""
-        self.port, controller_port = free_ports(2)
+        self._start(jars, folder, _cluster_id(), *free_ports(2))
+
+    def _start(self, jars: Path, folder: Path, cluster_id: str, port: int, controller_port: int) -> None:
+        self.port = port
         self.bootstrap_servers = f"127.0.0.1:{self.port}"
         properties = folder / "server.properties"
         properties.write_text(self._server_properties(controller_port))
         (folder / "log4j2.yaml").write_text(LOGGING.format(folder=folder))
         java = ["java", f"-Dlog4j2.configurationFile={folder}/log4j2.yaml", "-cp", f"{jars}/*"]
         java[1:1] = self.java_options
-        run_tool([*java, "kafka.tools.StorageTool", "format", "-t", _cluster_id(), "-c", properties])
+        run_tool([*java, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", properties])
         java[1:1] = [f"-Xms{self._heap}", f"-Xmx{self._heap}"]
         self._command = [*java, "kafka.Kafka", str(properties)]
         self._run()
@@ -127,6 +134,66 @@ class ApacheKafka(JavaServer):
         }
         properties |= {**self.usual_properties, **self._properties}
         return "".join(f"{key}={value}\n" for key, value in properties.items())
+
+
+CLUSTER_PROPERTIES = {
+    "default.replication.factor": "3",
+    "min.insync.replicas": "2",
+    "offsets.topic.replication.factor": "3",
+    "offsets.topic.num.partitions": "3",
+    "transaction.state.log.replication.factor": "3",
+    "transaction.state.log.min.isr": "2",
+    "transaction.state.log.num.partitions": "3",
+    # Detect a dead broker within seconds, and keep the heaps small.
+    "broker.heartbeat.interval.ms": "500",
+    "broker.session.timeout.ms": "5000",
+    "replica.lag.time.max.ms": "8000",
+    "log.cleaner.dedupe.buffer.size": "4194304",
+}
+
+
+class ClusterNode(ApacheKafka):
+    """A broker and controller of a cluster. `ports` has the client port and the controller port of each node id."""
+
+    def __init__(self, node_id: int, cluster_id: str, ports: Mapping[int, Sequence[int]]) -> None:
+        voters = ",".join(f"{voter}@127.0.0.1:{controller}" for voter, (_, controller) in ports.items())
+        properties = CLUSTER_PROPERTIES | {"node.id": str(node_id), "controller.quorum.voters": voters}
+        super().__init__(heap="256m", properties=properties)
+        port, controller_port = ports[node_id]
+        self._identity = (cluster_id, port, controller_port)
+
+    def start(self, jars: Path, folder: Path) -> None:
+        """See `JavaServer`."""
+        self._start(jars, folder, *self._identity)
+
+    @contextmanager
+    def stopped(self, how: signal.Signals) -> Iterator[None]:
+        """Keep the node down for the block: SIGTERM shuts it down cleanly, SIGKILL kills it, SIGSTOP freezes it."""
+        assert self._process is not None
+        os.kill(self.pid, how)
+        if how is not signal.SIGSTOP:
+            self._process.wait(timeout=120)
+        try:
+            yield
+        finally:
+            if how is signal.SIGSTOP:
+                os.kill(self.pid, signal.SIGCONT)
+            else:
+                self._run()
+
+
+@contextmanager
+def three_broker_cluster() -> Iterator[dict[int, ClusterNode]]:
+    """Run three nodes with replication factor 3 and min.insync.replicas=2, and yield them by node id."""
+    free, cluster_id = iter(free_ports(6)), _cluster_id()
+    ports = {node_id: (next(free), next(free)) for node_id in (1, 2, 3)}
+    nodes = {node_id: ClusterNode(node_id, cluster_id, ports) for node_id in ports}
+    with ExitStack() as stack:
+        with ThreadPoolExecutor() as pool:  # no node comes up before a quorum runs
+            list(pool.map(stack.enter_context, nodes.values()))
+        for node in nodes.values():
+            stack.callback(node.kill)  # a clean shutdown of the last nodes would wait for the lost quorum
+        yield nodes
 
 
 def _cluster_id() -> str:

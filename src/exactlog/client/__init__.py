@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from exactlog.client.adapters import ClientUrlError, connect
     from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, IsolationLevel
+    from exactlog.client.transactions import OutcomeUnknownError
     from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
     from exactlog.core.model.ids import TopicPartition
     from exactlog.core.record.batch_builder import NewRecord
@@ -27,6 +28,7 @@ __all__ = [
     "Conflicted",
     "IsolationLevel",
     "NewRecord",
+    "OutcomeUnknownError",
     "PayloadDiffers",
     "TopicPartition",
     "Unavailable",
@@ -36,6 +38,7 @@ __all__ = [
 _HOMES = {
     "exactlog.client.adapters": ("ClientUrlError", "connect"),
     "exactlog.client.ports": ("EARLIEST", "LATEST", "Client", "ClientSettings", "IsolationLevel"),
+    "exactlog.client.transactions": ("OutcomeUnknownError",),
     "exactlog.core.deltalog.append_conditions": ("Committed", "Conflicted", "PayloadDiffers", "Unavailable"),
     "exactlog.core.model.ids": ("TopicPartition",),
     "exactlog.core.record.batch_builder": ("NewRecord",),

@@ -34,7 +34,7 @@ from exactlog.client.transactions import (
 )
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
-from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.core.model.ids import (
     BrokerId,
     LeaderEpoch,
@@ -60,6 +60,24 @@ class DamagedBatchError(DecodeError):
         super().__init__(message, hint="an offset behind the batch can be read from")
         self.offset = offset
         self.next_offset = next_offset
+
+
+class LogTruncatedError(ExactlogError):
+    """The partition no longer has records that this reader has seen, for example after an unclean leader election.
+
+    Attributes:
+        offset: the first offset at which the log differs from what was read.
+    """
+
+    code = "log-truncated"
+
+    def __init__(self, topic_partition: TopicPartition, *, offset: int, position: int) -> None:
+        super().__init__(
+            f"{topic_partition} was truncated to offset {offset} after it had been read up to offset {position}",
+            hint=f"discard what was read from offset {offset} on and read again from there; "
+            "unclean.leader.election.enable=false prevents this",
+        )
+        self.offset = offset
 
 
 LATEST: Final = TimestampMs(-1)
@@ -93,7 +111,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     client_id: str = "exactlog"
     connect_timeout_ms: int = 5_000
-    request_timeout_ms: int = 30_000
+    request_timeout_ms: int = 10_000
     deadline_ms: int = 30_000
     backoff_ms: int = 50
     backoff_ms_max: int = 1_000

@@ -57,13 +57,24 @@ class TransactionFailedError(ExactlogError):
 
 
 class OutcomeUnknownError(UnavailableError):
-    """Whether the transaction has been ended is not known. To end it the same way again is safe."""
+    """A request was sent, and the broker may or may not have applied it.
+
+    After `commit` or `abort`, repeating the same call is safe. After `produce`, sending the records again may
+    duplicate them.
+
+    Attributes:
+        is_final: repeating `commit` cannot reveal the outcome, because the producer has been fenced since.
+    """
 
     code = "outcome-unknown"
 
-    def __init__(self, message: str, *, hint: str = "") -> None:
+    def __init__(
+        self, message: str, *, hint: str = "", kafka_error: ErrorCode | None = None, is_final: bool = False
+    ) -> None:
         super().__init__(message, hint=hint)
         self.retryable = False
+        self.kafka_error = kafka_error
+        self.is_final = is_final
 
 
 class TransactionStateError(ExactlogError):
@@ -275,6 +286,14 @@ class TransactionalProducer(TransactionPart, Protocol):
         The first `begin` does it too.
 
         Raises `ProducerFencedError`, `KafkaError` with INVALID_TRANSACTION_TIMEOUT.
+        """
+
+    async def recover(self) -> bool:
+        """Take the transactional id again after a `ProducerFencedError`, unless another producer has taken it.
+
+        Returns:
+            True if the id had expired or this producer's own transaction had timed out; a new transaction can begin.
+            An expired id has no history, so another producer may have used it in between. False if it stays fenced.
         """
 
     async def begin(self) -> None:

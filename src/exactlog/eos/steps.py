@@ -61,11 +61,21 @@ class Steps:
         await self._typed("a record was not delivered", self._client.deliver(timeout_s=self._timeout_s))
         if self._membership is not None:
             await self._send_offsets(self._membership)
+        attempt_count = 0
+
+        async def commit(*, timeout_s: float) -> None:
+            nonlocal attempt_count
+            attempt_count += 1
+            await self._client.commit(timeout_s=timeout_s)
+
         try:
-            await self._settle("cannot commit", self._client.commit)
-        except RetriableError as error:
+            await self._settle("cannot commit", commit)
+        except (RetriableError, FatalError) as error:
+            # A fatal error settles only the first attempt. An earlier one that timed out may have committed.
+            if isinstance(error, FatalError) and attempt_count == 1:
+                raise
             raise OutcomeUnknownError(
-                f"the commit was not answered within {self._timeout_s:g} s: it may be committed or not ({error})",
+                f"the commit got no response in time, so it may or may not have succeeded ({error})",
                 kafka_error=error.kafka_error,
                 hint="make a new producer with the same transactional id, which settles the transaction, and a new "
                 "consumer; the committed offsets of the group, or the records themselves, then say how it ended",

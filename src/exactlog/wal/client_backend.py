@@ -13,7 +13,7 @@ from exactlog.client.transactions import (
     TransactionalProducer,
 )
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, KafkaError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.wal.errors import RegionTopicsError
@@ -24,6 +24,7 @@ from exactlog.wal.ports import (
     StoredRecord,
     TopicBounds,
     WriterFencedError,
+    WriterRenewedError,
 )
 
 _TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000  # Kafka's transaction.max.timeout.ms
@@ -113,85 +114,122 @@ class ClientBackend:
         """See `WalBackend`."""
         producer = self._client.transactional_producer(transactional_id, timeout_ms=self._transaction_timeout_ms)
         await producer.init()
-        return _ClientWriter(producer)
+        return _ClientWriter(self, producer)
 
 
 class _ClientWriter:
-    """The `LogWriter` port: one transaction for each append."""
+    """Implements `LogWriter` with one transaction for each append."""
 
-    def __init__(self, producer: TransactionalProducer) -> None:
+    def __init__(self, backend: ClientBackend, producer: TransactionalProducer) -> None:
+        self._backend = backend
         self._producer = producer
-        self._unsettled: list[int] | None = None
+        self._unsettled: tuple[str, list[int]] | None = None  # topic and offsets of a commit with an unknown outcome
         self._must_abort = False
+        self._is_renewed = False  # the id was taken again, and `append` has not reported that yet
 
     async def append(self, topic: str, records: Sequence[Content]) -> list[int]:
         """See `LogWriter`."""
         if self._unsettled is not None:
-            raise AppendUnsettledError("an append before has not been settled")
+            raise AppendUnsettledError("the outcome of the previous append is unknown; call settle first")
         try:
-            await self._abort_what_is_open()
-            await self._producer.begin()
+            await self._begin()
+            offsets = await self._produce(topic, records)
+            await self._commit(topic, offsets)
         except ProducerFencedError as error:
-            raise _fenced(error) from error
-        offsets = await self._produce(topic, records)
-        await self._commit(offsets)
+            await self._recover(error)
+            raise self._report_renewal() from error
         return offsets
 
     async def settle(self) -> list[int] | None:
         """See `LogWriter`."""
-        offsets = self._unsettled
-        if offsets is not None:
+        if self._unsettled is None:
+            return None
+        topic, offsets = self._unsettled
+        if not self._is_renewed:
             try:
-                await self._commit(offsets)
-            except KafkaError:  # it was answered, and is refused
+                await self._commit(topic, offsets)
+            except AppendUnsettledError as error:
+                if not (isinstance(error.__cause__, OutcomeUnknownError) and error.__cause__.is_final):
+                    raise
+                await self._recover(error)
+            except ProducerFencedError as error:
+                await self._recover(error)
                 return None
-        return offsets
+            except ExactlogError:  # a definite rejection; `_commit` has aborted the transaction
+                return None
+            else:
+                return offsets
+        is_committed = await self._is_committed(topic, offsets[0])
+        self._unsettled = None
+        return offsets if is_committed else None
 
     async def close(self) -> None:
         """See `LogWriter`."""
         if self._unsettled is None:
             await self._producer.__aexit__(None, None, None)
 
+    async def _begin(self) -> None:
+        try:
+            await self._abort_pending()
+        except OutcomeUnknownError as error:  # only the abort is in doubt; neither write is committed
+            raise UnavailableError(f"cannot abort the previous, failed write: {error.__cause__}") from error
+        before = self._producer.identity
+        await self._producer.begin()
+        after = self._producer.identity
+        # `begin` may bump the epoch. If the id has expired, that succeeds with a new producer id.
+        if self._is_renewed or (before is not None and after is not None and before.producer_id != after.producer_id):
+            await self._producer.abort()  # nothing was written, so this sends no request
+            raise self._report_renewal()
+
     async def _produce(self, topic: str, records: Sequence[Content]) -> list[int]:
         contents = [NewRecord(value, key) for key, value in records]
-        self._must_abort = True  # whatever ends this, a cancellation too
+        self._must_abort = True  # set first, so that it also covers a cancellation
         try:
             produced = await self._producer.produce(topic, contents, partition=0)
-        except ProducerFencedError as error:
-            raise _fenced(error) from error
         except ExactlogError:
-            await self._give_up()
+            await self._try_abort()
             raise
         offsets = [int(record.offset) for record in produced if record.offset is not None]
         if len(offsets) != len(records):
-            await self._give_up()
-            raise UnavailableError(f"append to {topic}: the broker has forgotten where a record that came twice lies")
+            await self._try_abort()
+            raise UnavailableError(f"append to {topic}: the broker acknowledged a duplicate but returned no offset")
         return offsets
 
-    async def _commit(self, offsets: list[int]) -> None:
+    async def _commit(self, topic: str, offsets: list[int]) -> None:
+        self._unsettled, self._must_abort = (topic, offsets), False  # remains so after a cancellation
         try:
             await self._producer.commit()
-        except ProducerFencedError as error:
-            self._unsettled = None
-            raise _fenced(error) from error
         except OutcomeUnknownError as error:
-            self._unsettled, self._must_abort = offsets, False
-            raise AppendUnsettledError(str(error), hint=error.hint) from error
+            raise AppendUnsettledError(str(error.__cause__ or error), hint=error.hint) from error
         except ExactlogError:
-            self._unsettled = None
-            await self._give_up()
+            self._unsettled, self._must_abort = None, True
+            await self._try_abort()
             raise
-        except BaseException:  # cancelled: the end may be under way
-            self._unsettled, self._must_abort = offsets, False
-            raise
-        self._unsettled, self._must_abort = None, False
+        self._unsettled = None
 
-    async def _give_up(self) -> None:
-        """Abort at once, for readers wait behind what is open; what cannot be aborted now is before the next append."""
+    async def _recover(self, error: ExactlogError) -> None:
+        """Take an expired or timed-out id again. Raise `WriterFencedError` if another writer has it."""
+        if not await self._producer.recover():
+            raise WriterFencedError(str(error), hint=error.hint) from error
+        self._must_abort, self._is_renewed = False, True
+
+    def _report_renewal(self) -> WriterRenewedError:
+        self._is_renewed = False
+        return WriterRenewedError("the transaction timed out or its transactional id expired; nothing was written")
+
+    async def _is_committed(self, topic: str, offset: int) -> bool:
+        """Read the outcome of an ended transaction from the log, because the coordinator no longer reports it."""
+        try:
+            return bool([record async for record in self._backend.read(topic, offset, offset + 1)])
+        except OffsetOutOfRangeError as error:
+            raise WriterFencedError(f"another writer has deleted offset {offset} of topic {topic}") from error
+
+    async def _try_abort(self) -> None:
+        """Abort now, because an open transaction blocks readers. After a failure the next append aborts first."""
         with contextlib.suppress(ExactlogError):
-            await self._abort_what_is_open()
+            await self._abort_pending()
 
-    async def _abort_what_is_open(self) -> None:
+    async def _abort_pending(self) -> None:
         if self._must_abort:
             await self._producer.abort()
             self._must_abort = False
@@ -201,7 +239,3 @@ def transaction_timeout_ms(settings: ClientSettings | None) -> int:
     """How long a transaction may be open: while a write is still being tried it is not to be taken for a dead one."""
     deadline_ms = (settings or ClientSettings()).deadline_ms
     return min(max(TRANSACTION_TIMEOUT_MS_DEFAULT, 3 * deadline_ms), _TRANSACTION_TIMEOUT_MS_MAX)
-
-
-def _fenced(error: ProducerFencedError) -> WriterFencedError:
-    return WriterFencedError(str(error), hint=error.hint)

@@ -41,6 +41,13 @@ class WriterFencedError(ExactlogError):
     code = "fenced"
 
 
+class WriterRenewedError(UnavailableError):
+    """The writer's id had expired or timed out, and the writer has taken it again. Nothing was written.
+
+    Another writer may have held the id in between, so the caller must check the log before it appends again.
+    """
+
+
 class AppendUnsettledError(UnavailableError):
     """Whether what was appended counts is not known; `LogWriter.settle` finds out."""
 

@@ -1,14 +1,15 @@
 """A region: a log that many tables share, as its owner or a reader sees it."""
 
 import logging
-from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
 
+from exactlog.client.arguments import check_integer
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.wal.bounds import Bound, Max, Min, resolve_bounds
 from exactlog.core.wal.cleaning import Cleaning, decide_cleaning, snapshot_is_due
 from exactlog.core.wal.errors import RegionClosedError, RegionReadOnlyError
-from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
+from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES, SEQUENCE_MAX, TABLE_MAX
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.table_meta import TableMeta
 from exactlog.core.wal.write_batches import WriteBatch, check_batch
@@ -46,7 +47,7 @@ class Region(Generic[Payload]):
         self._writer: RegionWriter | None = None
         self._is_closed = False
         if opened.writer is not None:
-            self._writer = RegionWriter(backend, topics, opened.writer, opened.meta)
+            self._writer = RegionWriter(backend, topics, opened.writer, opened.meta, meta_end=opened.meta_end)
             self._writer.replayed_since = opened.replayed_count
             self._queue = WriteQueue(topics.region, self._writer)
 
@@ -83,12 +84,15 @@ class Region(Generic[Payload]):
             WriteOutcomeUnknownError: the entries may be there.
             UnavailableError: nothing was written; it may be tried again.
         """
-        payloads = tuple(self._encode(entry) for entry in entries)
-        return (await self._write(WriteBatch(((table, payloads),), expected_last)))[table]
+        table = _check_table(table)
+        if expected_last is not None:
+            expected_last = check_integer("expected_last", expected_last, lowest=0, highest=SEQUENCE_MAX)
+        return (await self._write(WriteBatch(((table, self._encode_all(entries)),), expected_last)))[table]
 
     async def write_batch(self, batch: Mapping[int, Sequence[Payload]]) -> Written:
         """Write entries of several tables, all of them or none; the last sequence of each table. Raises as `write`."""
-        tables = tuple((table, tuple(map(self._encode, entries))) for table, entries in batch.items())
+        _check_is_mapping(batch)
+        tables = tuple((_check_table(table), self._encode_all(entries)) for table, entries in batch.items())
         return await self._write(WriteBatch(tables))
 
     async def _write(self, batch: WriteBatch) -> Written:
@@ -96,8 +100,20 @@ class Region(Generic[Payload]):
         check_batch(self.region, batch)
         return await self._queue.write(batch)
 
+    def _encode_all(self, entries: Iterable[Payload]) -> tuple[bytes, ...]:
+        # Iterating over one of these would store its bytes, characters or keys as separate entries.
+        if isinstance(entries, bytes | bytearray | memoryview | str | Mapping):
+            raise TypeError(f"entries must be a list, not {type(entries).__name__}; pass [entry] for a single entry")
+        return tuple(map(self._encode, entries))
+
     def _encode(self, entry: Payload) -> bytes:
-        return bytes(self._codec.encode(entry))
+        encoded = self._codec.encode(entry)
+        try:
+            return encoded if type(encoded) is bytes else memoryview(encoded).tobytes()
+        except TypeError:
+            raise TypeError(
+                f"an entry must be bytes, not {type(encoded).__name__}; open the WAL with a codec that returns bytes"
+            ) from None
 
     # --- reading ---------------------------------------------------------------------------------------------
 
@@ -174,6 +190,8 @@ class Region(Generic[Payload]):
             RegionFenced: somebody else has the region (told where `durable`, or known already).
         """
         writer = self._owner()
+        table = _check_table(table)
+        up_to = check_integer("up_to", up_to, lowest=-SEQUENCE_MAX, highest=SEQUENCE_MAX)
         mark = self._meta.table(table).decide_mark(up_to, region=self.region)
         self._meta.replay_mark(table, mark)
         writer.marks_since += 1
@@ -186,6 +204,7 @@ class Region(Generic[Payload]):
         Raises as `mark_deleted`.
         """
         writer = self._owner()
+        table = _check_table(table)
         self._meta.table(table).check_is_live(region=self.region)
         self._meta.replay_drop(table)
         writer.marks_since += 1
@@ -276,6 +295,15 @@ class Region(Generic[Payload]):
             raise RegionReadOnlyError(f"region {self.region} was opened to be read only", region=self.region)
         self._writer.check_may_write()
         return self._writer
+
+
+def _check_table(table: int) -> int:
+    return check_integer("table", table, lowest=0, highest=TABLE_MAX)
+
+
+def _check_is_mapping(batch: object) -> None:
+    if not isinstance(batch, Mapping):
+        raise TypeError(f"batch must be a mapping from table id to a list of entries, not {type(batch).__name__}")
 
 
 def _table_stats(table: TableMeta) -> TableStats:

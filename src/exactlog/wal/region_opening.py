@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.client.arguments import INT64_MAX, check_integer
 from exactlog.core.model.errors import DecodeError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.wal.errors import (
     RegionMetaLostError,
@@ -60,6 +61,7 @@ class OpenedRegion(Struct, frozen=True):
     replayed_count: int
     findings: tuple[str, ...]
     is_changed: bool
+    meta_end: int
 
 
 class RegionOpening:
@@ -86,7 +88,8 @@ class RegionOpening:
         # Taken before anything is read: from here on nobody else can append.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
-            snapshot = await self._newest_snapshot(is_meta_new=is_meta_new)
+            meta_bounds = await self._bounds(self._topics.meta)
+            snapshot = await self._newest_snapshot(meta_bounds, is_meta_new=is_meta_new)
             recovery, is_changed = await self._recover(snapshot)
         except BaseException:
             if writer is not None:
@@ -94,7 +97,9 @@ class RegionOpening:
             raise
         for finding in self._findings:
             _log.warning("%s", finding)
-        return OpenedRegion(recovery.meta, writer, recovery.replayed_count, tuple(self._findings), is_changed)
+        return OpenedRegion(
+            recovery.meta, writer, recovery.replayed_count, tuple(self._findings), is_changed, meta_bounds.stable_end
+        )
 
     # --- topics ----------------------------------------------------------------------------------------------
 
@@ -126,10 +131,9 @@ class RegionOpening:
 
     # --- snapshot --------------------------------------------------------------------------------------------
 
-    async def _newest_snapshot(self, *, is_meta_new: bool) -> RegionSnapshot | None:
+    async def _newest_snapshot(self, bounds: TopicBounds, *, is_meta_new: bool) -> RegionSnapshot | None:
         """The newest committed snapshot; None where there never was one."""
         topic = self._topics.meta
-        bounds = await self._bounds(topic)
         newest: RegionSnapshot | None = None
         damage: UnreadableRecordError | None = None
         is_any = False
@@ -248,6 +252,4 @@ def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
 
 def skip_set(offsets: Collection[int]) -> frozenset[int]:
     """Offsets to pass over, as a set. Raises `ValueError` for one that there cannot be."""
-    if any(offset < 0 for offset in offsets):
-        raise ValueError(f"skip_offsets: there is no offset {min(offsets)}")
-    return frozenset(offsets)
+    return frozenset(check_integer("skip_offsets", offset, lowest=0, highest=INT64_MAX) for offset in offsets)

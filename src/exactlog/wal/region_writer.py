@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import aclosing
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.wal.errors import RegionFenced, RegionTopicsError, WriteOutcomeUnknownError
@@ -11,7 +12,7 @@ from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_snapshot
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch, assign_sequences
-from exactlog.wal.ports import AppendUnsettledError, LogWriter, WalBackend, WriterFencedError
+from exactlog.wal.ports import AppendUnsettledError, LogWriter, WalBackend, WriterFencedError, WriterRenewedError
 
 _log = logging.getLogger(__name__)
 
@@ -26,7 +27,9 @@ class RegionWriter:
         failure: why nothing can be written any more, besides.
     """
 
-    def __init__(self, backend: WalBackend, topics: RegionTopics, writer: LogWriter, meta: RegionMeta) -> None:
+    def __init__(
+        self, backend: WalBackend, topics: RegionTopics, writer: LogWriter, meta: RegionMeta, *, meta_end: int
+    ) -> None:
         self.replayed_since = 0
         self.marks_since = 0
         self.is_fenced = False
@@ -35,6 +38,8 @@ class RegionWriter:
         self._topics = topics
         self._writer = writer
         self._meta = meta
+        self._meta_end = meta_end  # every snapshot below this offset is known here
+        self._must_check_owner = False
         self._turn = asyncio.Lock()
         self._unsettled: tuple[LogKey, ...] | None = None
 
@@ -72,6 +77,7 @@ class RegionWriter:
             replayed, marks = self.replayed_since, self.marks_since
             record = (encode_meta_key(self._topics.region), encode_snapshot(snapshot))
             (offset,) = await self._append(self._topics.meta, [record], ())
+            self._meta_end = offset + 1
             self.replayed_since -= replayed
             self.marks_since -= marks
             await self._delete_older_snapshots(offset)
@@ -91,7 +97,19 @@ class RegionWriter:
 
     async def _append(self, topic: str, records: Sequence[tuple[bytes, bytes]], keys: tuple[LogKey, ...]) -> list[int]:
         try:
+            return await self._append_once(topic, records, keys)
+        except WriterRenewedError:
+            await self._settle()
+            return await self._append_once(topic, records, keys)
+
+    async def _append_once(
+        self, topic: str, records: Sequence[tuple[bytes, bytes]], keys: tuple[LogKey, ...]
+    ) -> list[int]:
+        try:
             return await self._writer.append(topic, records)
+        except WriterRenewedError:
+            self._must_check_owner = True
+            raise
         except WriterFencedError as error:
             self.is_fenced = True
             raise self._fenced() from error
@@ -105,24 +123,48 @@ class RegionWriter:
     async def _settle_at_once(self, unsettled: AppendUnsettledError) -> list[int]:
         try:
             offsets = await self._ask()
-        except UnavailableError:
+        except ExactlogError as error:
             raise WriteOutcomeUnknownError(
-                f"region {self._topics.region}: whether the last write counts is not known: {unsettled}",
+                f"region {self._topics.region}: the write may or may not be committed: {unsettled}",
                 region=self._topics.region,
-                hint="the region finds out before its next write; compare sequence_num then, before writing again",
-            ) from unsettled
+                hint="another owner has opened the region; its sequence_num shows the outcome"
+                if self.is_fenced
+                else "sequence_num shows the outcome once the broker responds; check it before writing again",
+            ) from error
         if offsets is None:
-            raise UnavailableError(f"region {self._topics.region}: the write did not come through") from unsettled
+            raise UnavailableError(f"region {self._topics.region}: the write was aborted: {unsettled}") from unsettled
         return offsets
 
     async def _settle(self) -> None:
-        """Find out what became of an append that was left open; the metadata follows."""
+        """Resolve an append with an unknown outcome, and confirm ownership after the writer's id was renewed."""
         self.check_may_write()
         keys = self._unsettled
         if keys is not None:
-            offsets = await self._ask()
+            try:
+                offsets = await self._ask()
+            except AppendUnsettledError as error:  # the caller's own write has not been sent
+                raise UnavailableError(
+                    f"region {self._topics.region} is waiting for the outcome of an earlier write: {error}"
+                ) from error
             if offsets is not None and keys:
                 self._replay(keys, offsets)
+            elif offsets is not None:
+                self._meta_end = offsets[0] + 1
+        if self._must_check_owner:
+            known_ends = {self._topics.data: self._meta.high_watermark, self._topics.meta: self._meta_end}
+            for topic, known_end in known_ends.items():
+                if await self._has_changed(topic, known_end):
+                    self.is_fenced = True
+                    raise self._fenced()
+            self._must_check_owner = False
+
+    async def _has_changed(self, topic: str, known_end: int) -> bool:
+        """Return whether another owner has committed or deleted records at or after `known_end`."""
+        bounds = await self._backend.bounds(topic)
+        if bounds.start > known_end:
+            return True
+        async with aclosing(self._backend.read(topic, known_end, bounds.stable_end)) as records:
+            return await anext(records, None) is not None
 
     async def _ask(self) -> list[int] | None:
         try:

@@ -7,12 +7,13 @@ from collections import defaultdict
 from collections.abc import Collection
 from typing import Any, Generic, Self, TypeVar, overload
 
+from exactlog.client.arguments import check_integer
 from exactlog.client.ports import ClientSettings
 from exactlog.client.replication import check_replication_factor
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced
 from exactlog.core.wal.limits import CLEAN_INTERVAL_S
-from exactlog.core.wal.region_topics import RegionTopics, check_namespace, region_of_topic
+from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_namespace, region_of_topic
 from exactlog.wal.backends import open_backend
 from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
@@ -53,6 +54,10 @@ class Wal(Generic[Payload]):
         replication_factor: int | None,
     ) -> None:
         """Use `open`, which has defaults."""
+        if clean_interval_s is not None and not clean_interval_s > 0:
+            raise ConfigError(
+                f"clean_interval_s must be above 0, not {clean_interval_s}", hint="None disables cleaning"
+            )
         self.namespace = check_namespace(namespace)
         self._where = where
         self._codec = codec
@@ -183,6 +188,7 @@ class Wal(Generic[Payload]):
             RegionDataLostError, RegionMetaLostError: something is gone; says what.
             RegionTopicsError: its topics are not a region's.
         """
+        region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss)
         async with self._turns[region]:

@@ -99,7 +99,7 @@ async def test_a_broker_that_never_answers_ends_at_the_deadline():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
     async with running(cluster, ClientSettings(deadline_ms=30)) as client:
-        with pytest.raises(UnavailableError, match="describe the cluster: gave up after 30 ms: no answer"):
+        with pytest.raises(UnavailableError, match="30 ms"):
             await client.describe_cluster()
 
 

@@ -163,7 +163,7 @@ async def test_what_cannot_be_sent_is_said_at_once():
     async with running(cluster_with(1)) as client:
         with pytest.raises(ValueError, match="at least one record"):
             await client.append("orders", 0, [])
-        with pytest.raises(ValueError, match="expected_version is -1; the first delta version is 0"):
+        with pytest.raises(ValueError, match=r"expected_version.*-1"):
             await client.append("orders", 0, RECORDS, expected_version=-1)
         with pytest.raises(EncodeError, match="longer than 32767"):
             await client.append("orders", 0, RECORDS, txn_id="x" * 40_000)

@@ -333,7 +333,9 @@ async def test_the_leader_sees_that_a_topic_grows():
         records = member.records()
         for _ in range(6):
             await anext(records)
+        topic_id = cluster.topics["orders"].topic_id
         grown = cluster.add_topic("orders", leaders=(1, 1, 1))
+        grown.topic_id = topic_id
         grown.logs[0].log_end = grown.logs[1].log_end = 3
         grown.logs[2].append(bytes(build_batch([NewRecord(b"20")])))
         assert (await anext(records)).record.value == b"20"

@@ -210,7 +210,7 @@ async def test_a_batch_that_was_given_up_leaves_its_producer_id_behind():
         ):
             await client.produce("orders", [NewRecord(b"a")])
         assert not error.value.retryable
-        assert "look before sending them again" in error.value.hint
+        assert error.value.code == "outcome-unknown"
         await client.produce("orders", [NewRecord(b"b")])
     first, second = sent_headers(cluster)
     assert first.producer_id != second.producer_id
@@ -234,7 +234,7 @@ async def test_without_acknowledgement_from_all_a_lost_connection_leaves_it_open
         with pytest.raises(UnavailableError, match="connection lost") as error:
             await client.produce("orders", [NewRecord(b"a")], acks=ACKS_LEADER)
         assert not error.value.retryable
-        assert "look before sending them again" in error.value.hint
+        assert error.value.code == "outcome-unknown"
         assert await client.produce("orders", [NewRecord(b"a")], acks=ACKS_LEADER) == (ProducedRecord(0, 0),)
     assert len(sent_headers(cluster)) == 2
     assert not any(header.has_producer_id for header in sent_headers(cluster))

@@ -357,12 +357,12 @@ async def test_an_end_that_is_never_answered_has_an_unknown_outcome_and_can_be_a
 
 
 @both_levels
-async def test_an_end_that_could_not_be_sent_leaves_the_transaction_open(level):
+async def test_commit_that_was_certainly_not_applied_leaves_the_transaction_open(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
         await write(producer)
-        cluster.fail(ApiKey.END_TXN, ErrorCode.NOT_COORDINATOR)
+        client._transactions.forget("pay")
         cluster.fail(ApiKey.FIND_COORDINATOR, *[ErrorCode.COORDINATOR_NOT_AVAILABLE] * 1_000)
         with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError) as caught:
             await producer.commit()

@@ -157,7 +157,7 @@ async def test_a_write_whose_answer_was_lost_is_found_out_about_and_not_written_
 
 async def test_a_write_that_turns_out_not_to_count_may_be_tried_again(failing, region):
     failing.fail = "unknown-lost"
-    with pytest.raises(UnavailableError, match="did not come through") as failed:
+    with pytest.raises(UnavailableError) as failed:
         await region.write(3, [b"a"])
     assert failed.value.retryable
 

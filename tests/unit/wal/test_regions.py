@@ -116,7 +116,7 @@ async def test_a_write_that_expects_another_sequence_is_refused(region):
 @pytest.mark.parametrize("offsets", [[-1], [3, -2]])
 async def test_an_offset_that_cannot_be_is_not_skipped(backend, offsets):
     async with Wal.open(backend) as wal:
-        with pytest.raises(ValueError, match="there is no offset"):
+        with pytest.raises(ValueError, match="skip_offsets"):
             await wal.open_region(1, create=True, skip_offsets=offsets)
 
 

@@ -1,6 +1,7 @@
 """`exactlog wal`: the regions of a write-ahead log: what is in them, what keeps it, and what may go."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Final, TypeVar
@@ -14,6 +15,12 @@ from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings
 from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.cleaning import Cleaning
+from exactlog.core.wal.errors import (
+    RegionDataLostError,
+    RegionMetaLostError,
+    RegionNotFoundError,
+    UnreadableRecordError,
+)
 from exactlog.core.wal.region_meta import Pin
 from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics
 from exactlog.wal.entries import RegionStats, ScanProgress, TableStats, WalEntry
@@ -271,4 +278,13 @@ def _run(settings: Settings, namespace: str, work: Callable[[Wal[bytes]], Awaita
             return await work(log)
 
     settings.start_logging()
-    return asyncio.run(run())
+    try:
+        return asyncio.run(run())
+    except RegionNotFoundError as error:
+        error.hint = f"check the region number and --namespace; `exactlog wal regions -n {namespace}` lists the regions"
+        raise
+    except (RegionDataLostError, RegionMetaLostError, UnreadableRecordError) as error:
+        # These hints name arguments of `open_region`. Name the options instead.
+        error.hint = re.sub(r"skip_offsets=\[(\d+)\]", r"--skip \1", error.hint)
+        error.hint = error.hint.replace("accept_loss=True", "--accept-loss")
+        raise

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, TypeVar
 from uuid import UUID
 
+from exactlog.client.arguments import check_offsets
 from exactlog.client.ports import (
     BrokerAddress,
     ClientSettings,
@@ -150,7 +151,7 @@ class WireAdmin:
             result = the_only(response.topics, what)
             self._check(result.error_code, what, result.error_message)
 
-        await self._retry(what, attempt)
+        await self._change(what, attempt, ErrorCode.TOPIC_ALREADY_EXISTS)
         created = await self._retry(f"wait for topic {name}", lambda: self._find_ready(name))
         warn_of_single_replica(name, created.partitions, broker_count=self._cluster.broker_count)
         return _listing(created)
@@ -172,7 +173,7 @@ class WireAdmin:
             result = the_only(response.responses, what)
             self._check_topic(name, result.error_code, what, result.error_message)
 
-        await self._retry(what, attempt)
+        await self._change(what, attempt, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         self._cluster.forget(name)
 
     async def create_partitions(self, name: str, partition_count: int) -> TopicListing:
@@ -194,7 +195,7 @@ class WireAdmin:
                 raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for the partitions of topic {name}")
             return found
 
-        await self._retry(what, attempt)
+        await self._change(what, attempt, ErrorCode.INVALID_PARTITIONS)
         return await self._retry(f"wait for the partitions of topic {name}", grown)
 
     async def alter_topic_configs(self, name: str, changes: Mapping[str, str | None]) -> None:
@@ -251,6 +252,7 @@ class WireAdmin:
 
     async def delete_records(self, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, Offset]:
         """See `Admin`."""
+        check_offsets(offsets)
         low_watermarks: dict[TopicPartition, Offset] = {}
 
         async def ask(connection: WireConnection, places: Sequence[TopicPartition]) -> list[KafkaError]:
@@ -270,6 +272,22 @@ class WireAdmin:
 
     async def _retry(self, what: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
         return await retry(what, attempt, self._settings)
+
+    async def _change(self, what: str, attempt: Callable[[], Awaitable[None]], if_repeated: ErrorCode) -> None:
+        """Retry a change that is not idempotent, and that fails with `if_repeated` once it has been applied."""
+        attempt_count = 0
+
+        async def counted() -> None:
+            nonlocal attempt_count
+            attempt_count += 1
+            await attempt()
+
+        try:
+            await self._retry(what, counted)
+        except ExactlogError as error:
+            if attempt_count > 1 and error.kafka_error is if_repeated:
+                error.hint = "this call was retried, and an earlier attempt may have succeeded; check the topic"
+            raise
 
     def _check(self, error_code: int, what: str, detail: str | None) -> None:
         if as_error_code(error_code) is ErrorCode.NOT_CONTROLLER:
@@ -317,7 +335,7 @@ class WireAdmin:
         """Ask one leader; what it knows goes into `found`, what it refuses is given back."""
         # Version 1 is the first with one offset each, version 2 the first with an isolation level.
         version = connection.versions.pick(ApiKey.LIST_OFFSETS, at_least=1 + (isolation > 0))
-        request = _list_offsets_request(timestamps, isolation)
+        request = _list_offsets_request(timestamps, isolation, self._cluster)
         response = await connection.request(request, ListOffsetsResponse, version=version)
         errors = []
         for topic in response.topics:
@@ -404,11 +422,17 @@ def _listed_offset(partition: ListOffsetsPartitionResponse) -> ListedOffset:
 
 
 def _list_offsets_request(
-    timestamps: Mapping[TopicPartition, TimestampMs], isolation: IsolationLevel
+    timestamps: Mapping[TopicPartition, TimestampMs], isolation: IsolationLevel, cluster: Cluster
 ) -> ListOffsetsRequest:
     by_topic: defaultdict[str, list[ListOffsetsPartition]] = defaultdict(list)
     for place, timestamp_ms in timestamps.items():
-        by_topic[place.topic].append(ListOffsetsPartition(partition_index=place.partition, timestamp=timestamp_ms))
+        by_topic[place.topic].append(
+            ListOffsetsPartition(
+                partition_index=place.partition,
+                current_leader_epoch=cluster.leader_epoch(place),
+                timestamp=timestamp_ms,
+            )
+        )
     topics = (ListOffsetsTopic(name=name, partitions=tuple(asked)) for name, asked in by_topic.items())
     return ListOffsetsRequest(replica_id=_CONSUMER_REPLICA_ID, isolation_level=isolation, topics=tuple(topics))
 

@@ -10,10 +10,12 @@ from typing import Final
 
 import msgspec
 
+from exactlog.client.arguments import INT32_MAX, INT64_MAX, check_integer, check_text, check_write
 from exactlog.client.ports import ACKS_ALL, ClientSettings
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.produce_exchange import detail_of, exchange_produce
+from exactlog.client.wire.produce_exchange import NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.refusals import as_error_code, refusal
 from exactlog.client.wire.retries import retry
@@ -44,7 +46,8 @@ Appended = Committed | Conflicted | PayloadDiffers
 
 _FIRST_VERSION_WITH_TERMS: Final = 9
 
-_PERHAPS_APPENDED: Final = frozenset({ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND})
+_NOT_APPENDED: Final = NOT_APPENDED | {ErrorCode.KAFKA_STORAGE_ERROR}
+"""Only an exactlog broker gets these requests, and its storage error means that the write was rolled back."""
 
 
 class _Append(msgspec.Struct, frozen=True):
@@ -87,8 +90,12 @@ class WireAppender:
     ) -> Appended | Unavailable:
         """See `Producer`."""
         place = TopicPartition(topic, partition)
-        if expected_version is not None and expected_version < 0:
-            raise ValueError(f"expected_version is {expected_version}; the first delta version is 0")
+        check_write(topic, partition, records, compression)
+        check_integer("partition", partition, lowest=-INT32_MAX, highest=INT32_MAX)
+        if expected_version is not None:
+            check_integer("expected_version", expected_version, lowest=0, highest=INT64_MAX)
+        if txn_id is not None:
+            check_text("txn_id", txn_id)
         terms = ProduceTerms(
             expected_version=NO_DELTA_VERSION if expected_version is None else expected_version,
             txn_id=txn_id,
@@ -97,6 +104,10 @@ class WireAppender:
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
         append = _Append(place, build_batch(stamped, compression=compression), len(records), terms)
+        return await self._append(append)
+
+    async def _append(self, append: _Append) -> Appended | Unavailable:
+        place = append.place
         is_open = False  # whether an attempt ended without a word on what became of it
 
         async def attempt() -> Appended:
@@ -112,18 +123,24 @@ class WireAppender:
             except BaseException as error:  # of cancellation too
                 is_open = True
                 self._cluster.forget(place.topic)
-                if isinstance(error, ExactlogError) and not append.is_repeatable:
+                if isinstance(error, ExactlogError) and not _may_resend(append, error):
                     error.retryable = False  # sent again it might meet itself
                 raise
 
         try:
-            return await retry(f"append to {place}", attempt, self._settings)
+            outcome = await retry(f"append to {place}", attempt, self._settings)
         except ExactlogError as error:
             if is_open:
                 raise _outcome_unknown(append, error) from error
             if error.kafka_error is ErrorCode.KAFKA_STORAGE_ERROR:
                 return Unavailable(str(error))
             raise
+        if is_open and not append.is_repeatable and isinstance(outcome, Conflicted):
+            cause = UnavailableError(
+                f"the retry found version {outcome.actual}, which the first attempt may have written"
+            )
+            raise _outcome_unknown(append, cause)
+        return outcome
 
     async def _send(
         self, connection: WireConnection, topic: TopicMetadata, append: _Append
@@ -158,15 +175,23 @@ class WireAppender:
                 return Conflicted(append.terms.expected_version, version)
             case ErrorCode.INVALID_REQUEST if version != NO_DELTA_VERSION:
                 return PayloadDiffers(answer.error_message or what, version)
-            case code if code in _PERHAPS_APPENDED:
-                raise UnavailableError(f"{what}: {code.name}")
+            case code if code not in _NOT_APPENDED:
+                unknown = UnavailableError(str(refusal(answer.error_code, what, detail_of(answer))))
+                unknown.kafka_error, unknown.retryable = code, code.is_retriable
+                raise unknown
             case _:
                 self._cluster.forget(append.place.topic)
                 raise refusal(answer.error_code, what, detail_of(answer))
 
 
-def _outcome_unknown(append: _Append, error: ExactlogError) -> UnavailableError:
-    unknown = UnavailableError(
+def _may_resend(append: _Append, error: ExactlogError) -> bool:
+    """Return whether to retry an append with an unknown outcome. An expected version also prevents a duplicate."""
+    has_moved = error.kafka_error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    return append.is_repeatable or (has_moved and append.terms.expected_version != NO_DELTA_VERSION)
+
+
+def _outcome_unknown(append: _Append, error: ExactlogError) -> OutcomeUnknownError:
+    unknown = OutcomeUnknownError(
         f"append to {append.place}: outcome unknown: {error}",
         hint="append the same records under the same txn_id again: their first result is told, nothing is added twice"
         if append.is_repeatable

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, Self
 
+from exactlog.client.arguments import INT32_MAX, check_integer, check_text
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings, IsolationLevel
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT, SharedTransaction
@@ -95,6 +96,8 @@ class WireClient:
         self, transactional_id: str, *, timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     ) -> WireTransactionalProducer:
         """See `Client`."""
+        check_text("transactional_id", transactional_id)
+        check_integer("timeout_ms", timeout_ms, lowest=-INT32_MAX, highest=INT32_MAX)
         return WireTransactionalProducer(
             self._cluster,
             self._coordinators,

@@ -1,8 +1,11 @@
 """The cluster as the client knows it: where brokers are, who leads which partition, and connections to them."""
 
 import asyncio
+import itertools
 from collections.abc import Iterable, Sequence
 from enum import Enum
+from typing import Final
+from uuid import UUID
 
 import msgspec
 
@@ -22,6 +25,9 @@ from exactlog.core.protocol.messages.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
+
+_ATTEMPTS_PER_DEADLINE: Final = 3
 
 
 class Lane(Enum):
@@ -46,6 +52,12 @@ class TopicMetadata(msgspec.Struct, frozen=True):
         """The topic's name."""
         return self.listing.name or ""
 
+    def leader_epoch(self, partition: int) -> LeaderEpoch:
+        """Return the partition's leader epoch, or -1 if it is not known."""
+        if 0 <= partition < len(self.partitions) and self.partitions[partition].partition == partition:
+            return self.partitions[partition].leader_epoch
+        return NO_LEADER_EPOCH
+
 
 class Cluster:
     """One cluster, found through the addresses of some of its brokers."""
@@ -58,6 +70,10 @@ class Cluster:
         self._topics: dict[str, TopicMetadata] = {}
         self._connections: dict[tuple[Address, Lane], WireConnection] = {}
         self._connecting: dict[tuple[Address, Lane], asyncio.Lock] = {}
+        self._connect_errors: dict[tuple[Address, Lane], UnavailableError] = {}
+        self._failed_at: dict[Address, int] = {}  # a rising counter, so that the oldest failure is retried first
+        self._failure_counter = itertools.count(1)
+        self._newest: dict[UUID, TopicMetadata] = {}  # unlike `_topics` it survives `forget`, to detect stale epochs
         self._is_closed = False
 
     @property
@@ -73,11 +89,8 @@ class Cluster:
         Raises:
             UnavailableError: no broker can be reached; all reasons are named.
         """
-        for (_, lane), connection in self._connections.items():
-            if lane is Lane.GENERAL and not connection.is_closed:
-                return connection
         failures = []
-        for address in dict.fromkeys((*self._brokers.values(), *self._bootstrap)):
+        for address in sorted(dict.fromkeys((*self._brokers.values(), *self._bootstrap)), key=self._preference):
             try:
                 return await self._connect(address, Lane.GENERAL)
             except UnavailableError as error:
@@ -131,15 +144,42 @@ class Cluster:
             connection.give_up()
         await asyncio.gather(*(connection.close() for connection in connections.values()))
 
+    def cap_timeout(self, timeout_ms: int) -> int:
+        """See `ConnectionOwner`. A single broker gets the whole timeout, because there is no other one to try."""
+        if len(self._brokers or self._bootstrap) == 1:
+            return timeout_ms
+        return min(timeout_ms, self._settings.deadline_ms // _ATTEMPTS_PER_DEADLINE)
+
+    def note_failure(self, address: Address, *, timed_out: bool = False) -> None:
+        """Move the address to the end of the rotation. After a timeout its partitions may have new leaders."""
+        self._failed_at[address] = next(self._failure_counter)
+        if timed_out:
+            self.forget()
+
+    def _preference(self, address: Address) -> tuple[int, bool]:
+        connection = self._connections.get((address, Lane.GENERAL))
+        return self._failed_at.get(address, 0), connection is None or connection.is_closed
+
     async def _connect(self, address: Address, lane: Lane) -> WireConnection:
         key = (address, lane)
+        earlier_error = self._connect_errors.get(key)
         async with self._connecting.setdefault(key, asyncio.Lock()):
             connection = self._connections.get(key)
             if connection is not None and not connection.is_closed:
                 return connection
             if connection is not None:
                 await connection.close()
-            connection = await WireConnection.open(address, self._settings)
+            if (shared := self._connect_errors.get(key)) is not None and shared is not earlier_error:
+                # An attempt failed while this task waited for the lock. Repeating it would add up the timeouts.
+                raise UnavailableError(str(shared), hint=shared.hint)
+            try:
+                connection = await WireConnection.open(address, self._settings, self)
+            except BaseException as error:
+                self.note_failure(address)
+                if isinstance(error, UnavailableError):
+                    self._connect_errors[key] = error
+                raise
+            self._failed_at.pop(address, None)
             if self._is_closed:
                 await connection.close()
                 raise UnavailableError(f"{address}: the client is closed")
@@ -166,8 +206,18 @@ class Cluster:
         self._controller_id = BrokerId(response.controller_id) if response.controller_id >= 0 else None
         for topic in response.topics:
             if topic.name is not None and not topic.error_code:
-                self._topics[topic.name] = describe(topic)
+                self._remember(describe(topic), source=connection.address)
         return response
+
+    def _remember(self, topic: TopicMetadata, *, source: Address) -> None:
+        """Cache a topic unless a leader epoch went backwards, which means that the source is out of date (KIP-320)."""
+        if has_topic_id(topic) and self.broker_count > 1:
+            newest = self._newest.get(topic.listing.topic_id, topic)
+            if any(0 <= found.leader_epoch < newest.leader_epoch(found.partition) for found in topic.partitions):
+                self.note_failure(source)
+                return
+            self._newest[topic.listing.topic_id] = topic
+        self._topics[topic.name] = topic
 
     async def topic(self, name: str, *, may_create: bool = False) -> TopicMetadata:
         """The topic, as remembered or asked for.
@@ -182,9 +232,11 @@ class Cluster:
         response = await self.metadata([name], may_create=may_create)
         for topic in response.topics:
             if topic.name == name:
-                if not topic.error_code:
-                    return self._topics[name]
-                raise topic_refusal(name, topic.error_code)
+                if topic.error_code:
+                    raise topic_refusal(name, topic.error_code)
+                if name not in self._topics:
+                    raise UnavailableError(f"find topic {name}: the broker's metadata has outdated leader epochs")
+                return self._topics[name]
         raise topic_refusal(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
     async def leader_of(self, place: TopicPartition, *, may_create: bool = False) -> BrokerId:
@@ -205,6 +257,11 @@ class Cluster:
             self.forget(place.topic)
             raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"find the leader of {place}")
         return partition.leader_id
+
+    def leader_epoch(self, place: TopicPartition) -> LeaderEpoch:
+        """Return the cached leader epoch of a partition, or -1."""
+        topic = self._topics.get(place.topic)
+        return NO_LEADER_EPOCH if topic is None else topic.leader_epoch(place.partition)
 
     def forget(self, topic: str | None = None) -> None:
         """Ask again next time: for that topic, or for everything and the controller too."""

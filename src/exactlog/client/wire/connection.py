@@ -5,7 +5,7 @@ import contextlib
 import os
 import socket
 import struct
-from typing import Final, Self, TypeVar
+from typing import Final, Protocol, Self, TypeVar
 
 from exactlog import __version__
 from exactlog.client.ports import ClientSettings
@@ -31,6 +31,16 @@ _CORRELATION_ID_MAX: Final = 2**31 - 1
 _API_VERSIONS_VERSION: Final = 4  # the first that shows features whose lowest level is 0 (KAFKA-17011)
 
 
+class ConnectionOwner(Protocol):
+    """The pool that a connection belongs to."""
+
+    def cap_timeout(self, timeout_ms: int) -> int:
+        """Shorten a timeout so that the deadline leaves time to try another broker."""
+
+    def note_failure(self, address: Address, *, timed_out: bool) -> None:
+        """Record that a connection to this address has failed."""
+
+
 class WireConnection:
     """A socket to a broker. A request that is given up closes it: what is still to come would answer nobody.
 
@@ -45,10 +55,12 @@ class WireConnection:
         settings: ClientSettings,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
+        owner: ConnectionOwner | None = None,
     ) -> None:
         self.address = address
         self.versions = BrokerVersions(str(address), {})
         self._settings = settings
+        self._owner = owner
         self._reader = reader
         self._writer = writer
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
@@ -57,25 +69,26 @@ class WireConnection:
         self._receiving = asyncio.create_task(self._receive())
 
     @classmethod
-    async def open(cls, address: Address, settings: ClientSettings) -> Self:
+    async def open(cls, address: Address, settings: ClientSettings, owner: ConnectionOwner | None = None) -> Self:
         """Connect and learn which versions the broker serves.
 
         Raises:
             UnavailableError: nobody listens, or nobody answers in time.
         """
+        timeout_ms = settings.connect_timeout_ms if owner is None else owner.cap_timeout(settings.connect_timeout_ms)
         try:
-            async with asyncio.timeout(settings.connect_timeout_ms / 1000):
+            async with asyncio.timeout(timeout_ms / 1000):
                 reader, writer = await asyncio.open_connection(address.host, address.port)
         except TimeoutError as error:
-            raise UnavailableError(f"{address}: no connection within {settings.connect_timeout_ms} ms") from error
+            raise UnavailableError(f"{address}: no connection within {timeout_ms} ms") from error
         except OSError as error:
             raise UnavailableError(
                 f"{address}: {_reason(error)}",
                 hint="is a broker running there? `exactlog serve` starts one; --bootstrap names another",
             ) from error
-        connection = cls(address, settings, reader, writer)
+        connection = cls(address, settings, reader, writer, owner)
         try:
-            await connection._negotiate()
+            await connection._negotiate(timeout_ms=min(timeout_ms, settings.request_timeout_ms))
         except BaseException:
             await connection.close()
             raise
@@ -85,6 +98,12 @@ class WireConnection:
     def is_closed(self) -> bool:
         """Whether the connection is of no more use."""
         return self._lost is not None
+
+    @property
+    def request_timeout_ms(self) -> int:
+        """The default time to wait for a response."""
+        timeout_ms = self._settings.request_timeout_ms
+        return timeout_ms if self._owner is None else self._owner.cap_timeout(timeout_ms)
 
     async def request(
         self, request: Message, response: type[Response], *, version: int, timeout_ms: int | None = None
@@ -129,15 +148,15 @@ class WireConnection:
 
     # -----------------------------------------------------------------------------------------------------------
 
-    async def _negotiate(self) -> None:
+    async def _negotiate(self, *, timeout_ms: int) -> None:
         """Ask for the versions. A broker that does not know ours answers in version 0 what it knows (KIP-511)."""
         version = _API_VERSIONS_VERSION
-        frame = await self._exchange(_api_versions_request(), version=version)
+        frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
         if _begins_with_unsupported_version(frame):
             refused = self._decode(ApiVersionsResponse, frame, version=0)
             known = served_versions(str(self.address), refused).served.get(ApiKey.API_VERSIONS)
             version = min(version, known.highest) if known else 0
-            frame = await self._exchange(_api_versions_request(), version=version)
+            frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
         answer = self._decode(ApiVersionsResponse, frame, version=version)
         check(answer.error_code, f"{self.address}: ask for API versions")
         self.versions = served_versions(str(self.address), answer)
@@ -147,14 +166,14 @@ class WireConnection:
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         answer.add_done_callback(_look_at)
         self._waiting[correlation_id] = answer
-        timeout_ms = self._settings.request_timeout_ms if timeout_ms is None else timeout_ms
+        timeout_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await self._drain()
                 return await answer
         except TimeoutError as error:
             name = APIS[request.api_key].name
-            self._fail(f"no answer to {name} within {timeout_ms} ms")
+            self._fail(f"no answer to {name} within {timeout_ms} ms", timed_out=True)
             raise UnavailableError(f"{self.address}: no answer to {name} within {timeout_ms} ms") from error
         except asyncio.CancelledError:
             self._fail("a request was given up")
@@ -213,11 +232,13 @@ class WireConnection:
         finally:
             self._fail("nobody receives any more")
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: str, *, timed_out: bool = False) -> None:
         """The connection is of no more use: tell everybody who waits."""
         if self._lost is not None:
             return
         self._lost = reason
+        if self._owner is not None:
+            self._owner.note_failure(self.address, timed_out=timed_out)
         self._writer.transport.abort()  # to close would wait for a broker that reads no more
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():

@@ -4,8 +4,16 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
+from uuid import UUID
 
-from exactlog.client.ports import EARLIEST, ClientSettings, ConsumedRecord, DamagedBatchError, IsolationLevel
+from exactlog.client.ports import (
+    EARLIEST,
+    ClientSettings,
+    ConsumedRecord,
+    DamagedBatchError,
+    IsolationLevel,
+    LogTruncatedError,
+)
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
@@ -14,7 +22,13 @@ from exactlog.client.wire.fetched_batches import FetchedBatch, judged_batches, v
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError, UnavailableError
+from exactlog.core.model.errors import (
+    DecodeError,
+    ExactlogError,
+    NotFoundError,
+    OffsetOutOfRangeError,
+    UnavailableError,
+)
 from exactlog.core.model.ids import BrokerId, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.fetch import (
@@ -24,8 +38,10 @@ from exactlog.core.protocol.messages.fetch import (
     FetchTopic,
     PartitionData,
 )
+from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
 
 _LAST_VERSION_WITH_NAMES: Final = 12
+_FIRST_VERSION_WITH_LAST_EPOCH: Final = 12
 _PARTITION_BYTES_MAX: Final = 1024 * 1024  # Kafka's max.partition.fetch.bytes: no partition starves another
 _FETCH_BYTES_MIN: Final = 1
 
@@ -94,6 +110,8 @@ class Reading:
         self._include_control = include_control
         self._failing_since: dict[TopicPartition, float] = {}
         self._asked_at: dict[TopicPartition, Offset] = {}
+        self._last_epochs: dict[TopicPartition, int] = {}  # of the last batch read; the broker checks it for truncation
+        self._topic_ids: dict[str, UUID] = {}
 
     @property
     def places(self) -> list[TopicPartition]:
@@ -132,7 +150,7 @@ class Reading:
                     next_offset=batch.next_offset,
                 ) from error
             behind = batch.next_offset if end is None else min(batch.next_offset, end)
-            self.positions[place] = max(self.positions[place], behind)
+            self._advance(place, behind, batch.leader_epoch)
             if self.positions[place] == end:
                 break
 
@@ -143,9 +161,6 @@ class Reading:
         says that nothing is left up to where the broker looked: behind removed records there may be no batch.
         """
         end = self._ends.get(place)
-        if not fetched.records and len(self.positions) == 1 and end is not None and end <= self._looked_until(fetched):
-            self.positions[place] = end
-            return
         for batch in judged_batches(
             fetched.records or b"",
             fetched.aborted_transactions or (),
@@ -160,9 +175,14 @@ class Reading:
             is_reached = end is None or batch.header.base_offset < end
             if batch.is_visible and is_reached and batch.header.next_offset > self.positions[place]:
                 yield batch
-            self.positions[place] = max(self.positions[place], behind)
+            self._advance(place, behind, batch.header.leader_epoch)
             if self.positions[place] == end:
                 return
+
+    def _advance(self, place: TopicPartition, offset: Offset, leader_epoch: int) -> None:
+        if offset >= self.positions[place]:
+            self.positions[place] = offset
+            self._last_epochs[place] = leader_epoch
 
     def _has_seen_beyond(self, place: TopicPartition, fetched: PartitionData) -> bool:
         """Whether an answer before this one had records from the same offset on, and none could be taken.
@@ -194,7 +214,24 @@ class Reading:
             fetched |= leader_fetched
             failures |= leader_failures
         self._judge(fetched, failures)
+        self._check_progress(fetched)
         return fetched
+
+    def _check_progress(self, fetched: Fetched) -> None:
+        """Raise a retryable error if the brokers have records to read but returned none.
+
+        Kafka responds like this while reads from tiered storage are slow or throttled. An empty response therefore
+        never advances a position.
+        """
+        if any(data.records for data in fetched.values()):
+            return
+        for place, data in fetched.items():
+            if self.positions[place] < self._looked_until(data):
+                raise UnavailableError(
+                    f"{place}: the broker returned no records at offset {self.positions[place]}, although its log "
+                    f"reaches offset {self._looked_until(data)}",
+                    hint="reads from tiered storage may be slow or throttled; retry, or raise the client's deadline_ms",
+                )
 
     def _judge(self, fetched: Fetched, failures: Failures) -> None:
         """Raise what cannot be mended, what has lasted too long, and anything when nothing else came."""
@@ -210,6 +247,7 @@ class Reading:
         try:
             connection = await self._cluster.connection_to(leader_id, Lane.FETCH)
             topics = {place.topic: await self._cluster.topic(place.topic) for place in places}
+            self._check_topic_ids(topics)
             answers = await self._fetch(connection, places, topics)
         except ExactlogError as error:
             for place in places:
@@ -217,7 +255,26 @@ class Reading:
             return {}, dict.fromkeys(places, error)
         good = {place: answer for place, answer in answers.items() if not answer.error_code}
         bad = {place: await self._refusal(place, answer) for place, answer in answers.items() if answer.error_code}
+        for place, answer in good.items():
+            if answer.diverging_epoch.end_offset >= 0:
+                self._check_truncation(place, answer.diverging_epoch.end_offset)
         return good, bad
+
+    def _check_topic_ids(self, topics: Mapping[str, TopicMetadata]) -> None:
+        """Reject a recreated topic, because continuing at the old positions would skip its first records."""
+        for name, topic in topics.items():
+            if self._topic_ids.setdefault(name, topic.listing.topic_id) != topic.listing.topic_id:
+                raise NotFoundError(
+                    f"topic {name} was deleted and created again while it was being read",
+                    kafka_error=ErrorCode.UNKNOWN_TOPIC_ID,
+                    hint="read the new topic from its start",
+                )
+
+    def _check_truncation(self, place: TopicPartition, epoch_end: int) -> None:
+        """Handle a leader whose log diverges from the last epoch read (KIP-595)."""
+        if epoch_end < self.positions[place]:
+            raise LogTruncatedError(place, offset=epoch_end, position=self.positions[place])
+        self._last_epochs.pop(place, None)  # the logs agree up to the position; the leader only lacks that epoch
 
     async def _fetch(
         self, connection: WireConnection, places: Iterable[TopicPartition], topics: Mapping[str, TopicMetadata]
@@ -225,12 +282,15 @@ class Reading:
         version = pick_by_topic_id(
             connection.versions, ApiKey.FETCH, topics.values(), names_until=_LAST_VERSION_WITH_NAMES
         )
+        last_epochs = self._last_epochs if version >= _FIRST_VERSION_WITH_LAST_EPOCH else {}
         asked: defaultdict[str, list[FetchPartition]] = defaultdict(list)
         for place in places:
             asked[place.topic].append(
                 FetchPartition(
                     partition=place.partition,
+                    current_leader_epoch=topics[place.topic].leader_epoch(place.partition),
                     fetch_offset=self.positions[place],
+                    last_fetched_epoch=last_epochs.get(place, NO_LEADER_EPOCH),
                     partition_max_bytes=_PARTITION_BYTES_MAX,
                 )
             )
@@ -244,7 +304,8 @@ class Reading:
                 for name, partitions in asked.items()
             ),
         )
-        response = await connection.request(request, FetchResponse, version=version)
+        timeout_ms = connection.request_timeout_ms + self._settings.fetch_wait_ms_max
+        response = await connection.request(request, FetchResponse, version=version, timeout_ms=timeout_ms)
         check(response.error_code, f"{connection.address}: fetch")
         names = {topic.listing.topic_id: name for name, topic in topics.items()}
         answers = {

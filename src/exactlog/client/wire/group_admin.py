@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Final, TypeVar
 
+from exactlog.client.arguments import check_offsets, check_text
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing, GroupMember
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
@@ -106,6 +107,8 @@ class WireGroupAdmin:
 
     async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         """See `GroupAdmin`."""
+        check_text("group_id", group_id)
+        check_offsets(offsets)
         what = f"set offsets of group {group_id}"
 
         async def attempt() -> None:

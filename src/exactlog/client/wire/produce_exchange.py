@@ -6,7 +6,9 @@ from exactlog.client.ports import ACKS_NONE
 from exactlog.client.wire.broker_versions import VERSION_MAX
 from exactlog.client.wire.cluster import TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.refusals import the_only
+from exactlog.client.wire.refusals import refusal, the_only
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.produce import (
     PartitionProduceData,
@@ -19,6 +21,43 @@ from exactlog.core.protocol.messages.produce import (
 FIRST_VERSION_WITH_ZSTD: Final = 7
 
 _LAST_VERSION_WITH_NAMES: Final = 12
+_BATCH_BYTES_MAX: Final = FRAME_BYTES_MAX - 128 * 1024  # leaves room for the ids and names in the request
+
+NOT_APPENDED: Final = frozenset(
+    {
+        ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
+        ErrorCode.CORRUPT_MESSAGE,
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.INVALID_PRODUCER_ID_MAPPING,
+        ErrorCode.INVALID_RECORD,
+        ErrorCode.INVALID_REQUEST,
+        ErrorCode.INVALID_REQUIRED_ACKS,
+        ErrorCode.INVALID_TIMESTAMP,
+        ErrorCode.INVALID_TOPIC_EXCEPTION,
+        ErrorCode.INVALID_TXN_STATE,
+        ErrorCode.LEADER_NOT_AVAILABLE,
+        ErrorCode.MESSAGE_TOO_LARGE,
+        ErrorCode.NOT_ENOUGH_REPLICAS,
+        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        ErrorCode.POLICY_VIOLATION,
+        ErrorCode.PRODUCER_FENCED,
+        ErrorCode.RECORD_LIST_TOO_LARGE,
+        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
+        ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+        ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ErrorCode.UNKNOWN_PRODUCER_ID,
+        ErrorCode.UNKNOWN_TOPIC_ID,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.UNSUPPORTED_COMPRESSION_TYPE,
+        ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+        ErrorCode.UNSUPPORTED_VERSION,
+    }
+)
+"""Codes that prove that this request appended nothing. Any other code leaves the outcome unknown.
+
+Kafka returns NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT and NOT_ENOUGH_REPLICAS_AFTER_APPEND after it has appended,
+while it waits for replication. A rejection says nothing about earlier attempts with the same batch.
+"""
 
 
 async def exchange_produce(
@@ -39,6 +78,10 @@ async def exchange_produce(
         UnavailableError: the connection was lost, or the answer did not come in time.
         DecodeError: the answer is malformed, or one to another question.
     """
+    what = f"produce to {topic.name}-{data.index}"
+    if (size := len(data.records or b"")) > _BATCH_BYTES_MAX:
+        # The broker would close the connection, which fails the other requests on it too.
+        raise refusal(ErrorCode.MESSAGE_TOO_LARGE, what, f"the batch has {size} bytes; the limit is {_BATCH_BYTES_MAX}")
     version = pick_by_topic_id(
         connection.versions,
         ApiKey.PRODUCE,
@@ -57,7 +100,6 @@ async def exchange_produce(
         await connection.send_unanswered(request, version=version)
         return None
     response = await connection.request(request, ProduceResponse, version=version)
-    what = f"produce to {topic.name}-{data.index}"
     return the_only(the_only(response.responses, what).partition_responses, what)
 
 

@@ -7,17 +7,19 @@ from typing import Final
 
 import msgspec
 
-from exactlog.client.ports import ACKS_ALL, ClientSettings
+from exactlog.client.arguments import check_integer, check_write
+from exactlog.client.ports import ACKS_ALL, ACKS_LEADER, ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.produce_exchange import FIRST_VERSION_WITH_ZSTD, detail_of, exchange_produce
+from exactlog.client.wire.produce_exchange import FIRST_VERSION_WITH_ZSTD, NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import RecordDistributor
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, UnsupportedError
+from exactlog.core.model.errors import EncodeError, ExactlogError, KafkaError, UnsupportedError
 from exactlog.core.model.ids import (
     NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID,
@@ -79,6 +81,8 @@ class WireProducer:
         compression: Compression = Compression.NONE,
     ) -> tuple[ProducedRecord, ...]:
         """See `Producer`."""
+        check_write(topic, partition, records, compression)
+        check_integer("acks", acks, lowest=ACKS_ALL, highest=ACKS_LEADER)
         manner = Manner(acks, compression)
 
         async def produce_batch(place: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
@@ -105,32 +109,36 @@ class WireProducer:
     async def _append(self, place: TopicPartition, records: Sequence[NewRecord], manner: Manner) -> Offset | None:
         session = await self._current_session() if manner.acks == ACKS_ALL else None
         batch = _build(records, manner, session, place)
-        is_open = False  # whether an attempt ended without a word on what became of it
+        may_be_appended = False  # once set, only a successful attempt settles the outcome
 
         async def attempt() -> Offset | None:
-            nonlocal is_open
+            nonlocal may_be_appended
             leader_id = await self._cluster.leader_of(place, may_create=True)
             connection = await self._cluster.connection_to(leader_id)
             topic = await self._cluster.topic(place.topic)
             try:
                 return await self._send(connection, topic, place, batch, manner)
-            except (KafkaError, UnsupportedError):
-                raise  # the broker has said no
-            except BaseException as error:  # of cancellation too
-                is_open = True
-                self._cluster.forget(place.topic)
-                if session is None:
-                    _say_that_it_is_open(error)
+            except BaseException as error:  # including cancellation
+                if not _is_rejection(error, acks=manner.acks):
+                    may_be_appended = True
+                    self._cluster.forget(place.topic)
+                    if session is None and isinstance(error, ExactlogError):
+                        error.retryable = False  # without a sequence number the broker would append it again
                 raise
 
         try:
             base_offset = await retry(f"produce to {place}", attempt, self._settings)
         except BaseException as error:
-            has_lost_count = is_open or (isinstance(error, ExactlogError) and error.kafka_error in _SEQUENCE_LOST)
-            if has_lost_count and self._session is session:
-                self._session = None  # nobody knows which sequence comes next under this producer id
-            if is_open:
-                _say_that_it_is_open(error)
+            is_sequence_lost = isinstance(error, ExactlogError) and error.kafka_error in _SEQUENCE_LOST
+            if (may_be_appended or is_sequence_lost) and self._session is session:
+                # Reusing the sequence would make the broker acknowledge and drop the next batch as a duplicate.
+                self._session = None
+            if may_be_appended and isinstance(error, ExactlogError):
+                raise OutcomeUnknownError(
+                    f"outcome unknown: {error}",
+                    hint="the records may have been appended; read the partition before sending them again",
+                    kafka_error=error.kafka_error,
+                ) from error
             raise
         if session is not None:
             session.next_sequences[place] = add_to_sequence(session.next_sequences[place], len(records))
@@ -182,8 +190,11 @@ def _build(
     )
 
 
-def _say_that_it_is_open(error: BaseException) -> None:
-    """Nobody knows whether the batch was appended: who sends it again as another batch may find it there twice."""
-    if isinstance(error, ExactlogError):
-        error.retryable = False
-        error.hint = "whether the records were appended is not known; look before sending them again"
+def _is_rejection(error: BaseException, *, acks: int) -> bool:
+    """Return whether the error proves that this attempt appended nothing."""
+    if not isinstance(error, KafkaError):
+        return isinstance(error, UnsupportedError | EncodeError)
+    # With acks=1 the leader does not wait for replication, so it cannot lose leadership between append and response.
+    return error.error_code in NOT_APPENDED or (
+        acks == ACKS_LEADER and error.error_code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    )

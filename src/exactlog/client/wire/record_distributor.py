@@ -11,6 +11,7 @@ import msgspec
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.produced import ProducedRecord
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.partitioner import StickyPartitioner, partition_of_key
 from exactlog.client.wire.retries import retry
@@ -153,7 +154,8 @@ def _in_batches(indexes: Iterable[int], records: Sequence[NewRecord], *, bytes_m
 
 
 def _raise_first(endings: Iterable[BaseException | None], *, produced_count: int, record_count: int) -> None:
-    for ending in endings:
+    # An unknown outcome comes first: a rejection would suggest that all other records are absent.
+    for ending in sorted(endings, key=lambda ending: not isinstance(ending, OutcomeUnknownError)):
         if ending is None:
             continue
         if isinstance(ending, ExactlogError) and record_count > 1:

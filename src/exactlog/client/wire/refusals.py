@@ -1,12 +1,24 @@
 """Error codes in answers, as exceptions."""
 
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError
 
 Result = TypeVar("Result")
+
+_CAUSES: Final = {
+    ErrorCode.NOT_ENOUGH_REPLICAS: "fewer replicas are in sync than min.insync.replicas requires",
+    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: "too few replicas were in sync after the leader had appended",
+    ErrorCode.KAFKA_STORAGE_ERROR: "the broker cannot read or write the partition's files; its log has the reason",
+    ErrorCode.CONCURRENT_TRANSACTIONS: "the coordinator is still completing a transaction of this id",
+    ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: "the coordinator is still loading its state",
+    ErrorCode.UNSTABLE_OFFSET_COMMIT: "an open transaction has a pending offset commit for the group",
+    ErrorCode.INVALID_TRANSACTION_TIMEOUT: "the timeout must be from 1 ms to the broker's transaction.max.timeout.ms",
+    ErrorCode.INVALID_PRODUCER_ID_MAPPING: "the transactional id has expired, or has another producer id now",
+}
+"""Explanations for codes whose responses often have no error message."""
 
 
 def as_error_code(number: int) -> ErrorCode:
@@ -27,6 +39,7 @@ def refusal(number: int, what: str, detail: str | None = None, *, hint: str = ""
         hint: what to do next.
     """
     code = as_error_code(number)
+    detail = detail or _CAUSES.get(code)
     name = code.name if code == number else f"error {number}, which this client does not know"
     return KafkaError(code, f"{what}: {name}" + (f" ({detail})" if detail else ""), hint=hint)
 

@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 
 Result = TypeVar("Result")
+
+_REASONS_MAX: Final = 4
 
 
 async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings) -> Result:
@@ -23,7 +25,7 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
         UnavailableError: the deadline has passed; the last error is named, and is the cause.
         ExactlogError: an attempt raised one that is not retryable.
     """
-    last_error: ExactlogError | None = None
+    errors = _Errors()
     pauses_s = _pauses_s(settings)
     try:
         async with asyncio.timeout(settings.deadline_ms / 1000):
@@ -33,16 +35,17 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
                 except ExactlogError as error:
                     if not error.retryable:
                         raise
-                    last_error = error
+                    errors.add(error)
                 await asyncio.sleep(next(pauses_s))
     except TimeoutError as timeout:
-        raise _gave_up(what, settings, last_error) from (last_error or timeout)
+        raise errors.gave_up(what, settings) from (errors.last or timeout)
 
 
 async def retry_patiently(what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings) -> Result:
     """As `retry`, for attempts that may take as long as they like: the deadline counts from the first that fails."""
     now = asyncio.get_running_loop().time
     failing_since: float | None = None
+    errors = _Errors()
     pauses_s = _pauses_s(settings)
     while True:
         try:
@@ -50,9 +53,10 @@ async def retry_patiently(what: str, attempt: Callable[[], Awaitable[Result]], s
         except ExactlogError as error:
             if not error.retryable:
                 raise
+            errors.add(error)
             failing_since = now() if failing_since is None else failing_since
             if now() - failing_since >= settings.deadline_ms / 1000:
-                raise _gave_up(what, settings, error) from error
+                raise errors.gave_up(what, settings) from error
         await asyncio.sleep(next(pauses_s))
 
 
@@ -64,11 +68,23 @@ def _pauses_s(settings: ClientSettings) -> Iterator[float]:
         backoff_ms = min(2 * backoff_ms, settings.backoff_ms_max)
 
 
-def _gave_up(what: str, settings: ClientSettings, last_error: ExactlogError | None) -> UnavailableError:
-    reason = "no answer" if last_error is None else str(last_error)
-    error = UnavailableError(
-        f"{what}: gave up after {settings.deadline_ms} ms: {reason}",
-        hint="" if last_error is None else last_error.hint,
-    )
-    error.kafka_error = None if last_error is None else last_error.kafka_error
-    return error
+class _Errors:
+    """The distinct errors of one operation. The first is usually the cause, and later ones are its consequences."""
+
+    def __init__(self) -> None:
+        self.last: ExactlogError | None = None
+        self._distinct: list[ExactlogError] = []
+
+    def add(self, error: ExactlogError) -> None:
+        self.last = error
+        if all(str(error) != str(seen) for seen in self._distinct):
+            self._distinct[_REASONS_MAX - 1 :] = [error]  # keeps the earliest ones and the latest
+
+    def gave_up(self, what: str, settings: ClientSettings) -> UnavailableError:
+        reasons = "; then ".join(str(error).removeprefix(f"{what}: ") for error in self._distinct)
+        error = UnavailableError(
+            f"{what}: gave up after {settings.deadline_ms} ms: {reasons or 'no response'}",
+            hint=next((seen.hint for seen in self._distinct if seen.hint), ""),
+        )
+        error.kafka_error = None if self.last is None else self.last.kafka_error
+        return error

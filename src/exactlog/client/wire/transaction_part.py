@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
+from exactlog.client.arguments import INT32_MAX, check_integer, check_offsets, check_text, check_write
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import ACKS_ALL, ClientSettings
 from exactlog.client.produced import ProducedRecord
@@ -134,6 +135,7 @@ class WireTransactionPart:
         compression: Compression = Compression.NONE,
     ) -> tuple[ProducedRecord, ...]:
         """See `TransactionPart`."""
+        check_write(topic, partition, records, compression)
 
         async def produce_batch(place: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
             return await self._append(place, batch, compression)
@@ -145,10 +147,11 @@ class WireTransactionPart:
 
     async def send_batch(self, place: TopicPartition, batch: Buffer) -> Offset | None:
         """See `TransactionPart`."""
+        compression = decode_header(batch).compression
         with self._doing():
             await self._add_partitions([place])
             try:
-                return await self._send(place, batch, decode_header(batch).compression)
+                return await self._send(place, batch, compression)
             except KafkaError as error:
                 if error.kafka_error not in TOO_LARGE:
                     raise
@@ -173,6 +176,10 @@ class WireTransactionPart:
         metadata: str = "",
     ) -> None:
         """See `TransactionPart`."""
+        check_offsets(offsets)
+        check_integer("generation_id", generation_id, lowest=-1, highest=INT32_MAX)
+        for name, text in (("group_id", group_id), ("member_id", member_id), ("metadata", metadata)):
+            check_text(name, text)
         if not offsets:
             return
         request = TxnOffsetCommitRequest(

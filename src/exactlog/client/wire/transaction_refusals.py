@@ -10,6 +10,10 @@ from exactlog.core.model.errors import KafkaError
 _FENCED: Final = frozenset(
     {ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.INVALID_PRODUCER_ID_MAPPING}
 )
+_EXPIRED_HINT: Final = (
+    "the broker forgets a transactional id that is idle for transactional.id.expiration.ms; initialize a producer with "
+    "the same id and repeat the transaction"
+)
 _HINT: Final = (
     "another producer has taken over the transactional id, or the transaction was open for longer than its timeout; "
     "`exactlog txn describe` shows it"
@@ -20,7 +24,8 @@ def transaction_refusal(number: int, what: str, detail: str | None = None) -> Ka
     """The exception for an error code, not 0, in an answer to a transactional producer."""
     error = refusal(number, what, detail)
     code = as_error_code(number)
-    return ProducerFencedError(code, str(error), hint=_HINT) if code in _FENCED else error
+    hint = _EXPIRED_HINT if code is ErrorCode.INVALID_PRODUCER_ID_MAPPING else _HINT
+    return ProducerFencedError(code, str(error), hint=hint) if code in _FENCED else error
 
 
 def check_transaction(number: int, what: str, detail: str | None = None) -> None:

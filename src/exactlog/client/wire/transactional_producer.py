@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from enum import Enum
 from typing import Final, Self
@@ -12,6 +13,7 @@ from exactlog.client.ports import ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
 from exactlog.client.transactions import (
     EMPTY,
+    PREPARE_ABORT,
     OutcomeUnknownError,
     ProducerFencedError,
     SharedTransaction,
@@ -33,7 +35,7 @@ from exactlog.client.wire.transaction_refusals import check_transaction
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import (
     NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID,
@@ -52,6 +54,26 @@ _log = logging.getLogger(__name__)
 _NOBODY: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 _FIRST_INIT_WITH_IDENTITY: Final = 3
 _FIRST_END_WITH_NEXT_EPOCH: Final = 5
+_ABORTED: Final = frozenset({PREPARE_ABORT, "CompleteAbort"})
+_END_NOT_APPLIED: Final = frozenset(
+    {
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.INVALID_PRODUCER_ID_MAPPING,
+        ErrorCode.INVALID_REQUEST,
+        ErrorCode.INVALID_TXN_STATE,
+        ErrorCode.PRODUCER_FENCED,
+        ErrorCode.TRANSACTION_ABORTABLE,
+        ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ErrorCode.UNSUPPORTED_VERSION,
+    }
+)
+"""Codes that prove that this EndTxn request changed nothing. They say nothing about earlier attempts.
+
+NOT_COORDINATOR and COORDINATOR_NOT_AVAILABLE are absent, because Kafka also returns them after it has appended the
+decision to the transaction log.
+"""
 
 
 class _Stage(Enum):
@@ -89,7 +111,9 @@ class WireTransactionalProducer:
         self._part: WireTransactionPart | None = None
         self._is_shared = False
         self._needs_new_epoch = False  # what was sent in this one may still arrive, or nobody knows its sequences
-        self._end_is_unanswered = False
+        self._end_is_unanswered = False  # the latest EndTxn got no response, so it may still arrive
+        self._end_may_be_applied = False  # some EndTxn of this transaction was neither confirmed nor rejected
+        self._began_at_s = 0.0
         self._fenced: ProducerFencedError | None = None
         self._turn = asyncio.Lock()
 
@@ -117,6 +141,15 @@ class WireTransactionalProducer:
             await self._init(_NOBODY)
             return self._session.identity
 
+    async def recover(self) -> bool:
+        """See `TransactionalProducer`."""
+        async with self._turn:
+            if not await self._has_lapsed():
+                return False
+            await self._init(_NOBODY)
+            self._fenced = None
+            return True
+
     async def begin(self) -> None:
         """See `TransactionalProducer`."""
         async with self._alone():
@@ -136,6 +169,8 @@ class WireTransactionalProducer:
 
     async def commit(self) -> None:
         """See `TransactionalProducer`."""
+        if self._fenced is not None and self._stage is _Stage.COMMITTING:
+            raise self._outcome_unknown(self._fenced)
         async with self._alone():
             part = self._open_part(_Stage.COMMITTING)
             if part.failure is not None:
@@ -256,6 +291,24 @@ class WireTransactionalProducer:
         taken = await retry(what, attempt, self._settings)
         self._let_go(IdempotentSession(taken))
 
+    async def _has_lapsed(self) -> bool:
+        """Return whether the id expired or our transaction timed out, as opposed to being taken over."""
+        try:
+            current = await describe_with_coordinator(
+                self._transactions, self._transactional_id, settings=self._settings
+            )
+        except NotFoundError:
+            return True
+        # A timeout aborts the transaction and bumps the epoch once. So does a takeover that is halfway done, which is
+        # why the transaction must also be older than its timeout.
+        ours = self._session.identity
+        return (
+            self._part is not None
+            and time.monotonic() - self._began_at_s >= self._timeout_ms / 1000
+            and current.state in _ABORTED
+            and (current.producer_id, current.producer_epoch) == (ours.producer_id, ours.producer_epoch + 1)
+        )
+
     def _let_go(self, session: IdempotentSession) -> None:
         """There is no transaction any more; the next one is signed like that."""
         if self._part is not None:
@@ -264,7 +317,7 @@ class WireTransactionalProducer:
         if session is not self._session:
             self._needs_new_epoch = False
         self._session = session
-        self._end_is_unanswered = False
+        self._end_is_unanswered = self._end_may_be_applied = False
         self._stage = _Stage.READY
 
     async def _begin(self, *, is_shared: bool) -> SharedTransaction:
@@ -300,6 +353,7 @@ class WireTransactionalProducer:
             distributor=self._distributor,
         )
         self._is_shared = is_shared
+        self._began_at_s = time.monotonic()
         self._stage = _Stage.OPEN
 
     # --- EndTxn ----------------------------------------------------------------------------------------------
@@ -319,22 +373,43 @@ class WireTransactionalProducer:
         self._stage = _Stage.COMMITTING if is_commit else _Stage.ABORTING
         try:
             session = await self._send_end(part.transaction, is_commit=is_commit)
-        except KafkaError as error:
+        except ExactlogError as error:
+            if self._is_unsettled(error):
+                if isinstance(error, ProducerFencedError):
+                    self._fenced = error
+                raise self._outcome_unknown(error) from error
+            self._stage, self._end_may_be_applied = _Stage.OPEN, False
+            if not isinstance(error, KafkaError):
+                raise
             if not await self._had_not_begun(part.transaction, error, is_commit=is_commit):
-                self._stage = _Stage.OPEN
                 part.fail(error)
                 raise
             session = self._session
-        except UnavailableError as error:
-            if self._end_is_unanswered:
-                told = "commit" if is_commit else "abort"
-                raise OutcomeUnknownError(str(error), hint=f"whether it was done is not known; {told} again") from error
-            self._stage = _Stage.OPEN
-            raise
         if session is self._session:
             # What is still on its way in this epoch could become part of the next transaction.
             self._needs_new_epoch |= part.failure is not None or self._is_shared
         self._let_go(session)
+
+    def _is_unsettled(self, error: ExactlogError) -> bool:
+        """Return whether the transaction may have ended as requested although EndTxn failed with this error."""
+        if error.kafka_error is ErrorCode.INVALID_TXN_STATE:
+            return False  # the coordinator confirms a repeated EndTxn, so this means that it ended the other way
+        if isinstance(error, ProducerFencedError):
+            return self._end_may_be_applied and self._stage is _Stage.COMMITTING  # fencing aborts in any case
+        # CONCURRENT_TRANSACTIONS until the deadline can mean that the requested end is prepared but not complete.
+        return self._end_may_be_applied or error.kafka_error is ErrorCode.CONCURRENT_TRANSACTIONS
+
+    def _outcome_unknown(self, error: ExactlogError) -> OutcomeUnknownError:
+        action = "commit" if self._stage is _Stage.COMMITTING else "abort"
+        is_final = isinstance(error, ProducerFencedError)
+        return OutcomeUnknownError(
+            f"outcome unknown: {error}",
+            hint="the commit may have succeeded before the producer was fenced; read the committed records to find out"
+            if is_final
+            else f"the {action} may have succeeded; call {action} again",
+            kafka_error=error.kafka_error,
+            is_final=is_final,
+        )
 
     async def _send_end(self, transaction: SharedTransaction, *, is_commit: bool) -> IdempotentSession:
         """Send EndTxn until it is answered; what the next transaction is signed with."""
@@ -356,11 +431,13 @@ class WireTransactionalProducer:
             )
             # One that was sent and not answered may arrive late, and end the next transaction of this epoch.
             self._needs_new_epoch |= self._end_is_unanswered
-            self._end_is_unanswered = True
+            was_uncertain = self._end_may_be_applied
+            self._end_is_unanswered = self._end_may_be_applied = True
             response = await self._transactions.request(
                 transaction.transactional_id, request, EndTxnResponse, version=version
             )
             self._end_is_unanswered = False
+            self._end_may_be_applied = was_uncertain or response.error_code not in _END_NOT_APPLIED
             self._transactions.note(transaction.transactional_id, response.error_code)
             check_transaction(response.error_code, what)
             return response

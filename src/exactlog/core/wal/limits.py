@@ -3,6 +3,7 @@
 from typing import Final
 
 SEQUENCE_MAX: Final = 2**64 - 1  # the key holds it in eight bytes without a sign
+TABLE_MAX: Final = 2**64 - 1  # likewise
 SNAPSHOT_RUNS_MAX: Final = 20_000  # about 6 bytes each: a snapshot stays far below Kafka's message.max.bytes
 ENTRY_BYTES_MAX: Final = 1_000_000  # below Kafka's message.max.bytes with the key and the batch header
 WRITE_GROUP_BYTES_MAX: Final = 4 * 1024 * 1024  # written in one transaction: more only makes the first one wait

@@ -1,0 +1,89 @@
+"""Validation of write arguments. It runs before anything is sent, so a bad call writes nothing."""
+
+import operator
+from collections.abc import Collection, Mapping
+from typing import Final, SupportsIndex
+
+from exactlog.core.codec.compression import Compression
+from exactlog.core.model.errors import EncodeError
+from exactlog.core.model.ids import NO_TIMESTAMP
+from exactlog.core.record.batch_builder import NewRecord
+
+INT32_MAX: Final = 2**31 - 1
+INT64_MAX: Final = 2**63 - 1
+_STRING_BYTES_MAX: Final = 32_767  # the protocol's length prefix is an int16
+_PLAIN_BYTES: Final = (bytes, bytearray, type(None))
+
+
+class OutOfRangeError(EncodeError, ValueError):
+    """An argument has the right type, but is too large or too small."""
+
+
+def check_integer(name: str, value: object, *, lowest: int, highest: int) -> int:
+    """Return the value as an int. Raise `TypeError` for another type and `ValueError` outside the range."""
+    if isinstance(value, bool) or not isinstance(value, SupportsIndex):
+        raise TypeError(f"{name} must be an integer, not {type(value).__name__}")
+    number = operator.index(value)
+    if not lowest <= number <= highest:
+        raise OutOfRangeError(f"{name} must be from {lowest} to {highest}, not {number}")
+    return number
+
+
+def check_text(name: str, value: object) -> None:
+    """Raise `TypeError` or `ValueError` unless the value fits a string field of the Kafka protocol."""
+    if not isinstance(value, str):
+        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
+    if (size := len(value.encode())) > _STRING_BYTES_MAX:
+        raise OutOfRangeError(f"{name} has {size} bytes, which is longer than {_STRING_BYTES_MAX}")
+
+
+def check_write(topic: object, partition: object, records: object, compression: object) -> None:
+    """Validate the arguments that `produce` and `append` share. Raise `TypeError` or `ValueError`."""
+    check_text("topic", topic)
+    if partition is not None:
+        check_integer("partition", partition, lowest=-INT32_MAX, highest=INT32_MAX)
+    if not isinstance(compression, Compression):
+        raise TypeError(f"compression must be a Compression, not {type(compression).__name__}")
+    if isinstance(records, str | bytes | bytearray | Mapping) or not isinstance(records, Collection):
+        raise TypeError(f"records must be a list of NewRecord, not {type(records).__name__}")
+    for index, record in enumerate(records):
+        _check_record(index, record)
+
+
+def check_offsets(offsets: object) -> None:
+    """Validate a mapping from `TopicPartition` to offset. Raise `TypeError` or `ValueError`."""
+    if not isinstance(offsets, Mapping):
+        raise TypeError(f"offsets must be a mapping from TopicPartition to offset, not {type(offsets).__name__}")
+    for key, offset in offsets.items():
+        check_text(f"the topic of {key!r}", getattr(key, "topic", None))
+        check_integer(f"the partition of {key!r}", key.partition, lowest=-INT32_MAX, highest=INT32_MAX)
+        check_integer(f"the offset of {key}", offset, lowest=-INT64_MAX, highest=INT64_MAX)
+
+
+def _check_record(index: int, record: object) -> None:
+    if not isinstance(record, NewRecord):
+        raise TypeError(f"records[{index}] must be a NewRecord, not {type(record).__name__}")
+    _check_bytes(index, "key", record.key)
+    _check_bytes(index, "value", record.value)
+    if record.timestamp_ms != NO_TIMESTAMP:
+        check_integer(f"records[{index}].timestamp_ms", record.timestamp_ms, lowest=-INT64_MAX, highest=INT64_MAX)
+    if record.headers != ():
+        _check_headers(index, record.headers)
+
+
+def _check_headers(index: int, headers: object) -> None:
+    if not isinstance(headers, Collection) or isinstance(headers, Mapping):
+        raise TypeError(f"records[{index}].headers must be a list of (name, value) pairs, not {type(headers).__name__}")
+    for header in headers:
+        match header:
+            case (str() as name, value):
+                name.encode()  # a lone surrogate raises here, not halfway through the batches
+                _check_bytes(index, f"headers[{name!r}]", value)
+            case _:
+                raise TypeError(f"records[{index}].headers must hold (str, bytes) pairs, not {header!r:.80}")
+
+
+def _check_bytes(index: int, field: str, value: object) -> None:
+    # The encoder takes len() as the size, which is wrong for a view of wider items.
+    if not isinstance(value, _PLAIN_BYTES) and not (isinstance(value, memoryview) and value.nbytes == len(value)):
+        raise TypeError(f"records[{index}].{field} must be bytes or None, not {type(value).__name__}")

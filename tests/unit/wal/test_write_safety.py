@@ -1,0 +1,138 @@
+"""Invalid arguments, unknown commit outcomes, and transactional ids that expire or time out."""
+
+import asyncio
+
+import pytest
+
+from exactlog.client import ClientSettings, connect
+from exactlog.client.wire import transactional_producer
+from exactlog.core.model.errors import NotFoundError
+from exactlog.testing import Broker, ErrorCode
+from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal.client_backend import ClientBackend
+from tests.support.patience import impatient
+
+SETTINGS = ClientSettings(backoff_ms=2, backoff_ms_max=20)
+TRANSACTION_TIMEOUT_MS = 600_000
+EIGHT_DAYS_MS = 8 * 24 * 3_600_000
+
+
+@pytest.fixture(params=[0, 2], ids=["transaction.version=0", "transaction.version=2"])
+def broker(request, monkeypatch):
+    monkeypatch.setattr(transactional_producer, "transaction_version_of", lambda _: request.param)
+    with Broker() as running:
+        yield running
+
+
+@pytest.fixture
+async def client(broker):
+    async with connect(f"kafka://{broker.bootstrap_servers}", SETTINGS) as connected:
+        yield connected
+
+
+@pytest.fixture
+async def region(client):
+    async with Wal.open(ClientBackend(client, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS)) as wal:
+        opened = await wal.open_region(1, create=True)
+        await opened.write(3, [b"first"])
+        yield opened
+
+
+async def stored(client):
+    async with Wal.open(ClientBackend(client)) as wal:
+        return [(entry.sequence, entry.payload) async for entry in (await wal.open_region(1)).scan()]
+
+
+async def expire_transactional_id(broker, client):
+    async with asyncio.timeout(60):
+        while True:
+            broker.clock.advance_ms(EIGHT_DAYS_MS)
+            try:
+                await client.describe_transaction("wal_wal_1")
+            except NotFoundError:
+                return
+            await asyncio.sleep(0.01)
+
+
+async def leave_commit_unknown(broker, region, *, is_applied):
+    """Fail the first EndTxn before or after it is applied, and all retries until the write gives up."""
+    fail = broker.faults.fail_after if is_applied else broker.faults.fail
+
+    def shorten_deadline(_):
+        limits.__enter__()
+        return True
+
+    limits = impatient(SETTINGS, deadline_ms=30)
+    fail("EndTxn", ErrorCode.NOT_COORDINATOR, times=1, when=shorten_deadline)
+    broker.faults.fail("EndTxn", ErrorCode.UNKNOWN_SERVER_ERROR, times=1)
+    with broker.faults.fail("EndTxn", ErrorCode.CONCURRENT_TRANSACTIONS), pytest.raises(WriteOutcomeUnknownError):
+        await region.write(3, [b"unknown"])
+    limits.__exit__(None, None, None)
+
+
+async def test_write_succeeds_after_the_transactional_id_expired(broker, client, region):
+    await region.write_snapshot()
+    await expire_transactional_id(broker, client)
+
+    assert await region.write(3, [b"second"]) == 2
+    assert await stored(client) == [(1, b"first"), (2, b"second")]
+
+
+@pytest.mark.parametrize("change", [lambda other: other.write(3, [b"other"]), lambda other: other.drop_table(3)])
+async def test_owner_stays_fenced_after_its_successors_id_expired(broker, client, region, change):
+    async with Wal.open(ClientBackend(client)) as wal:
+        await change(await wal.open_region(1))
+    await expire_transactional_id(broker, client)
+
+    with pytest.raises(RegionFenced):
+        await region.write(3, [b"late"])
+    assert (2, b"late") not in await stored(client)
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+async def test_unknown_commit_is_resolved_from_the_log_after_the_id_expired(broker, client, region, is_applied):
+    await leave_commit_unknown(broker, region, is_applied=is_applied)
+    await expire_transactional_id(broker, client)
+
+    await region.write(3, [b"last"])
+
+    assert await stored(client) == list(enumerate([b"first", *[b"unknown"] * is_applied, b"last"], start=1))
+
+
+async def test_write_succeeds_after_its_own_transaction_timed_out(broker, client, region):
+    await leave_commit_unknown(broker, region, is_applied=False)
+    region._writer._writer._producer._began_at_s -= TRANSACTION_TIMEOUT_MS / 1000  # the client's clock
+    async with asyncio.timeout(60):
+        while (await client.describe_transaction("wal_wal_1")).is_open:
+            broker.clock.advance_ms(TRANSACTION_TIMEOUT_MS)
+            await asyncio.sleep(0.01)
+
+    assert await region.write(3, [b"second"]) == 2
+    assert await stored(client) == [(1, b"first"), (2, b"second")]
+
+
+@pytest.mark.parametrize(
+    ("table", "entries", "error"),
+    [
+        (3, b"abc", TypeError),
+        (3, {b"key": b"value"}, TypeError),
+        (3, [5], TypeError),
+        (3, ["text"], TypeError),
+        ("3", [b"a"], TypeError),
+        (-1, [b"a"], ValueError),
+        (2**64, [b"a"], ValueError),
+    ],
+)
+async def test_invalid_write_is_rejected_without_affecting_concurrent_writes(table, entries, error):
+    async with Wal.open("memory:") as wal:
+        region = await wal.open_region(1, create=True)
+
+        good, *bad = await asyncio.gather(
+            region.write(4, [b"good"]),
+            region.write(table, entries),
+            region.write_batch({5: [b"x"], table: entries}),
+            return_exceptions=True,
+        )
+
+        assert (good, [isinstance(result, error) for result in bad]) == (1, [True, True])
+        assert [entry.payload async for entry in region.scan()] == [b"good"]
