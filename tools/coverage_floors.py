@@ -1,6 +1,6 @@
-"""Hold the coverage of the last test run against the project's floors; exit 1 below one.
+"""Compare the last test run's coverage with the project's minimums, and exit with 1 if one is missed.
 
-Run by `make check`, after pytest has written `.coverage`.
+`make check` runs this after pytest has written `.coverage`.
 """
 
 import json
@@ -14,9 +14,9 @@ from coverage.exceptions import NoDataError
 
 
 class Floor(NamedTuple):
-    """A least coverage, in percent.
+    """A minimum coverage, in percent.
 
-    `measure` names a number of coverage's JSON report: `percent_covered` counts lines and branches together.
+    `measure` is a key of coverage's JSON report; `percent_covered` counts lines and branches together.
     """
 
     name: str
@@ -33,10 +33,10 @@ FLOORS = (
 
 
 def measured_percent(coverage: Coverage, floor: Floor) -> float:
-    """What the loaded run reached.
+    """Return the measured coverage of the files that `floor` includes.
 
     Raises:
-        NoDataError: nothing that the floor speaks of was measured.
+        NoDataError: None of these files was measured.
     """
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder) / "coverage.json"
@@ -45,7 +45,7 @@ def measured_percent(coverage: Coverage, floor: Floor) -> float:
 
 
 def main() -> int:
-    """Print a line for every floor, and below a missed one what is not covered."""
+    """Print the result for each minimum, then the uncovered lines if any minimum was missed."""
     coverage = Coverage(messages=False)
     coverage.load()
     missed = []
@@ -64,4 +64,4 @@ if __name__ == "__main__":
     try:
         sys.exit(main())
     except NoDataError as error:
-        sys.exit(f"no coverage to judge: {error}")
+        sys.exit(f"No coverage data was found ({error}). Run make check.")

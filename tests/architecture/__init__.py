@@ -1,1 +1,1 @@
-"""The rules of the house, as tests: layers, purity, sizes, names, pages, links, running documentation."""
+"""Tests of the project's structure: import layers, core purity, lock files, links and documentation examples."""

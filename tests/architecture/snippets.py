@@ -1,14 +1,15 @@
-"""The code of the documentation, as one script a page.
+"""Turn the code blocks of a documentation page into one shell script.
 
-A page's fenced blocks run from top to bottom in an empty folder, in one shell, and print to a terminal:
+A page's fenced blocks run from top to bottom in one shell, in an empty directory, with a terminal as their output:
 
-- `sh`: commands.
-- `console`: commands after `$ `, and what they print; `…` stands for anything, a time for any other. Output that
-  differs fails the page; a block that shows none at all is not compared.
+- `sh`: shell commands.
+- `console`: commands after `$ `, each followed by its expected output. `…` matches any text, and a timestamp matches
+  any other timestamp. If a block shows no output at all, its output is not compared.
 - `python`: a program.
 
-Other languages are only shown. A runnable block that must not run has `<!-- not run: the reason -->` before it. The
-usual port becomes a free one, named or not, and a command that ends with `&` has started when that port answers.
+Blocks in other languages do not run. To skip a block, put `<!-- not run: the reason -->` before it. Port 9092 is
+replaced by a free port, which also becomes the default. After a command that ends with `&`, the script waits until
+that port accepts connections.
 """
 
 import re
@@ -35,7 +36,7 @@ class Block(NamedTuple):
 
 
 class Command(NamedTuple):
-    """Something to run, and what it prints: None where the page does not show it."""
+    """A script and its expected output, which is None if the page does not show it."""
 
     line: int
     script: str
@@ -43,14 +44,14 @@ class Command(NamedTuple):
 
 
 def blocks(page_text: str) -> Iterator[Block]:
-    """The fenced blocks of a page, in order."""
+    """Yield the fenced blocks of a page, in order."""
     for match in fence.finditer(page_text):
         line = page_text.count("\n", 0, match.start("text")) + 1
         yield Block(line, match["language"], match["text"], match["reason"] or "")
 
 
 def commands(block: Block) -> Iterator[Command]:
-    """The commands of a block that runs."""
+    """Yield the commands of a runnable block."""
     match block.language:
         case "sh":
             yield Command(block.line, block.text, None)
@@ -71,7 +72,7 @@ def _command_and_output(transcript: str) -> tuple[str, str]:
 
 
 def page_commands(page: Path) -> list[Command]:
-    """Everything a page runs."""
+    """Return the commands of all runnable blocks that are not skipped."""
     return [
         command
         for block in blocks(page.read_text(encoding="utf-8"))
@@ -81,7 +82,7 @@ def page_commands(page: Path) -> list[Command]:
 
 
 def shell_script(to_run: list[Command], *, port: int) -> str:
-    """One bash script that prints a numbered line before the output of each command."""
+    """Build a bash script that prints a numbered line before the output of each command."""
     parts = [
         "set -euo pipefail",
         "exec 2>&1",
@@ -99,28 +100,28 @@ def shell_script(to_run: list[Command], *, port: int) -> str:
 
 
 def _in_background(script: str, number: int, command: Command) -> str:
-    """Start a server, and go on when it answers and has said what the page shows."""
-    said = f".background-{number}"
+    """Start a server, then wait until it accepts connections and has printed as many lines as the page shows."""
+    log = f".background-{number}"
     lines = len((command.expected or "").splitlines())
     return (
-        f"{script.removesuffix('&')} >{said} 2>&1 &\n"
-        f"until is_serving && [ $(wc -l <{said}) -ge {lines} ]; do sleep 0.05; done\n"
-        f"cat {said}"
+        f"{script.removesuffix('&')} >{log} 2>&1 &\n"
+        f"until is_serving && [ $(wc -l <{log}) -ge {lines} ]; do sleep 0.05; done\n"
+        f"cat {log}"
     )
 
 
 def printed(output: str, *, port: int) -> dict[str, str]:
-    """What each command printed, by its number; "end" is there when all ran."""
+    """Return each command's output by its number. The key "end" is present only if all commands succeeded."""
     pieces = re.split(r"^@@ (\w+)\n", output.replace(str(port), USUAL_PORT), flags=re.MULTILINE)
     return dict(zip(pieces[1::2], pieces[2::2], strict=True))
 
 
-def reads_as(expected: str, actual: str) -> bool:
-    """Whether output is what a page shows; `…` stands for anything, and any time for any other."""
-    pattern = ".*".join(re.escape(part) for part in _tidy(expected).split("…"))
-    return re.fullmatch(pattern, _tidy(actual), flags=re.DOTALL) is not None
+def output_matches(expected: str, actual: str) -> bool:
+    """Compare output with the page, where `…` matches any text and all timestamps are equal."""
+    pattern = ".*".join(re.escape(part) for part in _normalise(expected).split("…"))
+    return re.fullmatch(pattern, _normalise(actual), flags=re.DOTALL) is not None
 
 
-def _tidy(text: str) -> str:
+def _normalise(text: str) -> str:
     lines = "\n".join(line.rstrip() for line in text.strip().splitlines())
     return re.sub(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z|\b1\d{12}\b", "(time)", lines)

@@ -1,4 +1,4 @@
-"""One basename for each Kafka API: its messages, its handler, its row in the README."""
+"""Each Kafka API has a message module, a handler module and a row in docs/compatibility.md."""
 
 import re
 import subprocess
@@ -27,7 +27,7 @@ def test_every_api_has_a_handler_of_the_same_name_and_every_handler_an_api() -> 
     assert modules_in("broker/apis") == BASENAMES
 
 
-def test_the_table_in_the_readme_is_the_brokers_own() -> None:
+def test_documented_api_table_matches_the_broker() -> None:
     command = [sys.executable, "-m", "tools.api_table", "--check"]
 
     result = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, check=False)

@@ -1,4 +1,4 @@
-"""What the import contracts cannot see: third parties in the core, and impure functions of pure modules."""
+"""Purity checks that the import contracts cannot express: third-party imports and calls to impure functions."""
 
 import ast
 import sys
@@ -8,7 +8,7 @@ from tests.architecture.tree import python_files, shown, syntax_tree
 
 THIRD_PARTIES = {"msgspec", "crc32c", "cramjam"}
 
-# Time and choice come in as arguments; bytes come in and go out as values.
+# The core receives time and randomness as arguments, and does no I/O.
 IMPURE_CALLS = {
     "breakpoint",
     "date.today",
@@ -45,20 +45,20 @@ def impure_calls(tree: ast.Module) -> Iterator[str]:
                 yield f"{name} in line {node.lineno}"
 
 
-def test_the_core_imports_only_the_third_parties_it_was_given() -> None:
+def test_core_imports_only_allowed_third_party_packages() -> None:
     allowed = sys.stdlib_module_names | THIRD_PARTIES | {"exactlog"}
     imported = {shown(path): set(imported_packages(syntax_tree(path))) for path in CORE}
 
     assert {path: packages - allowed for path, packages in imported.items() if packages - allowed} == {}
 
 
-def test_the_core_calls_nothing_that_looks_outside() -> None:
+def test_core_calls_no_impure_function() -> None:
     called = {shown(path): list(impure_calls(syntax_tree(path))) for path in CORE}
 
     assert {path: calls for path, calls in called.items() if calls} == {}
 
 
-def test_an_impure_call_is_found_however_it_is_spelt() -> None:
+def test_impure_calls_are_found_with_or_without_a_module_prefix() -> None:
     source = "import datetime\nx = datetime.datetime.now()\ny = uuid4()\nz = open('f')\nw = self.reopen()"
 
     assert list(impure_calls(ast.parse(source))) == ["datetime.now in line 2", "uuid4 in line 3", "open in line 4"]

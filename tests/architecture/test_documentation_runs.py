@@ -1,4 +1,4 @@
-"""The code in the documentation does what the documentation says."""
+"""Run the examples in the documentation and compare their output with the page."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from tests.architecture.snippets import (
     commands,
     page_commands,
     printed,
-    reads_as,
+    output_matches,
     shell_script,
 )
 from tests.architecture.tree import markdown_pages, shown
@@ -31,7 +31,7 @@ def free_port() -> int:
 
 
 def run_script(script: str, folder: Path) -> str:
-    """What a script prints on a terminal, whether it ends well or not; nothing it started outlives it."""
+    """Run a script on a terminal and return its output, even if it fails. A timeout kills its process group."""
     file = folder / ".page.sh"
     file.write_text(script)
     environment = {
@@ -51,13 +51,13 @@ def run_script(script: str, folder: Path) -> str:
         start_new_session=True,
     )
     os.close(theirs)
-    impatience = threading.Timer(PAGE_SECONDS, os.killpg, (shell.pid, signal.SIGKILL))
-    impatience.start()
+    watchdog = threading.Timer(PAGE_SECONDS, os.killpg, (shell.pid, signal.SIGKILL))
+    watchdog.start()
     try:
         return read_to_end(ours).decode().replace("\r\n", "\n")
     finally:
         shell.wait()
-        impatience.cancel()
+        watchdog.cancel()
         os.close(ours)
 
 
@@ -67,12 +67,12 @@ def read_to_end(terminal: int) -> bytes:
         while chunk := os.read(terminal, 65_536):
             output += chunk
     except OSError:
-        pass  # how a terminal says that nobody writes to it any more
+        pass  # Linux reports EIO when the last writer closes the terminal
     return bytes(output)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=shown)
-def test_the_code_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) -> None:
+def test_page_examples_run_and_print_the_documented_output(page: Path, tmp_path: Path) -> None:
     port = free_port()
     to_run = page_commands(page)
 
@@ -83,11 +83,11 @@ def test_the_code_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) 
     for number, command in enumerate(to_run):
         if command.expected is not None:
             actual = sections[str(number)]
-            told = f"{shown(page)}:{command.line}: $ {command.script}printed\n{actual}\nnot\n{command.expected}"
-            assert reads_as(command.expected, actual), told
+            message = f"{shown(page)}:{command.line}: $ {command.script}printed\n{actual}\nnot\n{command.expected}"
+            assert output_matches(command.expected, actual), message
 
 
-def test_a_transcript_is_cut_into_commands_and_their_output() -> None:
+def test_transcript_is_split_into_commands_and_output() -> None:
     block = Block(1, "console", "$ echo a \\\n   b\na b\n$ true\n", "")
 
     assert list(commands(block)) == [Command(1, "echo a \\\n   b\n", "a b\n"), Command(1, "true\n", "")]
@@ -105,21 +105,21 @@ def test_output_that_differs_from_the_page_is_noticed(tmp_path: Path) -> None:
 
     sections = printed(run_script(shell_script(to_run, port=9), tmp_path), port=9)
 
-    assert [reads_as(command.expected or "", sections[str(n)]) for n, command in enumerate(to_run)] == [True, False]
+    assert [output_matches(command.expected or "", sections[str(n)]) for n, command in enumerate(to_run)] == [True, False]
 
 
-def test_a_command_that_fails_ends_the_page(tmp_path: Path) -> None:
+def test_failing_command_stops_the_script(tmp_path: Path) -> None:
     to_run = list(commands(Block(1, "sh", "false\n", "")))
 
     assert "end" not in printed(run_script(shell_script(to_run, port=9), tmp_path), port=9)
 
 
-def test_three_dots_stand_for_anything() -> None:
-    assert reads_as("took … s\nlast", "took 0.25 s\nlast\n")
-    assert not reads_as("took … s", "took long")
+def test_ellipsis_matches_any_text() -> None:
+    assert output_matches("took … s\nlast", "took 0.25 s\nlast\n")
+    assert not output_matches("took … s", "took long")
 
 
-def test_a_time_stands_for_any_other() -> None:
-    assert reads_as(
+def test_timestamp_matches_any_other_timestamp() -> None:
+    assert output_matches(
         "at 2026-11-28T02:48:40.756Z, in ms 1795834120756", "at 2031-01-01T00:00:00.000Z, in ms 1924992000000"
     )

@@ -1,4 +1,4 @@
-"""Every layout of bytes has a module `*_format.py` and a page of the same name."""
+"""Every `*_format.py` module has a page with the same name in docs/formats/, and the reverse."""
 
 from tests.architecture.tree import PROJECT, markdown_pages, python_files, shown
 

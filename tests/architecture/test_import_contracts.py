@@ -1,4 +1,4 @@
-"""Imports go down only, and the core touches nothing outside itself: the contracts in pyproject.toml."""
+"""The import contracts in pyproject.toml hold, and they detect a forbidden import."""
 
 import shutil
 import subprocess

@@ -1,10 +1,10 @@
-"""What the repository holds is about the product, and nothing in it knows the machine it was written on."""
+"""Tracked files contain no registry hosts or machine paths, and the documentation's links resolve."""
 
 import re
 
 from tests.architecture.tree import PROJECT, markdown_pages, project_files, shown
 
-# Written in pieces, so that this file does not hold what it forbids.
+# The names are split so that this file does not match its own patterns.
 REGISTRY_HOSTS = (
     ("pypi", "org"),
     ("pythonhosted", "org"),
@@ -36,7 +36,7 @@ def test_no_file_names_a_registry_a_machine_or_a_working_paper() -> None:
     assert found == []
 
 
-def test_every_link_to_a_file_leads_somewhere() -> None:
+def test_every_relative_link_points_to_an_existing_file() -> None:
     broken = [
         f"{shown(page)}: {target}"
         for page in markdown_pages()
@@ -47,7 +47,7 @@ def test_every_link_to_a_file_leads_somewhere() -> None:
     assert broken == []
 
 
-def test_the_index_of_the_documentation_names_every_page() -> None:
+def test_documentation_index_lists_every_page() -> None:
     docs = PROJECT / "docs"
     indexes = [page for page in markdown_pages() if page.is_relative_to(docs) and page.name == "README.md"]
     indexed = {

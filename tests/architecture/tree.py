@@ -1,4 +1,4 @@
-"""What the architecture tests look at: the files of this project, as Git knows them, and their syntax trees."""
+"""List and parse the project's files for the architecture tests."""
 
 import ast
 import subprocess
@@ -11,14 +11,14 @@ PACKAGE = PROJECT / "src" / "exactlog"
 
 @cache
 def project_files() -> tuple[Path, ...]:
-    """Every file that is tracked, or would be: not ignored, and there."""
+    """Return every existing file that Git tracks or does not ignore."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     listed = subprocess.run(command, cwd=PROJECT, check=True, capture_output=True, text=True).stdout
     return tuple(sorted(path for name in listed.split("\0") if name and (path := PROJECT / name).is_file()))
 
 
 def python_files(*folders: str) -> list[Path]:
-    """The Python files in these folders of the project; in all of it when none is named."""
+    """Return the Python files in these folders, or in the whole project if none is given."""
     roots = [PROJECT / folder for folder in folders] or [PROJECT]
     return [
         path for path in project_files() if path.suffix == ".py" and any(path.is_relative_to(root) for root in roots)
@@ -26,16 +26,14 @@ def python_files(*folders: str) -> list[Path]:
 
 
 def markdown_pages() -> list[Path]:
-    """Every page of documentation."""
     return [path for path in project_files() if path.suffix == ".md"]
 
 
 @cache
 def syntax_tree(path: Path) -> ast.Module:
-    """The parsed module."""
     return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
 
 
 def shown(path: Path) -> str:
-    """A path as it reads in a test's name or message."""
+    """Format a path relative to the project, for test ids and messages."""
     return path.relative_to(PROJECT).as_posix()

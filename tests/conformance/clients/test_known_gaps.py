@@ -1,4 +1,4 @@
-"""`KNOWN_GAPS.md` names every API that a client may ask for and the broker does not serve, and clients see it so."""
+"""docs/compatibility.md lists every client API that the broker does not serve, and clients get the right errors."""
 
 import re
 
@@ -13,8 +13,8 @@ from tests.peers import PROJECT
 pytestmark = pytest.mark.only_exactlog
 
 BETWEEN_BROKERS = range(4, 8), (56, 58, 67)
-"""In the list of 3.9, which has brokers' own APIs too: LeaderAndIsr and its like; AlterPartition, Envelope,
-AllocateProducerIds."""
+"""Inter-broker APIs that the Java client 3.9 also lists: LeaderAndIsr to ControlledShutdown, AlterPartition, Envelope
+and AllocateProducerIds."""
 
 ATTEMPTS = [
     "DescribeAcls", "CreateAcls", "DeleteAcls", "DescribeUserScramCredentials", "AlterUserScramCredentials",
@@ -23,11 +23,11 @@ ATTEMPTS = [
     "ListPartitionReassignments", "AlterReplicaLogDirs", "DescribeQuorum", "UnregisterBroker", "UpdateFeatures",
     "ConsumerGroupHeartbeat",
 ]  # fmt: skip
-"""The calls of Java's administration, by the API that each makes."""
+"""Calls of the Java admin client, named after the API that each one uses."""
 
 
 def named_in(*titles):
-    """The APIs in the first column of the tables under these titles."""
+    """Return the APIs in the first column of the tables under these headings."""
     page = (PROJECT / "docs" / "compatibility.md").read_text()
     sections = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", page, flags=re.MULTILINE | re.DOTALL))
     rows = re.findall(
@@ -37,20 +37,20 @@ def named_in(*titles):
 
 
 @pytest.mark.needs("client_apis")
-def test_the_page_names_what_the_java_client_knows_and_the_broker_does_not_serve(client, client_name):
+def test_page_lists_the_java_client_apis_that_are_not_served(client, client_name):
     known = client.client_apis()
-    ours_alone = {key for keys in BETWEEN_BROKERS for key in keys}
+    inter_broker = {key for keys in BETWEEN_BROKERS for key in keys}
 
-    missing = {name for key, name in known.items() if key not in API_TABLE and key not in ours_alone}
+    missing = {name for key, name in known.items() if key not in API_TABLE and key not in inter_broker}
 
-    named = set(named_in("Refused"))
+    named = set(named_in("Unsupported APIs"))
     assert missing <= named
     if client_name == "java-4.4":
         assert missing == named
 
 
-def test_the_page_names_nothing_twice():
-    names = named_in("Refused")
+def test_page_lists_each_api_once():
+    names = named_in("Unsupported APIs")
 
     assert len(names) == len(set(names)) > 40
     assert set(ATTEMPTS) <= set(names)
@@ -58,18 +58,18 @@ def test_the_page_names_nothing_twice():
 
 @pytest.mark.needs("client_apis")
 @pytest.mark.parametrize("api", ATTEMPTS)
-def test_the_java_client_is_told_that_the_broker_does_not_serve_it(client, topic, api):
+def test_java_client_gets_unsupported_version(client, topic, api):
     with refused("UNSUPPORTED_VERSION"):
         client.attempt(api, topic)
 
 
 @pytest.fixture
 def administration(bootstrap_servers):
-    """librdkafka's administration, which lets through what the broker is to refuse."""
+    """librdkafka's admin client, which sends invalid requests without validating them first."""
     return admin.AdminClient({"bootstrap.servers": bootstrap_servers})
 
 
-def test_there_are_no_other_nodes_to_put_a_partition_on(administration, control, new_name):
+def test_replicas_on_other_nodes_are_rejected(administration, control, new_name):
     with refused("INVALID_REPLICATION_FACTOR"):
         outcome(administration.create_topics([admin.NewTopic(new_name, 1, 3)]))
     with refused("INVALID_REPLICA_ASSIGNMENT"):
@@ -85,7 +85,7 @@ def altered(kind, name, key, value):
     return admin.ConfigResource(kind, name, incremental_configs=[entry])
 
 
-def test_settings_that_would_not_act_are_not_kept(administration, control):
+def test_static_and_unknown_broker_settings_are_rejected(administration, control):
     broker = str(control.describe_cluster()["controller"])
     kind = admin.ConfigResource.Type
 

@@ -1,4 +1,4 @@
-"""Where exactlog answers otherwise than Apache Kafka 4.4, on purpose; `docs/differences.md` says why, to everybody."""
+"""Response fields in which exactlog deliberately differs from Apache Kafka 4.4; see docs/compatibility.md."""
 
 import re
 from functools import cache
