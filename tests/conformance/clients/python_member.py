@@ -88,8 +88,8 @@ def be_kafka_python(bootstrap_servers, wanted):
         enable_auto_commit=False,
     )
     consumer.subscribe(wanted.topics, listener=Telling())
-    # A leader that learns of partitions after it has joined may fall silent for good (KNOWN_GAPS.md). What was known
-    # before it subscribed does not count: its coordinator looks at answers that come later only.
+    # A leader that discovers partitions after joining may stop sending heartbeats (see docs/compatibility.md). Fetch
+    # the metadata after subscribing, because its coordinator ignores earlier responses.
     consumer.topics()
     is_wanted = Wanted()
     while is_wanted:

@@ -73,17 +73,10 @@ def test_every_change_of_an_entry_goes_by_the_table():
             illegal()
 
 
-def test_the_page_shows_the_table():
-    rows = re.findall(r"^\| ([A-Z]\w+) \| ([A-Z]\w+) \|", PAGE.read_text(encoding="utf-8"), flags=re.MULTILINE)
-    shown = set(rows)
+def test_documented_states_and_transitions_match_the_code():
+    rows = re.findall(r"^\| (\d) \| (\w+) \|[^|]+\|(.*)\|$", PAGE.read_text(encoding="utf-8"), flags=re.MULTILINE)
 
-    assert shown == {
-        (before.kafka_name, after.kafka_name) for before, follow in TRANSITIONS.items() for after in follow
-    }
-    assert len(rows) == len(shown), "each once"
-
-
-def test_the_page_names_every_state():
-    numbers = re.findall(r"^\| (\d) \| (\w+) \|", PAGE.read_text(encoding="utf-8"), flags=re.MULTILINE)
-
-    assert numbers == [(str(int(state)), state.kafka_name) for state in TransactionState]
+    assert [(int(number), name, set(re.findall(r"\w+", following))) for number, name, following in rows] == [
+        (int(state), state.kafka_name, {after.kafka_name for after in TRANSITIONS.get(state, ())})
+        for state in TransactionState
+    ]
