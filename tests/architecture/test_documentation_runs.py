@@ -105,7 +105,10 @@ def test_output_that_differs_from_the_page_is_noticed(tmp_path: Path) -> None:
 
     sections = printed(run_script(shell_script(to_run, port=9), tmp_path), port=9)
 
-    assert [output_matches(command.expected or "", sections[str(n)]) for n, command in enumerate(to_run)] == [True, False]
+    assert [output_matches(command.expected or "", sections[str(n)]) for n, command in enumerate(to_run)] == [
+        True,
+        False,
+    ]
 
 
 def test_failing_command_stops_the_script(tmp_path: Path) -> None:
