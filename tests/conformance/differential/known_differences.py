@@ -8,16 +8,16 @@ from exactlog.core.codec.wire_types import parse_versions
 
 
 class KnownDifference(NamedTuple):
-    """Fields that differ in a known way. A `*` stands for anything.
+    """Fields that differ in a known way. In every pattern, `*` matches any text.
 
     Attributes:
-        api: name of an API.
-        scenario: of it.
-        path: the question and the field of its answer.
-        theirs: Apache Kafka's value, as a text.
-        ours: exactlog's.
-        row: how its row on the page of differences begins.
-        versions: of the API.
+        api: The API's name.
+        scenario: The name of the scenario.
+        path: The request, and the field of its response.
+        theirs: Apache Kafka's value, as text.
+        ours: exactlog's value, as text.
+        reason: What exactlog does differently.
+        versions: The API versions in which the fields differ.
     """
 
     api: str
@@ -25,11 +25,11 @@ class KnownDifference(NamedTuple):
     path: str
     theirs: str
     ours: str
-    row: str
+    reason: str
     versions: str = "0+"
 
     def covers(self, difference):
-        """Whether a difference is this one."""
+        """Return whether an observed difference matches this entry."""
         return (
             difference.version in parse_versions(self.versions)
             and _matches(self.api, difference.api)
@@ -49,41 +49,41 @@ def _compiled(pattern):
     return re.compile(".*".join(re.escape(part) for part in pattern.split("*")), re.DOTALL)
 
 
-ABORTED_BEHIND = "the aborted transactions of a Fetch answer"
-AS_WRITTEN = "the value of a setting comes back as it was written"
-BYTES_BEHIND = "bytes behind a produced batch"
-CODEC = "an unknown compression codec"
-COLLIDING = "two new topics of one request whose names collide"
-CRASH = "a request that trips Apache Kafka"
-CREATED_AT_ONCE = "a topic made by Metadata is first"
-CUT_BATCH = "the records of a Fetch answer may end in a part"
-FEATURES = "features of what exactlog does not have"
-FIRST_SEQUENCE = "an idempotent producer may begin"
-LOG_START = "INVALID_RECORD comes with the start of the log"
-MARKER_TIMES = "ListOffsets by time, and of the greatest time"
-LOGGERS = "loggers, client metrics and groups have configurations"
-LATE_COMMIT = "a commit that meets the abort"
-LATE = "CreateTopics, CreatePartitions and DeleteTopics give up"
-NAMED_TWICE = "what a request names twice"
-NEGATIVE_MARKER = "a marker of a negative producer id"
-NEGATIVE_EPOCH = "a produced batch with a producer id and a negative epoch"
-OLD_VERSIONS = "the oldest request versions"
-OPERATION = "an unknown operation in IncrementalAlterConfigs"
-OTHER_SETTINGS = "settings of what exactlog does not have"
-OTHER_PROTOCOL = "EndTxn 5 after a transaction that ended"
-OWN_FEATURE = "ApiVersions lists the features that brokers agree on"
-PREPARED = "while the markers of a transaction are written"
-POLICY_TWICE = "`cleanup.policy=delete,delete` is taken"
-RECORD_ERRORS = "an answer of Produce names each record"
-SERVED_APIS = "APIs of what exactlog does not have"
-STABLE_START = "after DeleteRecords the last stable offset"
-RETENTION = "seven days as the default of retention"
-SYNONYMS = "the default of a topic's setting"
-UNKNOWN_VERSION = "ApiVersions in a version that nobody has"
-VALIDATED_ID = "CreateTopics that only validates"
-WORDS = "some errors come without words"
+ABORTED_AFTER = "Fetch lists only aborted transactions that begin before the end of its records"
+NORMALISED = "setting values are returned normalised"
+TRAILING_BYTES = "bytes after a produced batch are rejected, not dropped"
+CODEC = "an unknown compression codec gets UNSUPPORTED_COMPRESSION_TYPE"
+COLLIDING = "the second of two colliding topic names is rejected"
+CRASH = "a request that causes an internal error in Kafka gets a specific error code"
+AUTO_CREATED = "an auto-created topic is in the first Metadata response"
+CUT_BATCH = "Fetch returns only whole batches"
+FEATURES = "unsupported features are not listed"
+FIRST_SEQUENCE = "a producer's first batch must have sequence 0"
+LOG_START = "INVALID_RECORD always comes with the log start offset"
+MARKER_TIMES = "ListOffsets by time ignores markers"
+LOGGERS = "loggers, client metrics and groups have no settings"
+LATE_COMMIT = "a commit after an abort at the previous epoch gets PRODUCER_FENCED"
+LATE = "topic administration ignores timeout.ms and responds when done"
+NAMED_TWICE = "repeated entries of a request are executed in order"
+NEGATIVE_MARKER = "a marker with a negative producer id or epoch gets INVALID_REQUEST"
+NEGATIVE_EPOCH = "a batch with a producer id and a negative epoch is rejected"
+OLD_VERSIONS = "the request versions of Kafka 3.9 still work"
+OPERATION = "an unknown IncrementalAlterConfigs operation gets INVALID_REQUEST"
+OTHER_SETTINGS = "settings of unsupported features are not shown"
+OTHER_PROTOCOL = "EndTxn 5 at the previous epoch is fenced if an older version ended the transaction"
+OWN_FEATURE = "ApiVersions also lists exactlog.append"
+PREPARED = "while markers are written, a request that would fail afterwards fails immediately"
+POLICY_TWICE = "cleanup.policy=delete,delete is rejected"
+RECORD_ERRORS = "Produce names only the first invalid record"
+SERVED_APIS = "unsupported APIs are not listed"
+STABLE_START = "the last stable offset is never below the log start offset"
+RETENTION = "the default retention is shown as log.retention.ms"
+SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
+UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
+VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
+MESSAGES = "errors have a message where Kafka sends none"
 
-SETTINGS_OF_OTHERS = (
+UNSUPPORTED_SETTINGS = (
     "compression.*.level",
     "errors.*",
     "*.replication.throttled.replicas",
@@ -93,20 +93,20 @@ SETTINGS_OF_OTHERS = (
 )
 
 
-def _known(api, row, scenario, path, *, theirs="*", ours="*", versions="0+"):
-    return KnownDifference(api, scenario, path, theirs, ours, row, versions)
+def _known(api, reason, scenario, path, *, theirs="*", ours="*", versions="0+"):
+    return KnownDifference(api, scenario, path, theirs, ours, reason, versions)
 
 
 PRODUCE = (
-    _known("Produce", WORDS, "*", "*.Produce/*/error_message", theirs="None", ours="<text>"),
+    _known("Produce", MESSAGES, "*", "*.Produce/*/error_message", theirs="None", ours="<text>"),
     _known("Produce", NAMED_TWICE, "topic_data twice", "1.Produce/responses/*'", theirs="missing"),
     _known("Produce", NAMED_TWICE, "*partition_data twice", "1.Produce/*/0'", theirs="missing"),
     _known("Produce", NAMED_TWICE, "*partition_data twice", "1.Produce/*/base_offset"),
     _known("Produce", CRASH, "*.records null", "1.Produce", theirs="no answer", ours="*'error_code': 87,*"),
-    _known("Produce", BYTES_BEHIND, "batches whose header is wrong", "3.Produce/*/error_code", theirs="2", ours="87"),
-    _known("Produce", BYTES_BEHIND, "a batch cut short*", "*.Produce/*/error_code", theirs="0", ours="87"),
-    _known("Produce", BYTES_BEHIND, "a batch cut short*", "*.Produce/*/base_offset", ours="-1"),
-    _known("Produce", BYTES_BEHIND, "a batch cut short*", "11.Fetch/*"),
+    _known("Produce", TRAILING_BYTES, "batches whose header is wrong", "3.Produce/*/error_code", theirs="2", ours="87"),
+    _known("Produce", TRAILING_BYTES, "a batch cut short*", "*.Produce/*/error_code", theirs="0", ours="87"),
+    _known("Produce", TRAILING_BYTES, "a batch cut short*", "*.Produce/*/base_offset", ours="-1"),
+    _known("Produce", TRAILING_BYTES, "a batch cut short*", "11.Fetch/*"),
     _known("Produce", LOG_START, "*", "*.Produce/*/log_start_offset", theirs="-1", ours="0", versions="5+"),
     _known("Produce", CODEC, "attribute bits", "*.Produce/*/log_start_offset", theirs="0", ours="-1"),
     _known("Produce", CODEC, "attribute bits", "*.Produce/*/error_code", theirs="-1", ours="76"),
@@ -129,8 +129,8 @@ FETCH = (
 )
 
 TOPICS = (
-    _known("Metadata", CREATED_AT_ONCE, "topics[0].name *", "1.Metadata/topics/*/error_code", theirs="3", ours="0"),
-    _known("Metadata", CREATED_AT_ONCE, "topics[0].name *", "1.Metadata/topics/*/partitions/0", theirs="missing"),
+    _known("Metadata", AUTO_CREATED, "topics[0].name *", "1.Metadata/topics/*/error_code", theirs="3", ours="0"),
+    _known("Metadata", AUTO_CREATED, "topics[0].name *", "1.Metadata/topics/*/partitions/0", theirs="missing"),
     _known("Metadata", CRASH, "topics[0].name null", "1.Metadata/*", versions="12+"),
     _known("CreateTopics", LATE, "timeout_ms *", "1.CreateTopics/topics/~new/*", versions="2+"),
     _known("CreateTopics", COLLIDING, "a topic whose name differs in dots", "3.CreateTopics/topics/~x_y/*"),
@@ -138,7 +138,7 @@ TOPICS = (
     _known("DeleteTopics", LATE, "timeout_ms *", "1.DeleteTopics/responses/*"),
     _known("DeleteTopics", NAMED_TWICE, "topics deleted by id", "3.DeleteTopics/responses/*"),
     _known("CreatePartitions", LATE, "timeout_ms *", "1.CreatePartitions/*/error_code", theirs="7", ours="0"),
-    _known("CreatePartitions", WORDS, "*", "1.CreatePartitions/*/error_message", theirs="None", ours="<text>"),
+    _known("CreatePartitions", MESSAGES, "*", "1.CreatePartitions/*/error_message", theirs="None", ours="<text>"),
     _known("DescribeTopicPartitions", CRASH, "a nameless topic", "*"),
     _known("DescribeTopicPartitions", CRASH, "cursor.partition_index highest", "1.*/next_cursor", ours="None"),
 )
@@ -161,7 +161,7 @@ TRANSACTIONS = (
     _known("ListOffsets", MARKER_TIMES, "*of the greatest time", "*.ListOffsets/topics/~one/partitions/*"),
     _known("DeleteRecords", STABLE_START, "records of an open transaction deleted", "2.*/offset", theirs="0", ours="1"),
     *(
-        _known("Fetch", ABORTED_BEHIND, scenario, "*/aborted_transactions/*", theirs="{*", ours="missing")
+        _known("Fetch", ABORTED_AFTER, scenario, "*/aborted_transactions/*", theirs="{*", ours="missing")
         for scenario in ("*transactions that overlap", "records deleted from under transactions")
     ),
 )
@@ -173,7 +173,7 @@ REST = (
     _known("ApiVersions", FEATURES, "*", "*/supported_features/*", ours="missing", versions="3+"),
     _known("ApiVersions", FEATURES, "*", "*/finalized_features/*", ours="missing", versions="3+"),
     _known("ApiVersions", OWN_FEATURE, "*", "*/supported_features/exactlog.append", theirs="missing", versions="3+"),
-    _known("FindCoordinator", WORDS, "*", "*/coordinators/*/error_message", theirs="", ours="<text>", versions="4+"),
+    _known("FindCoordinator", MESSAGES, "*", "*/coordinators/*/error_message", theirs="", ours="<text>", versions="4+"),
     _known("JoinGroup", CRASH, "protocols twice", "1.JoinGroup", theirs="no answer", versions="0-3"),
 )
 
@@ -181,13 +181,13 @@ CONFIGS = (
     *(
         _known(api, OTHER_SETTINGS, "*", f"*/configs/{name}", ours="missing")
         for api in ("CreateTopics", "DescribeConfigs")
-        for name in SETTINGS_OF_OTHERS
+        for name in UNSUPPORTED_SETTINGS
     ),
     _known("CreateTopics", OTHER_SETTINGS, "*", "*/configs/min.insync.replicas/config_source", theirs="3", ours="5"),
-    _known("CreateTopics", AS_WRITTEN, "topics with settings*", "*/configs/*/value"),
+    _known("CreateTopics", NORMALISED, "topics with settings*", "*/configs/*/value"),
     _known("CreateTopics", POLICY_TWICE, "a policy named twice", "1.CreateTopics/*"),
     _known("DescribeConfigs", OTHER_SETTINGS, "*", "*/configs/min.insync.replicas/*", theirs="3", ours="5"),
-    _known("DescribeConfigs", WORDS, "*", "*/error_message", theirs="", ours="<text>"),
+    _known("DescribeConfigs", MESSAGES, "*", "*/error_message", theirs="", ours="<text>"),
     _known("DescribeConfigs", RETENTION, "one setting of the broker", "*/log.retention.ms/value", theirs="None"),
     _known("DescribeConfigs", SYNONYMS, "*", "*/synonyms/*"),
     _known("AlterConfigs", CRASH, "resources twice", "1.AlterConfigs", theirs="no answer"),
@@ -198,4 +198,4 @@ CONFIGS = (
 )
 
 KNOWN_DIFFERENCES = PRODUCE + FETCH + TOPICS + CONFIGS + TRANSACTIONS + REST
-"""Each covers a difference that there is: one that covers nothing any more fails the test."""
+"""Every entry must match an observed difference; an obsolete entry fails the test."""
