@@ -30,7 +30,7 @@ def not_done(doc: str) -> str:
 
 def table_lines() -> Iterator[str]:
     """Yield the Markdown table, sorted by API key."""
-    yield "| API | Key | Versions | Limitations |"
+    yield "| API | Key | Versions | Not supported |"
     yield "|---|---:|---|---|"
     for key, api in sorted(API_TABLE.items()):
         served = APIS[api.key].versions  # Produce advertises more versions than it serves

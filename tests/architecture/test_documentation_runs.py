@@ -14,9 +14,9 @@ from tests.architecture.snippets import (
     Block,
     Command,
     commands,
+    output_matches,
     page_commands,
     printed,
-    output_matches,
     shell_script,
 )
 from tests.architecture.tree import markdown_pages, shown
