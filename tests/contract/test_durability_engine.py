@@ -10,7 +10,7 @@ from exactlog.core.deltalog.table_state import TableState
 from exactlog.storage.engines.port import (
     ForeignVersion,
     GroupWrite,
-    NameRefused,
+    PublishFailed,
     SegmentWrite,
     StorageRefused,
     Stored,
@@ -262,12 +262,12 @@ def test_a_full_disk_at_any_write_leaves_whole_groups_and_nothing_of_the_refused
             rest = groups[outcome.groups_stored :]
             assert engine.commit([rounds.write(*rest, durable=durable)]) == [Stored()]
             assert content_of(filesystem) == content_with(before, *groups)
-        if isinstance(outcome, NameRefused):
+        if isinstance(outcome, PublishFailed):
             rest = groups[outcome.groups_stored :]
             assert engine.commit([rounds.write(*documents_of(*rest), durable=durable)]) == [Stored()]
             assert content_of(filesystem) == content_with(before, *groups)
     assert outcome == Stored()
-    assert set(kinds) <= {StorageRefused, NameRefused, SyncFailed}
+    assert set(kinds) <= {StorageRefused, PublishFailed, SyncFailed}
     assert kinds.count(StorageRefused) >= 6
 
 

@@ -49,7 +49,7 @@ class Partition:
             self.uncommitted.append((producer, number))
         return True
 
-    def take_back(self):
+    def roll_back(self):
         """What was not committed is cut off."""
         for producer, number in self.uncommitted:
             producer_id, _ = producer
@@ -131,8 +131,13 @@ class Transactions(RuleBasedStateMachine):
     def initialise(self, client):
         client.asked = ("init", self.runtime.init(client.transactional_id, timeout_ms=TIMEOUT_MS), None)
 
-    @rule(index=st.integers(0, 2), name=st.sampled_from(PARTITIONS), is_told_at_once=st.booleans(), wakes=st.booleans())
-    def write(self, index, name, is_told_at_once, wakes):
+    @rule(
+        index=st.integers(0, 2),
+        name=st.sampled_from(PARTITIONS),
+        answers_before_commit=st.booleans(),
+        wakes=st.booleans(),
+    )
+    def write(self, index, name, answers_before_commit, wakes):
         client = self.idle(index)
         if client is None or client.is_failed:
             return
@@ -140,18 +145,18 @@ class Transactions(RuleBasedStateMachine):
             client.number = next(self.numbers)
             self.wanted[client.number], self.written[client.number] = False, set()
         name = client.to_resend.pop() if client.to_resend else name
-        is_told_at_once = (
-            is_told_at_once and client.version >= 2
+        answers_before_commit = (
+            answers_before_commit and client.version >= 2
         )  # in version 1 it asks first, and writes when it hears
         if name not in client.partitions:
             added = self.runtime.add(
                 client.identity,
                 name,
                 transactional_id=client.transactional_id,
-                is_told_at_once=is_told_at_once,
+                answers_before_commit=answers_before_commit,
                 transaction_version=client.version,
             )
-            if not is_told_at_once:
+            if not answers_before_commit:
                 self.commit_round()
             if not added.is_done and wakes:
                 self.settle_markers()
@@ -271,7 +276,7 @@ class Transactions(RuleBasedStateMachine):
     @rule(resends=st.booleans())
     def fail_round(self, resends):
         for partition in self.partitions.values():
-            partition.take_back()
+            partition.roll_back()
         self.lose_unsure(resends=resends)
         self.runtime.fail_round()
 
@@ -282,7 +287,7 @@ class Transactions(RuleBasedStateMachine):
             for record in self.runtime.undecided:
                 self.runtime.log.append((record.encode_key(), record.encode_value()))
         for name, partition in self.partitions.items():
-            partition.uncommitted.clear() if name in kept else partition.take_back()
+            partition.uncommitted.clear() if name in kept else partition.roll_back()
         self.lose_unsure(resends=resends)
         self.runtime.crash()
         for name, partition in self.partitions.items():
@@ -404,12 +409,12 @@ def long_story(seed, *, steps=600):
         return chance.randrange(3)
 
     def write_and_crash():
-        story.write(client(), chance.choice(PARTITIONS), is_told_at_once=True, wakes=True)
+        story.write(client(), chance.choice(PARTITIONS), answers_before_commit=True, wakes=True)
         story.crash({name for name in PARTITIONS if maybe()}, is_log_kept=False, resends=maybe())
 
     happenings = {
         write_and_crash: 5,
-        lambda: story.write(client(), chance.choice(PARTITIONS), is_told_at_once=maybe(), wakes=maybe()): 40,
+        lambda: story.write(client(), chance.choice(PARTITIONS), answers_before_commit=maybe(), wakes=maybe()): 40,
         lambda: story.end(client(), is_commit=chance.random() < 0.8, at_once=chance.random() < 0.6): 20,
         lambda: story.start(chance.choice(IDS), chance.choice([1, 2]), at_once=maybe()): 4,
         lambda: story.hear(client()): 10,

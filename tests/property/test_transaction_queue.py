@@ -57,7 +57,7 @@ class Pipeline:
             is_commit=True,
             transaction_version=1,
         )
-        if ID in shard.waited_for:
+        if ID in shard.ids_with_deferred_requests:
             go_on = Told(lambda: self.expected.append((request, waiter)))
             self.runtime.carry_out(shard.queue_end(request, go_on, now_ms=now_ms))
         else:
@@ -109,6 +109,6 @@ def test_each_transaction_holds_what_came_between_two_ends_and_everybody_is_told
     assert pipeline.ended == ended
     entry = pipeline.runtime.entry()
     assert (set(entry.partitions) if entry.state.is_open else None) == open_now
-    assert ID not in pipeline.runtime.shard.waited_for
+    assert ID not in pipeline.runtime.shard.ids_with_deferred_requests
     for waiter in pipeline.told:
         assert waiter.is_done if hasattr(waiter, "is_done") else len(waiter.errors) == 1

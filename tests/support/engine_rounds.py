@@ -1,6 +1,6 @@
 """Rounds for a durability engine, made by hand, and what is on the disk after them."""
 
-from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_engine import JournalEngine
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import CommitWrite, GroupWrite, PartitionWrite, SegmentWrite, Stored
@@ -34,7 +34,7 @@ def files_engine(filesystem):
 
 
 def journal_engine(filesystem):
-    journal = Journal(filesystem, ROOT, number=1, sequence=1)
+    journal = CommitJournal(filesystem, ROOT, number=1, sequence=1)
     return JournalEngine(filesystem, OpenFiles(filesystem, files_max=100), journal)
 
 

@@ -13,7 +13,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.record.record_format import decode_records
-from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_engine import JournalEngine
 from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
 from exactlog.storage.engines.files_engine import FilesEngine
@@ -158,7 +158,9 @@ class DataDirectory:
         self.filesystem.make_directories(f"{self.root}/{JOURNAL_DIRECTORY}")
         number, sequence = self.redone.next_number, self.redone.next_sequence
         return JournalEngine(
-            self.filesystem, self.open_files, Journal(self.filesystem, self.root, number=number, sequence=sequence)
+            self.filesystem,
+            self.open_files,
+            CommitJournal(self.filesystem, self.root, number=number, sequence=sequence),
         )
 
     def close(self):

@@ -13,10 +13,10 @@ class RoundsByHand:
 
     with_next_round = before_next_round
 
-    def withdraw(self):
+    def mark_incomplete(self):
         """A round of one partition has no other part to refuse."""
 
-    def hurry(self):
+    def expedite_deferred(self):
         """A test runs a round when it wants one."""
 
     def take(self):

@@ -46,8 +46,8 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.partition.committed_log import OpenedLog
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
-from exactlog.storage.partition.version_chain import NO_CHANGE, DeltaHead
-from exactlog.storage.partition.write_group import Group
+from exactlog.storage.partition.version_chain import NO_CHANGE, VersionChain
+from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.recovery.log_recovery import RecoveredLog, recover
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode, LogSettings, recorded_flush_mode
@@ -122,8 +122,8 @@ class PartitionStore:
     def create(self, topic_partition: TopicPartition, topic_id: UUID, *, config: TopicConfig, created_ms: int) -> None:
         """Makes a partition with version 0; durable once `sync_root` has returned."""
         name = print_partition_directory_name(topic_partition.topic, topic_partition.partition)
-        made = f"{self._root}/{CREATING_DIRECTORY}/{name}"
-        delta_log = f"{made}/{DELTA_LOG_DIRECTORY}"
+        staging = f"{self._root}/{CREATING_DIRECTORY}/{name}"
+        delta_log = f"{staging}/{DELTA_LOG_DIRECTORY}"
         self._filesystem.make_directories(delta_log)
         settings = self._log_settings(config)
         created = format_timestamp(TimestampMs(created_ms))
@@ -135,12 +135,12 @@ class PartitionStore:
             format_version=FORMAT_VERSION,
             config={**settings.topic_config, FLUSH_MODE_KEY: settings.flush_mode},
         )
-        head = DeltaHead(TableState(table=str(topic_partition)), settings)
-        write, _ = head.close([], data_crc=0, now_ms=created_ms, change=TableChange(metadata=metadata))
+        chain = VersionChain(TableState(table=str(topic_partition)), settings)
+        write, _ = chain.close([], data_crc=0, now_ms=created_ms, change=TableChange(metadata=metadata))
         publish_new(self._filesystem, delta_log, write.name, write.content, durable=True)
-        self._filesystem.sync_directory(made)
+        self._filesystem.sync_directory(staging)
         CREATE_BEFORE_RENAME.reach()
-        self._filesystem.rename(made, f"{self._root}/{name}")
+        self._filesystem.rename(staging, f"{self._root}/{name}")
         CREATE_AFTER_RENAME.reach()
 
     def sync_root(self) -> None:
@@ -155,9 +155,9 @@ class PartitionStore:
         """
         name = print_partition_directory_name(topic_partition.topic, topic_partition.partition)
         directory = f"{self._root}/{name}"
-        made = f"{self._root}/{CREATING_DIRECTORY}/{name}"
-        if self._filesystem.exists(made):
-            remove_tree(self._filesystem, made)
+        staging = f"{self._root}/{CREATING_DIRECTORY}/{name}"
+        if self._filesystem.exists(staging):
+            remove_tree(self._filesystem, staging)
         if not self._filesystem.exists(directory):
             return None
         owner = find_owner(self._filesystem, directory)
@@ -206,7 +206,7 @@ class PartitionStore:
         metadata = _check_belongs(
             log, f"{topic_partition}: {directory}", topic_id=topic_id, leader_epoch=settings.leader_epoch
         )
-        _settle(self._filesystem, directory, log, settings, metadata, now_ms=self._clock.now_ms())
+        _publish_recovered(self._filesystem, directory, log, settings, metadata, now_ms=self._clock.now_ms())
         self._journaled.pop(name, None)
         self._replayed.inc(log.replayed_versions)
         background = self._background.lane()
@@ -277,7 +277,7 @@ def _check_belongs(log: RecoveredLog, what: str, *, topic_id: UUID, leader_epoch
     return metadata
 
 
-def _settle(
+def _publish_recovered(
     filesystem: Filesystem,
     directory: str,
     log: RecoveredLog,
@@ -298,25 +298,25 @@ def _settle(
         filesystem.sync_directory(directory)
         # Under the epoch of its batches: it was another start that wrote them.
         as_written = replace(settings, leader_epoch=max(log.adopted_leader_epoch, log.table.leader_epoch))
-        head = DeltaHead(log.table, as_written)
-        _publish(filesystem, directory, log, head, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms)
+        chain = VersionChain(log.table, as_written)
+        _publish(filesystem, directory, log, chain, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms)
     if not settings.are_recorded_in(metadata):
-        head, change = DeltaHead(log.table, settings), TableChange(metadata=settings.record_in(metadata))
-        _publish(filesystem, directory, log, head, [], data_crc=0, now_ms=now_ms, change=change)
+        chain, change = VersionChain(log.table, settings), TableChange(metadata=settings.record_in(metadata))
+        _publish(filesystem, directory, log, chain, [], data_crc=0, now_ms=now_ms, change=change)
 
 
 def _publish(
     filesystem: Filesystem,
     directory: str,
     log: RecoveredLog,
-    head: DeltaHead,
-    groups: list[Group],
+    chain: VersionChain,
+    groups: list[WriteGroup],
     *,
     data_crc: int,
     now_ms: int,
     change: TableChange = NO_CHANGE,
 ) -> None:
-    write, decoded = head.close(groups, data_crc=data_crc, now_ms=now_ms, change=change)
+    write, decoded = chain.close(groups, data_crc=data_crc, now_ms=now_ms, change=change)
     RECOVERY_BEFORE_PUBLISH.reach()
     publish_new(filesystem, f"{directory}/{DELTA_LOG_DIRECTORY}", write.name, write.content, durable=True)
     log.table.replay(decoded)

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.broker.coordinator import shards
-from exactlog.broker.coordinator.shards import UNASKED_LOAD_DELAY_MS
+from exactlog.broker.coordinator.shards import BACKGROUND_LOAD_DELAY_MS
 from exactlog.client import connect
 from exactlog.client.hanging_transactions import find_hanging
 from exactlog.client.ports import ClientSettings
@@ -73,7 +73,7 @@ class World:
         """The shard can be loaded again, and time passes until somebody tries; waits until all is decided."""
         self._is_away = False
         assert self.broker.metrics()[UNDECIDED]
-        self.broker.clock.advance_ms(UNASKED_LOAD_DELAY_MS)
+        self.broker.clock.advance_ms(BACKGROUND_LOAD_DELAY_MS)
         wait_until(lambda: not self.broker.metrics()[UNDECIDED])
 
     def raw(self):

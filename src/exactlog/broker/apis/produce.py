@@ -26,8 +26,8 @@ from typing import Final, assert_never
 from msgspec import Struct
 
 from exactlog.broker.handling.transactional_produce import (
-    in_words_of_produce,
-    refuse_transaction,
+    check_transactional_request,
+    error_for_produce_version,
     transactional_producers,
     writer_of,
 )
@@ -62,7 +62,7 @@ _rejections = RateLimitedLog(_logger, logging.WARNING)
 TOPIC_IDS_SINCE = 13
 ZSTD_SINCE = 7
 LEGAL_ACKS = (-1, 0, 1)
-TOLD_WITH_LOG_START = frozenset(
+ERRORS_WITH_LOG_START = frozenset(
     {
         ErrorCode.INVALID_PRODUCER_EPOCH,
         ErrorCode.INVALID_RECORD,
@@ -90,29 +90,29 @@ _NO_RESULT: Final = PartitionProduceResponse()
 
 def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
     """Appends what the request brings; the answer follows when the last of its partitions is committed."""
-    produce = _Produce(request, context, context.broker.clock.now_ms())
+    produce = _PendingProduce(request, context, context.broker.clock.now_ms())
     producers = transactional_producers(request)
     if producers:
-        refusal = refuse_transaction(request, context, producers)
+        refusal = check_transactional_request(request, context, producers)
         if refusal is not None:
             produce.refuse(refusal)
             return None
-    shares, closed = produce.check()
+    writes, closed = produce.check()
     if closed:
         return _handle_when_open(request, context, closed)
-    produce.append(shares)
+    produce.append(writes)
     return None
 
 
 async def _handle_when_open(request: ProduceRequest, context: RequestContext, closed: list[TopicPartition]) -> None:
     """Begins anew once what has to be opened is open, or will not be."""
     await open_partitions(context.broker.topics, closed)
-    produce = _Produce(request, context, context.broker.clock.now_ms())
-    shares, _ = produce.check()
-    produce.append(shares)
+    produce = _PendingProduce(request, context, context.broker.clock.now_ms())
+    writes, _ = produce.check()
+    produce.append(writes)
 
 
-class _Produce(Struct, eq=False):
+class _PendingProduce(Struct, eq=False):
     """One request on its way: checked, appended, and answered when the last partition's result is known.
 
     It does not hold its shares: they hold it, for as long as something is to come of them.
@@ -128,17 +128,17 @@ class _Produce(Struct, eq=False):
     now_ms: TimestampMs
     may_add: bool = False
     queued: int = 0
-    _parked_bytes: int = 0  # of those that could not go at once
+    _deferred_bytes: int = 0  # of those that could not go at once
     _results: list[PartitionProduceResponse] = []
     _missing: int = 0
     _has_error: bool = False
 
-    def check(self) -> "tuple[list[_Share], list[TopicPartition]]":
+    def check(self) -> "tuple[list[_PartitionAppend], list[TopicPartition]]":
         """Refuses what cannot be appended; gives the rest, and what has to be opened before all is known."""
         context, results = self.context, self._results
         topics = context.broker.topics
         by_id = context.api_version >= TOPIC_IDS_SINCE
-        shares: list[_Share] = []
+        writes: list[_PartitionAppend] = []
         closed: list[TopicPartition] = []
         for data in self.request.topic_data:
             topic = topics.by_id(data.topic_id) if by_id else topics.by_name(data.name)
@@ -149,8 +149,8 @@ class _Produce(Struct, eq=False):
                 continue
             for part in data.partition_data:
                 checked = self._check_part(part, topic, len(results))
-                if isinstance(checked, _Share):
-                    shares.append(checked)
+                if isinstance(checked, _PartitionAppend):
+                    writes.append(checked)
                     results.append(_NO_RESULT)
                     continue
                 results.append(checked)
@@ -160,7 +160,7 @@ class _Produce(Struct, eq=False):
                         self._note_first(TopicPartition(topic.name, part.index), decode_header(part.records or b""))
                 if checked.error_code == ErrorCode.LEADER_NOT_AVAILABLE:
                     closed.append(TopicPartition(topic.name, part.index))
-        return shares, closed
+        return writes, closed
 
     def _refuse_topic(self, topic: Topic | None, name: str) -> ErrorCode:
         """Why a topic cannot be written to. Who may not is not told whether there is one of that name."""
@@ -170,18 +170,20 @@ class _Produce(Struct, eq=False):
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
-    def _tell_why(self, topic_name: str, index: int) -> str | None:
+    def _offline_reason(self, topic_name: str, index: int) -> str | None:
         """Why a partition cannot be used, where there is more to say than its error code does."""
         found = self.context.broker.topics.partition(topic_name, index)
         if isinstance(found, PartitionLog):
             return found.failure
         return found.reason if isinstance(found, Stopped) else None
 
-    def _check_part(self, part: PartitionProduceData, topic: Topic, place: int) -> "_Share | PartitionProduceResponse":
+    def _check_part(
+        self, part: PartitionProduceData, topic: Topic, result_index: int
+    ) -> "_PartitionAppend | PartitionProduceResponse":
         """What is to be appended to a partition, or why it cannot be; no log is asked."""
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
-            reason = self._tell_why(topic.name, part.index)
+            reason = self._offline_reason(topic.name, part.index)
             if reason is not None:
                 _log_rejection(TopicPartition(topic.name, part.index), partition, reason)
             return _refusal(part.index, partition, reason or partition.name)
@@ -213,11 +215,13 @@ class _Produce(Struct, eq=False):
         header = validated.header
         if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
             self._note_first(partition.topic_partition, header)
-        return _Share(self, place, part, partition, header, memoryview(records))
+        return _PartitionAppend(self, result_index, part, partition, header, memoryview(records))
 
-    def _note_first(self, place: TopicPartition, header: BatchHeader) -> None:
+    def _note_first(self, topic_partition: TopicPartition, header: BatchHeader) -> None:
         self.context.broker.first_sequences.note(
-            (place, header.producer_id), producer_epoch=header.producer_epoch, first_sequence=header.base_sequence
+            (topic_partition, header.producer_id),
+            producer_epoch=header.producer_epoch,
+            first_sequence=header.base_sequence,
         )
 
     def _check_request(self, part: PartitionProduceData, topic_name: str, config: TopicConfig) -> None:
@@ -238,23 +242,23 @@ class _Produce(Struct, eq=False):
         parts = [part for data in self.request.topic_data for part in data.partition_data]
         self._results = [_refusal(part.index, error_code, error_code.name) for part in parts]
         self._has_error = True
-        self._let_go()
+        self._finish_without_waiting()
 
-    def append(self, shares: "Sequence[_Share]") -> None:
+    def append(self, writes: "Sequence[_PartitionAppend]") -> None:
         """Appends what was checked just now; with acks=0 nobody waits for what comes of it."""
-        self._missing = len(shares)
-        in_transaction: list[_Share] = []
-        for share in shares:
-            if share.data.terms is not None:
-                share.append_on_terms(_terms_of(share.data.terms), now_ms=self.now_ms)
-            elif share.header.attributes & TRANSACTIONAL_BIT:
-                in_transaction.append(share)
+        self._missing = len(writes)
+        in_transaction: list[_PartitionAppend] = []
+        for write in writes:
+            if write.data.terms is not None:
+                write.append_on_terms(_terms_of(write.data.terms), now_ms=self.now_ms)
+            elif write.header.attributes & TRANSACTIONAL_BIT:
+                in_transaction.append(write)
             else:
-                lowest = self.context.broker.first_sequences.lowest(share.sender)
-                share.outcome = share.partition.append(
-                    share.header, share.records, now_ms=self.now_ms, first_sequence_max=lowest
+                lowest = self.context.broker.first_sequences.lowest(write.sender)
+                write.outcome = write.partition.append(
+                    write.header, write.records, now_ms=self.now_ms, first_sequence_max=lowest
                 )
-                share.partition.when_committed(share.on_committed)
+                write.partition.when_committed(write.on_committed)
         if in_transaction:
             context, count = self.context, len(in_transaction)
             writer = writer_of(self.request, context, in_transaction[0].header)
@@ -263,13 +267,13 @@ class _Produce(Struct, eq=False):
             self._missing += count  # each waits for the coordinator too
             context.broker.transactions.writes.write(writer, in_transaction)
             if self.queued:
-                self._parked_bytes = sum(len(share.records) for share in in_transaction)
-                context.park(self._parked_bytes)
+                self._deferred_bytes = sum(len(write.records) for write in in_transaction)
+                context.park(self._deferred_bytes)
                 self.now_ms = TimestampMs(0)  # they go later
-        if not shares or self.request.acks == 0:
-            self._let_go()
+        if not writes or self.request.acks == 0:
+            self._finish_without_waiting()
 
-    def _let_go(self) -> None:
+    def _finish_without_waiting(self) -> None:
         """Answers what waits for no append: all is refused, or nobody wants to know what comes of it."""
         if self.request.acks != 0:
             self._send()
@@ -278,23 +282,23 @@ class _Produce(Struct, eq=False):
         elif not self.queued:  # else it is in flight until the last one has gone: so many are read, and no more
             self.context.skip()
 
-    def put(self, share: "_Share", result: PartitionProduceResponse) -> None:
+    def set_result(self, write: "_PartitionAppend", result: PartitionProduceResponse) -> None:
         """One partition's result is known."""
-        if share.lost_as is not None:
-            result = share.refusal(*share.lost_as)
-        self._results[share.place] = result
+        if write.join_error is not None:
+            result = write.refusal(*write.join_error)
+        self._results[write.result_index] = result
         if result.error_code:
             self._has_error = True
-        self.go_on()
+        self.count_down()
 
-    def lose(self, share: "_Share", error_code: ErrorCode, message: str) -> None:
+    def set_join_error(self, write: "_PartitionAppend", error_code: ErrorCode, message: str) -> None:
         """A share that has gone is part of no transaction, whatever comes of its append."""
-        share.lost_as = error_code, message
+        write.join_error = error_code, message
         self._has_error = True
-        if self._results[share.place] is not _NO_RESULT:
-            self._results[share.place] = share.refusal(error_code, message)
+        if self._results[write.result_index] is not _NO_RESULT:
+            self._results[write.result_index] = write.refusal(error_code, message)
 
-    def go_on(self) -> None:
+    def count_down(self) -> None:
         """One more of what the answer waits for is known: the last one completes it."""
         missing = self._missing = self._missing - 1
         if self.request.acks == 0:
@@ -303,11 +307,11 @@ class _Produce(Struct, eq=False):
         elif not missing:
             self.context.finish(self._send)
 
-    def note_taken(self) -> None:
+    def on_dequeued(self) -> None:
         """One more share that is part of a transaction has gone, or been refused."""
         self.queued -= 1
-        if self._parked_bytes and not self.queued:
-            self.context.unpark(self._parked_bytes)
+        if self._deferred_bytes and not self.queued:
+            self.context.unpark(self._deferred_bytes)
             if self.request.acks == 0 and not self._has_error:
                 self.context.skip()
 
@@ -325,25 +329,25 @@ class _Produce(Struct, eq=False):
         self.context.answer(ProduceResponse(responses=tuple(topics)))
 
 
-class _Share(Struct, eq=False):
+class _PartitionAppend(Struct, eq=False):
     """One partition's share of a request: what it brings, where it goes, what comes of it.
 
     Where it is part of a transaction it is a `coordinator.transaction_writes.Write`.
 
     Attributes:
-        place: of its result in the answer, where those of all topics follow each other.
+        result_index: of its result in the answer, where those of all topics follow each other.
         outcome: of its append.
-        lost_as: why it is part of no transaction, though it has gone.
+        join_error: why it is part of no transaction, though it has gone.
     """
 
-    produce: _Produce
-    place: int
+    produce: _PendingProduce
+    result_index: int
     data: PartitionProduceData
     partition: PartitionLog
     header: BatchHeader
     records: memoryview
     outcome: Appended | AppendRefused | None = None
-    lost_as: tuple[ErrorCode, str] | None = None
+    join_error: tuple[ErrorCode, str] | None = None
 
     @property
     def sender(self) -> tuple[TopicPartition, int]:
@@ -357,9 +361,9 @@ class _Share(Struct, eq=False):
 
         def when_published(error: ErrorCode) -> None:
             if error is NO_ERROR:
-                self.produce.put(self, _result_on_terms(self, outcome))
+                self.produce.set_result(self, _conditional_result(self, outcome))
             else:
-                self.produce.put(self, self.refusal(error, partition.storage_error or _NOT_COMMITTED))
+                self.produce.set_result(self, self.refusal(error, partition.storage_error or _NOT_COMMITTED))
 
         partition.when_published(when_published)
 
@@ -375,7 +379,7 @@ class _Share(Struct, eq=False):
                 first_sequence_max=0 if produce.may_add else produce.context.broker.first_sequences.lowest(self.sender),
             )
             partition.when_committed(self.on_committed)
-            produce.note_taken()
+            produce.on_dequeued()
         except Exception:  # the request would never be answered: its connection ends, and nobody else is hurt
             _logger.exception("a batch of a transaction could not be appended to %s", partition.topic_partition)
             produce.context.close("handler-error")
@@ -398,23 +402,23 @@ class _Share(Struct, eq=False):
             if self.produce.may_add:  # it has to begin with 0, whatever came before
                 self.produce.context.broker.first_sequences.end(self.sender)
             result = self.refusal(outcome.error_code, outcome.message)
-        self.produce.put(self, result)
+        self.produce.set_result(self, result)
 
     def is_joined(self, error: ErrorCode) -> None:
         """What makes it part of the transaction is committed, or never will be."""
         produce = self.produce
         if error is not NO_ERROR:
-            produce.lose(self, *self._coordinator_error(error))
-        produce.go_on()
+            produce.set_join_error(self, *self._coordinator_error(error))
+        produce.count_down()
 
     def refuse(self, error: ErrorCode) -> None:
         """It may not be appended."""
         produce = self.produce
         if not error.is_retriable:
             produce.context.broker.first_sequences.end(self.sender)
-        produce.put(self, self.refusal(*self._coordinator_error(error)))
-        produce.note_taken()
-        produce.go_on()  # nor does it wait for the coordinator any more
+        produce.set_result(self, self.refusal(*self._coordinator_error(error)))
+        produce.on_dequeued()
+        produce.count_down()  # nor does it wait for the coordinator any more
 
     def _coordinator_error(self, error: ErrorCode) -> tuple[ErrorCode, str]:
         """Return the error code and message for a batch that the coordinator rejected, and log a broker-side cause."""
@@ -425,7 +429,7 @@ class _Share(Struct, eq=False):
             may_add=self.produce.may_add,
             partition_count=sum(len(data.partition_data) for data in request.topic_data),
         )
-        error_code = in_words_of_produce(error, context.api_version)
+        error_code = error_for_produce_version(error, context.api_version)
         if reason is not None:
             _log_rejection(self.partition.topic_partition, error_code, reason)
         detail = "" if reason is None else f": {reason}"
@@ -466,25 +470,25 @@ def _terms_of(terms: ProduceTerms) -> AppendTerms:
     )
 
 
-def _result_on_terms(
-    share: _Share,
+def _conditional_result(
+    write: _PartitionAppend,
     outcome: Committed | Conflicted | Superseded | PayloadDiffers | AppendRefused,
 ) -> PartitionProduceResponse:
     match outcome:
         case Committed():
             return PartitionProduceResponse(
-                index=share.data.index,
+                index=write.data.index,
                 base_offset=outcome.offset_start,
-                log_start_offset=share.partition.log_start_offset,
+                log_start_offset=write.partition.log_start_offset,
                 delta_version=outcome.version,
             )
         case Conflicted(expected=expected, actual=actual):
             message = f"The append expects delta version {expected}; the newest one is {actual}."
-            return share.refusal(ErrorCode.INVALID_UPDATE_VERSION, message, delta_version=actual)
+            return write.refusal(ErrorCode.INVALID_UPDATE_VERSION, message, delta_version=actual)
         case PayloadDiffers(message=message, version=version):
-            return share.refusal(ErrorCode.INVALID_REQUEST, message, delta_version=version)
+            return write.refusal(ErrorCode.INVALID_REQUEST, message, delta_version=version)
         case AppendRefused(error_code=error_code, message=message):
-            return share.refusal(error_code, message)
+            return write.refusal(error_code, message)
         case Superseded():
             raise InvariantError("no sequence of an origin travels in a request")
         case unreachable:
@@ -508,7 +512,7 @@ def _refusal(
     if error_code in _LOGGED_ERRORS and partition is not None:
         _log_rejection(partition.topic_partition, error_code, message)
     log_start_offset = -1
-    if error_code in TOLD_WITH_LOG_START and partition is not None:
+    if error_code in ERRORS_WITH_LOG_START and partition is not None:
         log_start_offset = partition.log_start_offset
     faults: tuple[BatchIndexAndErrorMessage, ...] = ()
     if batch_index is not None:

@@ -26,7 +26,7 @@ from exactlog.core.transaction.requests import EndAnswer, EndRequest, ErrorAnswe
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.engines.port import RoundGuarantee
 from exactlog.storage.group_commit.committer import RoundCommitter
-from exactlog.storage.partition.waiters import Settling
+from exactlog.storage.partition.waiters import WaitFunction
 
 TransactionRunner = ShardRunner[TransactionShard]
 
@@ -34,7 +34,7 @@ TransactionRunner = ShardRunner[TransactionShard]
 class Coordinator(Protocol):
     """What a strategy needs from the transaction coordinator."""
 
-    def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[Settling]:
+    def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[WaitFunction]:
         """Return one wait function for each log that holds uncommitted writes of the transaction."""
 
     def write_markers(
@@ -156,7 +156,7 @@ class PendingEnd(Struct, eq=False):
             self._is_expected = True
             self.runner.machine.expect_end(self.request.transactional_id)
 
-    def wait(self, uncommitted: Sequence[Settling]) -> None:
+    def wait(self, uncommitted: Sequence[WaitFunction]) -> None:
         """Close the transaction, wait for its uncommitted writes, and then prepare it.
 
         A write that fails does not stop the request. Its producer got an error, so it is not part of the transaction.

@@ -16,7 +16,7 @@ class DecidedRecord(NewRecord, frozen=True, kw_only=True):
     decided: CoordinatorRecord
 
 
-class Forming(Protocol):
+class RecordBuffer(Protocol):
     """What was decided since the last batch, and is to be the next one."""
 
     @property
@@ -37,7 +37,7 @@ class Forming(Protocol):
         """What was decided never happened: a new one begins to form."""
 
 
-class AllForming:
+class KeepAllBuffer:
     """All records go into the batch; each has the time of its decision."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class AllForming:
         self._records = []
 
 
-class NewestForming:
+class KeepLatestBuffer:
     """Of the records of one key only the last goes into the batch, which has the time of the last decision.
 
     They are written down when they are taken: for rules whose records always can be. By then markers may be on their

@@ -21,8 +21,14 @@ from typing import Final, Generic
 from msgspec import Struct
 
 from exactlog.broker.coordinator.machine import AnyMachine
-from exactlog.broker.coordinator.pending_records import AllForming, DecidedRecord, Forming, batches_of, encode_records
-from exactlog.broker.coordinator.waiters import NOT_TOLD, call_back, send_away, tell, waiters_of
+from exactlog.broker.coordinator.pending_records import (
+    DecidedRecord,
+    KeepAllBuffer,
+    RecordBuffer,
+    batches_of,
+    encode_records,
+)
+from exactlog.broker.coordinator.waiters import NOTIFY_FAILED, fail_waiters, notify_all, send_answers, waiters_of
 from exactlog.broker.timers import Timers
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import (
@@ -54,7 +60,7 @@ from exactlog.storage.partition.partition_log import Appended, AppendRefused, Pa
 _logger = logging.getLogger(__name__)
 
 _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
-_STOPS: Final = "%s: the coordinator stops"
+_STOPPED: Final = "%s: the coordinator stops"
 _NO_PRODUCER: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 
 
@@ -89,7 +95,7 @@ class ShardRunner(Generic[AnyMachine]):
         clock: Clock,
         on_effect: Callable[[Struct], None] = expect_no_effect,
         on_broken: Callable[[], None] = lambda: None,
-        forming: Forming | None = None,
+        buffer: RecordBuffer | None = None,
     ) -> None:
         self.machine = machine
         self._partition = partition
@@ -100,7 +106,7 @@ class ShardRunner(Generic[AnyMachine]):
         self._on_effect = on_effect
         self._on_broken = on_broken
         self._timer_keys: set[Hashable] = set()
-        self._forming = AllForming() if forming is None else forming
+        self._buffer = KeepAllBuffer() if buffer is None else buffer
         self._is_gathering = False
         self._decided = 0
         """How many records and markers have been decided, ever; an answer waits for this count to be committed."""
@@ -147,7 +153,7 @@ class ShardRunner(Generic[AnyMachine]):
                 part of the same round, and that is whole or absent.
         """
         if self._is_resigned or (on_effect_now is not None and self._partition.failure is not None):
-            send_away([] if asker is None else [asker])
+            fail_waiters([] if asker is None else [asker])
             return
         decision = NOTHING
         now_ms = self._clock.now_ms()
@@ -160,18 +166,18 @@ class ShardRunner(Generic[AnyMachine]):
             answers, effects = decision.answers, decision.effects
             if on_effect_now is not None:
                 if answers:
-                    self.when_committed(partial(self._conclude, answers, ()))
+                    self.when_committed(partial(self._on_decision_committed, answers, ()))
                 for effect in effects:
                     self._run_effect(on_effect_now, effect)
             elif answers or effects:
-                self.when_committed(partial(self._conclude, answers, effects))
+                self.when_committed(partial(self._on_decision_committed, answers, effects))
         except Exception:
-            _logger.critical(_STOPS, self._partition.topic_partition, exc_info=True)
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
             unanswered = [] if asker is None else [asker]
-            self._break((*unanswered, *waiters_of(decision)))
+            self._stop_after_error((*unanswered, *waiters_of(decision)))
             return
         if decision.told_at_once:
-            tell(decision.told_at_once, asker=asker)
+            send_answers(decision.told_at_once, asker=asker)
 
     def _record(self, decision: Decision, now_ms: TimestampMs) -> bool:
         """Has its records written; False: they cannot be, so nothing of it has happened, and who waits is told."""
@@ -179,27 +185,27 @@ class ShardRunner(Generic[AnyMachine]):
         records: list[DecidedRecord] = []
         try:
             if producer is None:
-                self._forming.add(decided, now_ms=now_ms)
+                self._buffer.add(decided, now_ms=now_ms)
             else:
                 records = encode_records(decided, now_ms=now_ms)
         except EncodeError as error:  # it concerns who asked, and nobody else
             _logger.error("%s: a decision cannot be written down: %s", self._partition.topic_partition, error)
-            send_away(waiters_of(decision), ErrorCode.UNKNOWN_SERVER_ERROR)
+            fail_waiters(waiters_of(decision), ErrorCode.UNKNOWN_SERVER_ERROR)
             return False
         if producer is None:
             self._gather(decided)
             return True
         refusal = self._append_pending(records, producer)
         if refusal is not NO_ERROR:
-            self._refuse(refusal, partial(send_away, waiters_of(decision)))
+            self._reject(refusal, partial(fail_waiters, waiters_of(decision)))
         return refusal is NO_ERROR
 
-    def _conclude(self, answers: Sequence[Answer], effects: Sequence[Struct], error: ErrorCode) -> None:
+    def _on_decision_committed(self, answers: Sequence[Answer], effects: Sequence[Struct], error: ErrorCode) -> None:
         """What was decided is committed, or never will be."""
         if error is not NO_ERROR:
-            send_away([answer.waiter for answer in answers], error)
+            fail_waiters([answer.waiter for answer in answers], error)
             return
-        tell(answers)
+        send_answers(answers)
         for effect in effects:
             self._run_effect(self._on_effect, effect)
 
@@ -216,8 +222,8 @@ class ShardRunner(Generic[AnyMachine]):
             callback(NO_ERROR)
         else:
             self._waiting.append((self._decided, callback))
-            if self._forming.count:
-                self._rounds.hurry()
+            if self._buffer.count:
+                self._rounds.expedite_deferred()
 
     def write_marker(
         self,
@@ -242,14 +248,14 @@ class ShardRunner(Generic[AnyMachine]):
             if not self._is_resigned:
                 refusal = self._append_marker(marker, identity, transaction_version=transaction_version)
         except Exception:
-            _logger.critical(_STOPS, self._partition.topic_partition, exc_info=True)
-            self._break()
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
+            self._stop_after_error()
         if refusal is NO_ERROR:
             return True
-        self._refuse(refusal, refused)
+        self._reject(refusal, refused)
         return False
 
-    def _refuse(self, refusal: ErrorCode, then: Callable[[ErrorCode], None]) -> None:
+    def _reject(self, refusal: ErrorCode, then: Callable[[ErrorCode], None]) -> None:
         """Tells of a refusal once that by which it was judged is committed; what failed instead may be tried again."""
         self.when_committed(lambda error: then(refusal if error is NO_ERROR else error))
 
@@ -273,8 +279,8 @@ class ShardRunner(Generic[AnyMachine]):
         try:
             handler(effect)
         except Exception:
-            _logger.critical(_STOPS, self._partition.topic_partition, exc_info=True)
-            self._break()
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
+            self._stop_after_error()
 
     # --- the log ------------------------------------------------------------------------------------------------
 
@@ -293,26 +299,26 @@ class ShardRunner(Generic[AnyMachine]):
         if self._is_resigned:
             return
         try:
-            self._append_forming()
+            self._append_buffered()
         except Exception:
-            _logger.critical(_STOPS, self._partition.topic_partition, exc_info=True)
-            self._break()
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
+            self._stop_after_error()
 
-    def _append_forming(self) -> bool:
+    def _append_buffered(self) -> bool:
         """What was gathered until now becomes one batch; False where it has to be forgotten."""
-        count = self._forming.count
+        count = self._buffer.count
         if not count:
             return True
-        records = self._forming.take()
+        records = self._buffer.take()
         refused = self._append(records, then=partial(self._on_records_committed, records, None, count))
         if refused is not None:
-            self._forget_decided(refused.error_code)
+            self._roll_back(refused.error_code)
             return False
         return self._rewrite_if_due()
 
     def _append_pending(self, records: list[DecidedRecord], producer: ProducerIdentity) -> ErrorCode:
         """Records of a transaction are appended at once: the partition may refuse them, and then nothing happened."""
-        if not self._append_forming():
+        if not self._append_buffered():
             return ErrorCode.NOT_COORDINATOR
         producer_id = producer.producer_id
         then = partial(self._on_records_committed, records, producer_id, len(records))
@@ -327,7 +333,7 @@ class ShardRunner(Generic[AnyMachine]):
     def _append_marker(
         self, marker: TransactionMarker, identity: ProducerIdentity, *, transaction_version: int
     ) -> ErrorCode:
-        if not self._append_forming():
+        if not self._append_buffered():
             return ErrorCode.NOT_COORDINATOR
         outcome = self._partition.append_marker(
             marker,
@@ -348,7 +354,7 @@ class ShardRunner(Generic[AnyMachine]):
         """What to tell who is refused: it concerns nobody else, unless the partition takes nothing any more."""
         if self._partition.failure is None:
             return refused.error_code
-        self._forget_decided(refused.error_code)
+        self._roll_back(refused.error_code)
         return ErrorCode.NOT_COORDINATOR
 
     def _append(
@@ -385,38 +391,38 @@ class ShardRunner(Generic[AnyMachine]):
             if error is NO_ERROR:
                 then()
             else:
-                self._forget_decided(error)
+                self._roll_back(error)
 
         self._partition.when_committed(when_committed)
 
     def _on_records_committed(self, records: list[DecidedRecord], producer_id: ProducerId | None, count: int) -> None:
         for record in records:
             self.machine.replay_committed(record.decided, producer_id=producer_id)
-        self._reach(self._committed + count)
+        self._advance_committed(self._committed + count)
 
     def _on_marker_committed(self, producer_id: ProducerId, marker: TransactionMarker) -> None:
         self.machine.replay_marker_committed(producer_id, is_commit=marker.is_commit)
         self._move_log_start()
-        self._reach(self._committed + 1)
+        self._advance_committed(self._committed + 1)
 
-    def _reach(self, committed: int) -> None:
+    def _advance_committed(self, committed: int) -> None:
         self._committed = committed
         waiting = self._waiting
         while waiting and waiting[0][0] <= committed:
             try:
                 waiting.popleft()[1](NO_ERROR)
             except Exception:  # who waits behind it must not wait for ever
-                _logger.exception(NOT_TOLD)
+                _logger.exception(NOTIFY_FAILED)
 
-    def _forget_decided(self, error: ErrorCode) -> None:
+    def _roll_back(self, error: ErrorCode) -> None:
         """What was decided since the last commit never happened."""
         _logger.error("%s: the log took no record (%s)", self._partition.topic_partition, error.name)
         self._term += 1
         self._decided = self._committed
-        self._forming.clear()
+        self._buffer.clear()
         waiting, self._waiting = self._waiting, deque()
         self.decide(lambda machine, now_ms: machine.reset(now_ms=now_ms))
-        call_back([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)  # some decide on, by what is left
+        notify_all([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)  # some decide on, by what is left
 
     # --- its bound ----------------------------------------------------------------------------------------------
 
@@ -436,7 +442,7 @@ class ShardRunner(Generic[AnyMachine]):
         for producer, records in chain(batches, self._pending_batches()):
             refused = self._append(records, producer, then=_nothing)
             if refused is not None:
-                self._forget_decided(refused.error_code)
+                self._roll_back(refused.error_code)
                 return False
         self._live_bytes = self._log_bytes
 
@@ -469,9 +475,9 @@ class ShardRunner(Generic[AnyMachine]):
 
     # --- the end ------------------------------------------------------------------------------------------------
 
-    def _break(self, unanswered: Iterable[Waiter] = ()) -> None:
+    def _stop_after_error(self, unanswered: Iterable[Waiter] = ()) -> None:
         """Its rules have broken, or what carries them out: nobody else is hurt, and who waits here is sent away."""
-        self._rounds.withdraw()
+        self._rounds.mark_incomplete()
         self.resign(unanswered)
         self._on_broken()
 
@@ -492,8 +498,8 @@ class ShardRunner(Generic[AnyMachine]):
         for key in self._timer_keys:
             self._timers.cancel((self, key))
         waiting, self._waiting = self._waiting, deque()
-        call_back([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)
-        send_away((*self.machine.resign(), *also))
+        notify_all([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)
+        fail_waiters((*self.machine.resign(), *also))
 
 
 def _nothing() -> None:

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.machine import AnyMachine
-from exactlog.broker.coordinator.pending_records import AllForming, Forming
+from exactlog.broker.coordinator.pending_records import KeepAllBuffer, RecordBuffer
 from exactlog.broker.coordinator.shard_runner import ShardRunner, expect_no_effect
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
@@ -31,7 +31,7 @@ from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 
-_UNASKED: Final = "unasked-load"
+_BACKGROUND_LOAD: Final = "unasked-load"
 
 LOAD_WAIT_S: Final = 5.0
 """How long a request waits for its shard; where that takes longer, clients are told to try again."""
@@ -39,7 +39,7 @@ LOAD_WAIT_S: Final = 5.0
 LOAD_RETRY_DELAY_MS: Final = 1_000
 """How long a shard that could not be loaded is left alone: reading it again tells nothing new so soon."""
 
-UNASKED_LOAD_DELAY_MS: Final = 10_000
+BACKGROUND_LOAD_DELAY_MS: Final = 10_000
 """After which a shard that could not be loaded, or that broke, is loaded though nobody asks: what is open in it times
 out, as often as transactions are looked at for that (`check_interval_ms`)."""
 
@@ -62,7 +62,7 @@ class Shards(Generic[AnyMachine]):
         make_machine: a shard's rules, with nothing loaded yet, by the index of its partition.
         on_loaded: called when a shard begins to work; nobody has asked it anything yet.
         on_dismissed: called when one has ended that had begun.
-        make_forming: what gathers a shard's next batch; see `ShardRunner`.
+        make_buffer: what gathers a shard's next batch; see `ShardRunner`.
         on_effect: carries out what the rules decide to be done elsewhere.
     """
 
@@ -81,7 +81,7 @@ class Shards(Generic[AnyMachine]):
         on_loaded: Callable[[ShardRunner[AnyMachine]], None] = lambda _: None,
         on_dismissed: Callable[[ShardRunner[AnyMachine]], None] = lambda _: None,
         on_effect: Callable[[Struct], None] = expect_no_effect,
-        make_forming: Callable[[], Forming] = AllForming,
+        make_buffer: Callable[[], RecordBuffer] = KeepAllBuffer,
     ) -> None:
         self._topic = topic
         self._partition_count = partition_count
@@ -95,7 +95,7 @@ class Shards(Generic[AnyMachine]):
         self._on_loaded = on_loaded
         self._on_dismissed = on_dismissed
         self._on_effect = on_effect
-        self._make_forming = make_forming
+        self._make_buffer = make_buffer
         self._runners: dict[int, ShardRunner[AnyMachine]] = {}
         self._count_found = 0
         """How many partitions the topic has, by the newest load: it does not grow. 0: there was none."""
@@ -215,16 +215,16 @@ class Shards(Generic[AnyMachine]):
         await self._topics.open(self._topic, index)
         partition = self._topics.partition(self._topic, index)
         if not isinstance(partition, PartitionLog) or partition.failure is not None:
-            return self._leave_alone(index)
+            return self._back_off(index)
         machine = self._make_machine(index)
         try:
             size_bytes = await load_shard(partition, machine, is_wanted=lambda: not self._is_resigned)
         except (DecodeError, DamageError, InvariantError, OSError) as error:
             _logger.critical("%s: what is in it cannot be loaded: %s", partition.topic_partition, error)
-            return self._leave_alone(index)
+            return self._back_off(index)
         except Exception:  # a defect of its rules: it concerns this shard alone
             _logger.critical("%s: what is in it cannot be loaded", partition.topic_partition, exc_info=True)
-            return self._leave_alone(index)
+            return self._back_off(index)
         if self._is_resigned:
             return ErrorCode.NOT_COORDINATOR
         runner = ShardRunner(
@@ -234,8 +234,8 @@ class Shards(Generic[AnyMachine]):
             timers=self._timers,
             clock=self._clock,
             on_effect=self._on_effect,
-            on_broken=partial(self._load_unasked, index),
-            forming=self._make_forming(),
+            on_broken=partial(self._schedule_background_load, index),
+            buffer=self._make_buffer(),
         )
         topic = self._topics.by_name(self._topic)
         self._count_found = 0 if topic is None else topic.partition_count
@@ -244,14 +244,14 @@ class Shards(Generic[AnyMachine]):
         self._on_loaded(runner)
         return runner
 
-    def _leave_alone(self, index: int) -> ErrorCode:
+    def _back_off(self, index: int) -> ErrorCode:
         """A shard cannot be loaded: whoever asks for it in the next moment is told so without another look."""
         self._not_loaded.add(index)
         self._timers.set((self, index), LOAD_RETRY_DELAY_MS, lambda: self._not_loaded.discard(index))
-        self._load_unasked(index)
+        self._schedule_background_load(index)
         return ErrorCode.COORDINATOR_NOT_AVAILABLE
 
-    def _load_unasked(self, index: int) -> None:
+    def _schedule_background_load(self, index: int) -> None:
         """Has a shard loaded in a while, unless somebody asks for it before."""
 
         def load() -> None:
@@ -259,7 +259,7 @@ class Shards(Generic[AnyMachine]):
             if is_there and index not in self._loading and self.find_index(index) is None:
                 _ = self._begin_load(index)
 
-        self._timers.set((_UNASKED, self, index), UNASKED_LOAD_DELAY_MS, load)
+        self._timers.set((_BACKGROUND_LOAD, self, index), BACKGROUND_LOAD_DELAY_MS, load)
 
     # --- the end ------------------------------------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ _logger = logging.getLogger(__name__)
 EXPORT_DIRECTORY: Final = "transactions"
 EXPORT_NAME: Final = "transactions.json"
 EXPORT_INTERVAL_MS: Final = 1_000
-_REST_FACTOR: Final = 20
+_IDLE_FACTOR: Final = 20
 """A copy of very many takes long, and competes with what it is a copy of: at most so small a part of the time."""
 
 
@@ -57,7 +57,7 @@ class TransactionExport:
 
     def start(self) -> None:
         """Looks for changes from now on."""
-        self._timers.set(self, EXPORT_INTERVAL_MS, self._look)
+        self._timers.set(self, EXPORT_INTERVAL_MS, self._poll)
 
     async def close(self) -> None:
         """Writes what has changed since the last time."""
@@ -68,9 +68,9 @@ class TransactionExport:
         if self._writing is not None:
             await asyncio.wait([self._writing])
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._write_if_changed()
-        self._timers.set(self, max(EXPORT_INTERVAL_MS, _REST_FACTOR * self._took_ms), self._look)
+        self._timers.set(self, max(EXPORT_INTERVAL_MS, _IDLE_FACTOR * self._took_ms), self._poll)
 
     def _write_if_changed(self) -> None:
         mark = self._mark()
@@ -79,9 +79,9 @@ class TransactionExport:
         self._written = mark
         loop = asyncio.get_running_loop()
         self._writing = loop.run_in_executor(self._executor, self._write, self._read(), self._clock.now_ms())
-        self._writing.add_done_callback(self._has_written)
+        self._writing.add_done_callback(self._on_written)
 
-    def _has_written(self, writing: asyncio.Future[None]) -> None:
+    def _on_written(self, writing: asyncio.Future[None]) -> None:
         self._writing = None
         if not writing.cancelled() and writing.exception() is not None:  # nothing depends on it
             _logger.error("%s could not be written: %s", EXPORT_NAME, writing.exception())

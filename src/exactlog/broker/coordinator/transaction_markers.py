@@ -43,8 +43,8 @@ _logger = logging.getLogger(__name__)
 RETRY_MS: Final = 1_000
 """After which markers that could not be written are tried again: a disk that is full stays so for a while."""
 
-_GONE: Final = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
-_KNOWS_BETTER: Final = frozenset({ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED})
+_DELETED: Final = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
+_FENCED: Final = frozenset({ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED})
 _NOT_READY: Final = frozenset({ErrorCode.LEADER_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
 """The partition has to be opened first, or its shard to be loaded."""
 
@@ -218,7 +218,7 @@ class MarkerWriter:
 
     # --- all of a transaction -----------------------------------------------------------------------------------
 
-    def carry_out(
+    def write_all(
         self,
         effect: WriteMarkers,
         then: Callable[[], None],
@@ -292,44 +292,44 @@ class MarkerWriter:
         effect, attempt = job.effect, job.attempt
         marker = TransactionMarker(is_commit=effect.is_commit, coordinator_epoch=effect.coordinator_epoch)
         identity, version = job.identity, effect.transaction_version
-        on_their_way: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
+        appended: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
         try:
             END_AFTER_PREPARE.reach()
             for partition, target in zip(job.partitions, targets, strict=True):
-                if on_their_way:
+                if appended:
                     MARKER_AFTER_SOME.reach()
                 MARKER_BEFORE.reach()
-                note_done = partial(self._note_done, job, attempt, partition)
-                log = self._append_to(target, marker, identity, transaction_version=version, refused=note_done)
+                on_done = partial(self._on_marker_done, job, attempt, partition)
+                log = self._append_to(target, marker, identity, transaction_version=version, refused=on_done)
                 if log is not None:
-                    on_their_way.append((log, note_done))
+                    appended.append((log, on_done))
             MARKER_AFTER_ALL.reach()
         except Exception:  # of what is appended by now nobody is told; a second marker does no harm
             _logger.exception("the markers of %s could not be appended", job)
-            self._try_again_later(job, job.partitions)
+            self._retry_later(job, job.partitions)
             return
-        if job.completes_on_append and not job.failed and job.missing == 1 + len(on_their_way):
+        if job.completes_on_append and not job.failed and job.missing == 1 + len(appended):
             self._end(job)  # they are committed with the outcome: nobody need wait for them
             return
-        for log, then in on_their_way:
+        for log, then in appended:
             log.when_committed(then)
         job.missing -= 1
         if not job.missing:
-            self._conclude(job)
+            self._finish_attempt(job)
 
-    def _note_done(self, job: _Job, attempt: int, partition: TopicPartition, error: ErrorCode) -> None:
+    def _on_marker_done(self, job: _Job, attempt: int, partition: TopicPartition, error: ErrorCode) -> None:
         """A marker is committed, or never will be."""
         if attempt != job.attempt:
             return
-        if error in _KNOWS_BETTER:
+        if error in _FENCED:
             _logger.warning("%s takes no marker for %s: %s", partition, job, error.name)
-        elif error is not NO_ERROR and error not in _GONE:
+        elif error is not NO_ERROR and error not in _DELETED:
             job.failed[partition] = error
         job.missing -= 1
         if not job.missing:
-            self._conclude(job)
+            self._finish_attempt(job)
 
-    def _conclude(self, job: _Job) -> None:
+    def _finish_attempt(self, job: _Job) -> None:
         """What came of all markers of this try is known."""
         if self._is_stopped:
             return
@@ -339,7 +339,7 @@ class MarkerWriter:
             return
         if job.attempt == 1:
             _logger.error("%s takes no marker for %s yet: %s", failed[0], job, job.failed[failed[0]].name)
-        self._try_again_later(job, failed)
+        self._retry_later(job, failed)
 
     def _end(self, job: _Job) -> None:
         try:
@@ -349,10 +349,10 @@ class MarkerWriter:
         except Exception:  # what ended the wait must go on: it is a round of others as well
             _logger.exception("the end of %s could not be noted", job)
             if job.key in self._jobs:
-                self._try_again_later(job, job.partitions)
+                self._retry_later(job, job.partitions)
 
-    def _try_again_later(self, job: _Job, partitions: tuple[TopicPartition, ...]) -> None:
-        def try_again() -> None:
+    def _retry_later(self, job: _Job, partitions: tuple[TopicPartition, ...]) -> None:
+        def retry() -> None:
             if self._is_due(job):
                 self._try(job)
 
@@ -360,4 +360,4 @@ class MarkerWriter:
         job.partitions = partitions
         job.failed = {}
         job.completes_on_append = False
-        self._timers.set((self, job.key), RETRY_MS, try_again)
+        self._timers.set((self, job.key), RETRY_MS, retry)

@@ -20,7 +20,7 @@ from msgspec import Struct
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import LoadedShards
 from exactlog.broker.coordinator.transaction_markers import MarkerWriter
-from exactlog.broker.coordinator.transaction_writes import Held
+from exactlog.broker.coordinator.transaction_writes import BlockedProducer
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.clock import Clock
@@ -43,7 +43,7 @@ _RETRY_S = 0.1
 _RETRY_S_MAX = 10.0
 
 
-class _Fate(Enum):
+class _Status(Enum):
     """What becomes of a transaction that is open in a partition."""
 
     COORDINATED = auto()
@@ -59,37 +59,37 @@ class Orphans:
 
     Args:
         load_each: loads the shards of the coordinator, as far as that goes.
-        hold_off: lets nothing of producers into a partition until `end_lost` has settled what they have open there.
+        block_producers: lets nothing of producers into a partition until `abort_blocked` has settled what they have open there.
     """
 
     def __init__(
         self,
         *,
         load_each: Callable[[], Awaitable[_Shards]],
-        hold_off: Callable[[Sequence[Held]], None],
+        block_producers: Callable[[Sequence[BlockedProducer]], None],
         markers: MarkerWriter,
         topics: TopicRegistry,
         clock: Clock,
         coordinator_epoch: int,
     ) -> None:
         self._load_each = load_each
-        self._hold_off = hold_off
+        self._block_producers = block_producers
         self._markers = markers
         self._topics = topics
         self._clock = clock
         self._coordinator_epoch = coordinator_epoch
         self._undecided: set[tuple[TopicPartition, ProducerId]] = set()
-        self._another_is_loaded = asyncio.Event()
+        self._shard_loaded = asyncio.Event()
 
     @property
     def undecided_count(self) -> int:
         """How many transactions are open in partitions, of which nobody can tell whether they have a coordinator."""
         return len(self._undecided)
 
-    def look_again(self) -> None:
+    def recheck(self) -> None:
         """One more shard is loaded, or none ever will be: what is undecided may be decided."""
-        told, self._another_is_loaded = self._another_is_loaded, asyncio.Event()
-        told.set()
+        loaded, self._shard_loaded = self._shard_loaded, asyncio.Event()
+        loaded.set()
 
     async def end_in(self, partition: PartitionLog) -> None:
         """Ends those in a partition that is being opened, and waits until they are; what the disk refuses is repeated.
@@ -99,18 +99,18 @@ class Orphans:
         key = partition.topic_partition
         if key.topic == TRANSACTION_STATE:
             return
-        passed_over: set[ProducerId] = set()
-        while open_here := [each for each in partition.open_transactions() if each.producer_id not in passed_over]:
+        skipped: set[ProducerId] = set()
+        while open_here := [each for each in partition.open_transactions() if each.producer_id not in skipped]:
             shards = await self._wait_for_shards()
-            fates = [(each, _judge(shards, each, key)) for each in open_here]
-            undecided = [each for each, fate in fates if fate is _Fate.UNDECIDED]
+            statuses = [(each, _classify(shards, each, key)) for each in open_here]
+            undecided = [each for each, status in statuses if status is _Status.UNDECIDED]
             if undecided:
                 self._leave_undecided(partition, undecided, shards)
-                passed_over.update(each.producer_id for each in undecided)
-            orphaned = [each for each, fate in fates if fate is _Fate.ORPHANED]
+                skipped.update(each.producer_id for each in undecided)
+            orphaned = [each for each, status in statuses if status is _Status.ORPHANED]
             for producer in orphaned:
                 if not await self._end(partition, producer, shards.runners):
-                    passed_over.add(producer.producer_id)
+                    skipped.add(producer.producer_id)
             await until_settled(partition.when_committed)
             if not orphaned or partition.failure is not None or self._topics.by_name(key.topic) is None:
                 return
@@ -128,7 +128,7 @@ class Orphans:
             ", ".join(missing),
         )
         self._undecided.update((partition.topic_partition, producer.producer_id) for producer in producers)
-        self._hold_off([(partition, producer.producer_id) for producer in producers])
+        self._block_producers([(partition, producer.producer_id) for producer in producers])
 
     async def _end(self, partition: PartitionLog, producer: ProducerEntry, runners: Sequence[_Runner]) -> bool:
         """Tries to end one of them; False: that will never be."""
@@ -141,51 +141,51 @@ class Orphans:
         await self._abort_with_entry(owner[0], partition, producer)
         return True
 
-    async def end_lost(self, held: Sequence[Held], then: Callable[[Held], None]) -> None:
+    async def abort_blocked(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
         """Ends what producers have open in partitions, as far as nobody else is going to; `then` is told of each.
 
         What the disk refuses, or nobody can tell yet, is repeated until it is done, or this broker stops.
         """
-        left, delay_s = held, _RETRY_S
+        left, delay_s = blocked, _RETRY_S
         while left:
-            another_is_loaded = self._another_is_loaded
+            shard_loaded = self._shard_loaded
             shards = await self._load_each()
             if ErrorCode.NOT_COORDINATOR in shards.missing.values():
                 return
-            fates = [(each, await self._end_lost_in(*each, shards)) for each in left]
-            for each, fate in fates:
-                if fate is not _Fate.UNDECIDED:
+            statuses = [(each, await self._abort_blocked_in(*each, shards)) for each in left]
+            for each, status in statuses:
+                if status is not _Status.UNDECIDED:
                     self._undecided.discard((each[0].topic_partition, each[1]))
-                if fate is _Fate.COORDINATED:
+                if status is _Status.COORDINATED:
                     then(each)
-            left = [each for each, fate in fates if fate is not _Fate.COORDINATED]
-            if any(fate is _Fate.ORPHANED for _, fate in fates):
+            left = [each for each, status in statuses if status is not _Status.COORDINATED]
+            if any(status is _Status.ORPHANED for _, status in statuses):
                 await asyncio.sleep(delay_s)
                 delay_s = min(2 * delay_s, _RETRY_S_MAX)
             elif left:
-                await another_is_loaded.wait()
+                await shard_loaded.wait()
 
-    async def _end_lost_in(self, partition: PartitionLog, producer_id: ProducerId, shards: _Shards) -> _Fate:
+    async def _abort_blocked_in(self, partition: PartitionLog, producer_id: ProducerId, shards: _Shards) -> _Status:
         """Tries to end it in one partition; gives what is to be said of it then, coordinated also where it is ended."""
         key = partition.topic_partition
         await until_settled(partition.when_committed)
         producer = _open_transaction(partition, producer_id)
         if producer is None or not (shards.runners or shards.missing):  # if at all, the next opening finds it
-            return _Fate.COORDINATED
-        fate = _judge(shards, producer, key)
-        if fate is _Fate.UNDECIDED:
-            return fate
+            return _Status.COORDINATED
+        status = _classify(shards, producer, key)
+        if status is _Status.UNDECIDED:
+            return status
         owner = _find_owner(shards.runners, producer_id)
         runner = shards.runners[0] if owner is None else owner[0]
-        if fate is _Fate.COORDINATED:
+        if status is _Status.COORDINATED:
             is_certain = await until_settled(runner.when_committed) is ErrorCode.NONE
-            return _Fate.COORDINATED if is_certain else _Fate.ORPHANED
+            return _Status.COORDINATED if is_certain else _Status.ORPHANED
         _warn_of_abort(key, producer)
-        if await _ask(runner, producer, key) is not ErrorCode.NONE:
-            return _Fate.ORPHANED
+        if await _request_abort(runner, producer, key) is not ErrorCode.NONE:
+            return _Status.ORPHANED
         await until_settled(partition.when_committed)
         left = _open_transaction(partition, producer_id)
-        return _Fate.COORDINATED if left is None else _judge(shards, left, key)
+        return _Status.COORDINATED if left is None else _classify(shards, left, key)
 
     async def _wait_for_shards(self) -> _Shards:
         while True:
@@ -215,7 +215,7 @@ class Orphans:
 
         waiting = asyncio.ensure_future(self._markers.end_while_opening(partition, producer.producer_id, is_ended))
         await asyncio.sleep(0)  # so that it waits before there is something to wait for
-        error = await _ask(runner, producer, partition.topic_partition)
+        error = await _request_abort(runner, producer, partition.topic_partition)
         if error is ErrorCode.NONE:
             await waiting
         else:  # as while a new producer id is being fetched
@@ -226,24 +226,24 @@ class Orphans:
 class _Waiter:
     """Is told once what came of an abort."""
 
-    def __init__(self, tell: Callable[[ErrorCode], None]) -> None:
-        self._tell = tell
+    def __init__(self, on_result: Callable[[ErrorCode], None]) -> None:
+        self._on_result = on_result
 
     def answer(self, outcome: Struct) -> None:
         """It was decided."""
-        self._tell(outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR)
+        self._on_result(outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def fail(self, error_code: ErrorCode) -> None:
         """It was not."""
-        self._tell(error_code)
+        self._on_result(error_code)
 
 
-def _judge(shards: _Shards, producer: ProducerEntry, partition: TopicPartition) -> _Fate:
+def _classify(shards: _Shards, producer: ProducerEntry, partition: TopicPartition) -> _Status:
     """What becomes of a transaction that is open in a partition; no two shards know the same producer."""
     owner = _find_owner(shards.runners, producer.producer_id)
     if owner is None:
-        return _Fate.UNDECIDED if shards.missing else _Fate.ORPHANED
-    return _Fate.COORDINATED if owner[1].ends(partition, producer.producer_epoch) else _Fate.ORPHANED
+        return _Status.UNDECIDED if shards.missing else _Status.ORPHANED
+    return _Status.COORDINATED if owner[1].ends(partition, producer.producer_epoch) else _Status.ORPHANED
 
 
 def _open_transaction(partition: PartitionLog, producer_id: ProducerId) -> ProducerEntry | None:
@@ -271,12 +271,12 @@ def _find_owner(runners: Sequence[_Runner], producer_id: ProducerId) -> tuple[_R
     return None
 
 
-async def _ask(runner: _Runner, producer: ProducerEntry, partition: TopicPartition) -> ErrorCode:
+async def _request_abort(runner: _Runner, producer: ProducerEntry, partition: TopicPartition) -> ErrorCode:
     """Has the coordinator abort what a producer has open in a partition; what came of that, once it is committed."""
     producer_id, producer_epoch = producer.producer_id, producer.producer_epoch
 
-    def abort(tell: Callable[[ErrorCode], None]) -> None:
-        waiter = _Waiter(tell)
+    def abort(on_result: Callable[[ErrorCode], None]) -> None:
+        waiter = _Waiter(on_result)
         runner.decide(
             lambda shard, now_ms: shard.abort_orphan(producer_id, producer_epoch, partition, waiter, now_ms=now_ms),
             asker=waiter,

@@ -24,7 +24,7 @@ from exactlog.broker.coordinator.transaction_fault_points import ADD_AFTER_DATA,
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition.waiters import Settling
+from exactlog.storage.partition.waiters import WaitFunction
 
 _logger = logging.getLogger(__name__)
 
@@ -61,24 +61,24 @@ class Write(Protocol):
         """Is called instead of `go`, with the coordinator's error as the newest versions tell it."""
 
 
-Held: TypeAlias = tuple[PartitionLog, ProducerId]
+BlockedProducer: TypeAlias = tuple[PartitionLog, ProducerId]
 """A partition that takes nothing of a producer for now."""
 
 
-ToldOfAdd: TypeAlias = Callable[[ErrorCode, Settling], None]
+AddCallback: TypeAlias = Callable[[ErrorCode, WaitFunction], None]
 """Is told whether partitions are part of a transaction, and how to wait until what has been decided is committed."""
 
 
 class Coordinator(Protocol):
     """What is asked of the coordinator."""
 
-    def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: ToldOfAdd) -> None:
+    def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: AddCallback) -> None:
         """Makes partitions part of the transaction, or verifies that they are, and tells `then` once."""
 
     def is_ending(self, transactional_id: str) -> bool:
         """Whether the id's transaction is about to end, so that what comes now is no part of it."""
 
-    def abort_orphans(self, held: Sequence[Held], then: Callable[[Held], None]) -> None:
+    def abort_orphans(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
         """Is told of data of which the coordinator may not know: it has lost the record of it, or cannot be asked.
 
         Args:
@@ -99,13 +99,13 @@ class TransactionWrites:
         """What waits behind a write that the coordinator has been asked about."""
         self._joining: dict[_Key, list[Write]] = {}
         """What has gone, while it is not committed that its partition is part of the transaction."""
-        self._lost: set[_Key] = set()
+        self._blocked: set[_Key] = set()
         """Where there may be data that is part of no transaction, until that is settled."""
 
     def write(self, writer: Writer, writes: Sequence[Write]) -> None:
         """Carries writes out: each now, or when the coordinator has answered, or never."""
         producer_id, may_add = writer.producer_id, writer.may_add
-        asked: dict[_Key, Write] = {}
+        requested: dict[_Key, Write] = {}
         partitions: list[TopicPartition] = []
         for write in writes:
             partition = write.partition
@@ -116,18 +116,18 @@ class TransactionWrites:
                     write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
                 else:
                     queue.append(partial(self.write, writer, (write,)))
-            elif key in self._lost:
+            elif key in self._blocked:
                 write.refuse(ErrorCode.NOT_COORDINATOR)
             elif partition.has_open_transaction(producer_id, writer.producer_epoch):
-                self._go_along(writer, key, write)
+                self._append_to_open_transaction(writer, key, write)
             else:
                 self._queues[key] = []
-                asked[key] = write
+                requested[key] = write
                 partitions.append(partition.topic_partition)
-        if asked:
-            self._coordinator.add_for_write(writer, tuple(partitions), partial(self._answered, writer, asked))
+        if requested:
+            self._coordinator.add_for_write(writer, tuple(partitions), partial(self._on_add_result, writer, requested))
 
-    def _go_along(self, writer: Writer, key: _Key, write: Write) -> None:
+    def _append_to_open_transaction(self, writer: Writer, key: _Key, write: Write) -> None:
         """The transaction is open in the partition."""
         if not writer.may_add and self._coordinator.is_ending(writer.transactional_id):
             write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -139,19 +139,21 @@ class TransactionWrites:
         else:
             joining.append(write)
 
-    def hold_off(self, held: Sequence[Held]) -> None:
+    def block_producers(self, blocked: Sequence[BlockedProducer]) -> None:
         """Partitions may have data of producers that is part of no transaction: they take no more until it is settled.
 
         What comes is refused, and may be tried again.
         """
-        self._lost.update([(partition.topic_partition, producer_id) for partition, producer_id in held])
-        self._coordinator.abort_orphans(held, self._take_again)
+        self._blocked.update([(partition.topic_partition, producer_id) for partition, producer_id in blocked])
+        self._coordinator.abort_orphans(blocked, self._unblock)
 
-    def _take_again(self, held: Held) -> None:
-        partition, producer_id = held
-        self._lost.discard((partition.topic_partition, producer_id))
+    def _unblock(self, blocked: BlockedProducer) -> None:
+        partition, producer_id = blocked
+        self._blocked.discard((partition.topic_partition, producer_id))
 
-    def _answered(self, writer: Writer, asked: Mapping[_Key, Write], error: ErrorCode, settling: Settling) -> None:
+    def _on_add_result(
+        self, writer: Writer, requested: Mapping[_Key, Write], error: ErrorCode, when_committed: WaitFunction
+    ) -> None:
         try:
             if error is NO_ERROR:
                 ADD_BEFORE_DATA.reach()
@@ -159,8 +161,8 @@ class TransactionWrites:
             _logger.error("a write of a transaction is not appended: %s", fault)
             error = ErrorCode.KAFKA_STORAGE_ERROR
         if error is NO_ERROR:
-            joining = list(asked.values())
-            for key, write in asked.items():
+            joining = list(requested.values())
+            for key, write in requested.items():
                 self._joining[key] = joining
                 try:
                     write.go()
@@ -170,23 +172,23 @@ class TransactionWrites:
                 ADD_AFTER_DATA.reach()
             except Exception:
                 _logger.exception(_FAILED)
-            settling(partial(self._on_joined, writer, asked, joining))
+            when_committed(partial(self._on_joined, writer, requested, joining))
         else:
-            for write in asked.values():
+            for write in requested.values():
                 _safely(partial(write.refuse, error))
-        for key in asked:
+        for key in requested:
             for queued in self._queues.pop(key):
                 _safely(queued)
 
     def _on_joined(
-        self, writer: Writer, asked: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode
+        self, writer: Writer, requested: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode
     ) -> None:
-        for key in asked:
+        for key in requested:
             # Else a later one has asked again, since what was there had not been stored.
             if self._joining.get(key) is joining:
                 del self._joining[key]
         if error is not NO_ERROR:
-            self.hold_off([(write.partition, writer.producer_id) for write in asked.values()])
+            self.block_producers([(write.partition, writer.producer_id) for write in requested.values()])
         for write in joining:
             try:
                 write.is_joined(error)

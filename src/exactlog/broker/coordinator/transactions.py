@@ -16,12 +16,12 @@ from msgspec import Struct
 
 from exactlog.broker.coordinator.end_txn_strategy import STRATEGIES, PendingEnd
 from exactlog.broker.coordinator.groups import GroupCoordinator
-from exactlog.broker.coordinator.pending_records import NewestForming
+from exactlog.broker.coordinator.pending_records import KeepLatestBuffer
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.coordinator.transaction_markers import MarkerWriter
 from exactlog.broker.coordinator.transaction_orphans import Orphans
-from exactlog.broker.coordinator.transaction_writes import Held, ToldOfAdd, TransactionWrites, Writer
+from exactlog.broker.coordinator.transaction_writes import AddCallback, BlockedProducer, TransactionWrites, Writer
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import Stopped, TopicRegistry
@@ -47,7 +47,7 @@ from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.committer import RoundCommitter
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition.waiters import Settling, WaitCallback
+from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
 _logger = logging.getLogger(__name__)
 
@@ -97,17 +97,17 @@ class TransactionCoordinator(Shards[TransactionShard]):
             timers=timers,
             clock=clock,
             new_topic_id=new_topic_id,
-            on_loaded=self._look_after,
+            on_loaded=self._on_shard_loaded,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
             on_effect=self.write_markers,
-            make_forming=NewestForming,
+            make_buffer=KeepLatestBuffer,
         )
         self.is_enabled = config.transactions_enabled
         self.markers = MarkerWriter(topics=topics, groups=groups, timers=timers, clock=clock)
         self.writes = TransactionWrites(self)
         self._orphans = Orphans(
             load_each=self.load_each,
-            hold_off=self.writes.hold_off,
+            block_producers=self.writes.block_producers,
             markers=self.markers,
             topics=topics,
             clock=clock,
@@ -175,7 +175,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         """The shard of a transactional id, loaded; or why there is none now: as `Shards`, and where it is disabled."""
         return await super().load(key) if self.is_enabled else ErrorCode.COORDINATOR_NOT_AVAILABLE
 
-    def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: ToldOfAdd) -> None:
+    def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: AddCallback) -> None:
         """Asks whether a write into partitions is part of the writer's transaction, or makes it so.
 
         Args:
@@ -188,7 +188,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             producer_epoch=writer.producer_epoch,
             partitions=partitions,
             verify_only=not writer.may_add,
-            is_told_at_once=True,
+            answers_before_commit=True,
             transaction_version=2 if writer.may_add else 1,
         )
         runner = self.find(writer.transactional_id)
@@ -197,7 +197,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         else:
             _add(runner, request, then)
 
-    async def _add_when_loaded(self, request: AddPartitionsRequest, then: ToldOfAdd) -> None:
+    async def _add_when_loaded(self, request: AddPartitionsRequest, then: AddCallback) -> None:
         loaded: TransactionRunner | ErrorCode
         try:
             loaded = await self.load(request.transactional_id)
@@ -205,7 +205,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             _logger.exception("the coordinator of %s cannot be loaded", request.transactional_id)
             loaded = ErrorCode.COORDINATOR_NOT_AVAILABLE
         if isinstance(loaded, ErrorCode):
-            then(loaded, _never_settled)
+            then(loaded, _fail_immediately)
         else:
             _add(loaded, request, then)
 
@@ -229,36 +229,36 @@ class TransactionCoordinator(Shards[TransactionShard]):
             return None
         return runner.machine.exceeded_limit(transactional_id, error, partition_count=partition_count)
 
-    def abort_orphans(self, held: Sequence[Held], then: Callable[[Held], None]) -> None:
+    def abort_orphans(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
         """What producers have open in partitions is aborted, as far as it is part of no transaction."""
         if not self._is_resigned:  # else the next start finds what there is to abort
-            self._spawn(self._orphans.end_lost(held, then))
+            self._spawn(self._orphans.abort_blocked(blocked, then))
 
     def end(self, request: EndRequest, waiter: Waiter, *, runner: TransactionRunner) -> None:
         """Ends a transaction of a shard, once all that was written in it is committed, and what came before is done."""
         end = PendingEnd(self._end_strategy, runner, request, waiter)
-        if request.transactional_id in runner.machine.waited_for:
+        if request.transactional_id in runner.machine.ids_with_deferred_requests:
             end.queue()
         else:
             self._end_strategy.begin(end)
 
-    def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[Settling]:
+    def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[WaitFunction]:
         """Where something is decided of a transaction and not yet committed."""
         entry = runner.machine.entry(request.transactional_id)
-        unsettled: list[Settling] = []
+        uncommitted: list[WaitFunction] = []
         if not runner.machine.is_settled(request.transactional_id):
-            unsettled.append(runner.when_committed)
+            uncommitted.append(runner.when_committed)
         if entry is None:
-            return unsettled
+            return uncommitted
         for topic, index in entry.partitions:
             partition = self._topics.open_partition(topic, index)
             if partition is not None and not partition.is_settled(entry.producer_id):
-                unsettled.append(partition.when_committed)
+                uncommitted.append(partition.when_committed)
             if topic == CONSUMER_OFFSETS:
                 group_runner = self._groups.find_index(index)
                 if group_runner is not None and not group_runner.is_settled:
-                    unsettled.append(group_runner.when_committed)
-        return unsettled
+                    uncommitted.append(group_runner.when_committed)
+        return uncommitted
 
     def fence(self, transactional_id: str) -> ErrorCode:
         """Fences whoever uses a transactional id, as if another had taken it over; or why that cannot be done."""
@@ -279,10 +279,10 @@ class TransactionCoordinator(Shards[TransactionShard]):
         """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.carry_out`."""
         if not isinstance(effect, WriteMarkers):
             raise InvariantError(f"nobody carries this out: {effect!r}")
-        then = partial(self._note_written, effect, in_round_of)
-        self.markers.carry_out(effect, then, in_round_of=in_round_of, completes_on_append=completes_on_append)
+        then = partial(self._complete, effect, in_round_of)
+        self.markers.write_all(effect, then, in_round_of=in_round_of, completes_on_append=completes_on_append)
 
-    def _note_written(self, effect: WriteMarkers, runner: TransactionRunner | None) -> None:
+    def _complete(self, effect: WriteMarkers, runner: TransactionRunner | None) -> None:
         """All markers are committed, or in the round that says so; a shard that is not loaded finds out at its load."""
         (self._committed if effect.is_commit else self._aborted).inc()
         if runner is None or not runner.is_usable:  # it may have been loaded anew
@@ -290,10 +290,10 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if runner is not None:
             runner.decide(lambda shard, now_ms: shard.markers_written(effect, now_ms=now_ms))
 
-    def _look_after(self, runner: TransactionRunner) -> None:
+    def _on_shard_loaded(self, runner: TransactionRunner) -> None:
         """A shard begins to work."""
         runner.partition.is_leading = True  # A round must write an outcome before the markers that depend on it.
-        self._orphans.look_again()
+        self._orphans.recheck()
 
         def expire() -> None:
             if runner.is_usable:
@@ -311,7 +311,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         for runner in self.runners():
             runner.append_decided()
         super().resign()
-        self._orphans.look_again()
+        self._orphans.recheck()
 
 
 class _CountingShard(TransactionShard):
@@ -336,27 +336,27 @@ class _CountingShard(TransactionShard):
         return decision
 
 
-def _add(runner: TransactionRunner, request: AddPartitionsRequest, then: ToldOfAdd) -> None:
+def _add(runner: TransactionRunner, request: AddPartitionsRequest, then: AddCallback) -> None:
     waiter = _OneWaiter(then, runner.when_committed)
     runner.decide(lambda shard, now_ms: shard.add_partitions(request, waiter, now_ms=now_ms), asker=waiter)
 
 
-def _never_settled(callback: WaitCallback) -> None:
+def _fail_immediately(callback: WaitCallback) -> None:
     callback(ErrorCode.NOT_COORDINATOR)
 
 
 class _OneWaiter(Struct, eq=False):
     """Who waits for whether partitions are part of a transaction, and is told once."""
 
-    _then: ToldOfAdd | None
-    _settling: Settling
+    _then: AddCallback | None
+    _when_committed: WaitFunction
 
     def answer(self, outcome: Struct) -> None:
         """Tells the outcome."""
         error_code = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
         then, self._then = self._then, None
         if then is not None:
-            then(error_code, self._settling)
+            then(error_code, self._when_committed)
 
     def fail(self, error_code: ErrorCode) -> None:
         """Tells that there is none."""

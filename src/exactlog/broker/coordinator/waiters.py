@@ -9,10 +9,10 @@ from exactlog.core.model.error_code import ErrorCode
 
 _logger = logging.getLogger(__name__)
 
-NOT_TOLD: Final = "somebody who waited for a coordinator could not be told"
+NOTIFY_FAILED: Final = "somebody who waited for a coordinator could not be told"
 
 
-def tell(answers: Iterable[Answer], *, asker: Waiter | None = None) -> None:
+def send_answers(answers: Iterable[Answer], *, asker: Waiter | None = None) -> None:
     """Tells each waiter its outcome; what the asker itself raises is raised once all are told."""
     own_error: Exception | None = None
     for answer in answers:
@@ -22,7 +22,7 @@ def tell(answers: Iterable[Answer], *, asker: Waiter | None = None) -> None:
             if answer.waiter is asker:
                 own_error = error
             else:
-                _logger.exception(NOT_TOLD)
+                _logger.exception(NOTIFY_FAILED)
     if own_error is not None:
         raise own_error
 
@@ -32,19 +32,19 @@ def waiters_of(decision: Decision) -> list[Waiter]:
     return [answer.waiter for answer in (*decision.answers, *decision.told_at_once)]
 
 
-def send_away(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:
+def fail_waiters(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:
     """Tells each waiter once that there is no outcome, and why."""
     for waiter in dict.fromkeys(waiters):
         try:
             waiter.fail(error_code)
         except Exception:
-            _logger.exception(NOT_TOLD)
+            _logger.exception(NOTIFY_FAILED)
 
 
-def call_back(callbacks: Iterable[Callable[[ErrorCode], None]], error_code: ErrorCode) -> None:
+def notify_all(callbacks: Iterable[Callable[[ErrorCode], None]], error_code: ErrorCode) -> None:
     """Calls each of them, with what became of what they wait for."""
     for callback in callbacks:
         try:
             callback(error_code)
         except Exception:
-            _logger.exception(NOT_TOLD)
+            _logger.exception(NOTIFY_FAILED)

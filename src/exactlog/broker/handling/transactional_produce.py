@@ -34,7 +34,7 @@ ABORTABLE_SINCE: Final = 11
 EPOCHS_PER_TRANSACTION: Final = 2
 """The level of `transaction.version` from which each transaction has an epoch of its own."""
 
-_NOT_THERE: Final = frozenset(
+_COORDINATOR_UNAVAILABLE: Final = frozenset(
     {
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -69,7 +69,9 @@ def transactional_producers(request: ProduceRequest) -> set[Producer]:
     return producers
 
 
-def refuse_transaction(request: ProduceRequest, context: RequestContext, producers: set[Producer]) -> ErrorCode | None:
+def check_transactional_request(
+    request: ProduceRequest, context: RequestContext, producers: set[Producer]
+) -> ErrorCode | None:
     """Why a request with transactional batches, of these producers, is refused as a whole."""
     transactional_id = request.transactional_id
     if transactional_id is None or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
@@ -93,13 +95,15 @@ def writer_of(request: ProduceRequest, context: RequestContext, header: BatchHea
     )
 
 
-def in_words_of_produce(error: ErrorCode, version: int) -> ErrorCode:
+def error_for_produce_version(error: ErrorCode, version: int) -> ErrorCode:
     """The coordinator's error as the answer to a Produce of that version has it, and a text for who reads it."""
-    told = error
+    translated = error
     if error is ErrorCode.PRODUCER_FENCED:
-        told = ErrorCode.INVALID_PRODUCER_EPOCH
-    elif error in _NOT_THERE or (error is ErrorCode.CONCURRENT_TRANSACTIONS and version < ADDS_PARTITIONS_SINCE):
-        told = ErrorCode.NOT_ENOUGH_REPLICAS
+        translated = ErrorCode.INVALID_PRODUCER_EPOCH
+    elif error in _COORDINATOR_UNAVAILABLE or (
+        error is ErrorCode.CONCURRENT_TRANSACTIONS and version < ADDS_PARTITIONS_SINCE
+    ):
+        translated = ErrorCode.NOT_ENOUGH_REPLICAS
     elif error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
-        told = ErrorCode.INVALID_TXN_STATE
-    return told
+        translated = ErrorCode.INVALID_TXN_STATE
+    return translated

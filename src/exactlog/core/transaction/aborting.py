@@ -22,7 +22,7 @@ def abort(
     entry: TransactionEntry,
     draft: Draft,
     *,
-    is_fenced_for_good: bool = True,
+    is_fenced_permanently: bool = True,
     partitions: tuple[TopicPartition, ...] | None = None,
 ) -> bool:
     """Aborts a transaction against its producer; False: it needs a new producer id, and there is none now.
@@ -30,7 +30,7 @@ def abort(
     Where no transaction is open, the epoch goes up all the same.
 
     Args:
-        is_fenced_for_good: whether the producer cannot go on by its id and epoch (below transaction version 2).
+        is_fenced_permanently: whether the producer cannot go on by its id and epoch (below transaction version 2).
         partitions: to write markers to; None: those of the transaction.
     """
     version = _version(entry, draft)
@@ -39,7 +39,7 @@ def abort(
     if next_producer_id is None:
         return False
     if entry.state is ONGOING:
-        is_remembered = version >= EPOCH_PER_TRANSACTION_VERSION or not is_fenced_for_good
+        is_remembered = version >= EPOCH_PER_TRANSACTION_VERSION or not is_fenced_permanently
         entry = fence(entry, last_producer_epoch=entry.producer_epoch if is_remembered else NO_PRODUCER_EPOCH)
     draft.put(
         prepare(
@@ -69,12 +69,12 @@ def abort_orphan(
     entry = draft.head.by_producer_id(producer_id)
     if entry is not None and entry.ends(partition, producer_epoch):
         return True
-    if entry is not None and entry.producer_epoch == producer_epoch and not _is_settled_without(entry):
+    if entry is not None and entry.producer_epoch == producer_epoch and not _cannot_own_epoch(entry):
         if entry.state.is_prepared:  # data of the next transaction: the markers are written, Complete was lost
             entry = complete(entry, now_ms=draft.now_ms)
             draft.put(entry)
         partitions = tuple(sorted({*entry.partitions, partition}))
-        return abort(entry, draft, is_fenced_for_good=False, partitions=partitions)
+        return abort(entry, draft, is_fenced_permanently=False, partitions=partitions)
     draft.effect(
         WriteMarkers(
             transactional_id="",
@@ -89,7 +89,7 @@ def abort_orphan(
     return True
 
 
-def _is_settled_without(entry: TransactionEntry) -> bool:
+def _cannot_own_epoch(entry: TransactionEntry) -> bool:
     """Whether its markers leave the epoch alone, or its producer id is about to go: nothing can be at its epoch."""
     return entry.state.is_prepared and (not entry.has_epoch_per_transaction or entry.next_producer_id != NO_PRODUCER_ID)
 

@@ -30,10 +30,10 @@ def add_partitions(request: AddPartitionsRequest, draft: Draft) -> ErrorCode | N
     if request.verify_only:
         return ErrorCode.TRANSACTION_ABORTABLE
     partitions = _join(entry.partitions, request.partitions)
-    refusal = _refusal(entry, len(partitions), draft)
-    if refusal is NO_ERROR:
+    error = _check_limits(entry, len(partitions), draft)
+    if error is NO_ERROR:
         draft.put(add(entry, partitions, transaction_version=request.transaction_version, now_ms=draft.now_ms))
-    return refusal
+    return error
 
 
 def _join(known: tuple[TopicPartition, ...], added: tuple[TopicPartition, ...]) -> tuple[TopicPartition, ...]:
@@ -46,7 +46,7 @@ def is_current_epoch(given: ProducerEpoch, current: ProducerEpoch) -> bool:
     return given == current and given <= LAST_USABLE_EPOCH
 
 
-def _refusal(entry: TransactionEntry, count: int, draft: Draft) -> ErrorCode:
+def _check_limits(entry: TransactionEntry, count: int, draft: Draft) -> ErrorCode:
     """What to tell a transaction that would go beyond a bound; NONE where it does not."""
     head, limits = draft.head, draft.limits
     if count > limits.partitions_per_transaction_max:

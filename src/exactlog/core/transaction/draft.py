@@ -14,7 +14,7 @@ from exactlog.core.transaction.states import DEAD, PREPARE_COMMIT, check_transit
 from exactlog.core.transaction.transaction_record import TransactionRecord
 from exactlog.core.transaction.transaction_table import DecidedTransactions
 
-NO_ID_NOW = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+NO_PRODUCER_ID_YET = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 """What Kafka answers, and clients retry, while the next block of producer ids is being fetched."""
 
 

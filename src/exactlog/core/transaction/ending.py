@@ -8,7 +8,7 @@ is of the next transaction. The tables are those of KIP-98 and KIP-890.
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_ID
 from exactlog.core.transaction.adding import is_current_epoch
-from exactlog.core.transaction.draft import NO_ID_NOW, Draft
+from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.entry import (
     EPOCH_PER_TRANSACTION_VERSION,
     FIRST_EPOCH,
@@ -70,7 +70,7 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
         return _INVALID_STATE
     next_producer_id = draft.new_producer_id() if entry.is_epoch_used_up else NO_PRODUCER_ID
     if next_producer_id is None:
-        return EndAnswer(error_code=NO_ID_NOW)
+        return EndAnswer(error_code=NO_PRODUCER_ID_YET)
     prepared = prepare(
         entry,
         is_commit=request.is_commit,

@@ -8,7 +8,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch
 from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX
 from exactlog.core.transaction.aborting import abort
-from exactlog.core.transaction.draft import NO_ID_NOW, Draft
+from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.entry import (
     EPOCH_MAX,
     LAST_USABLE_EPOCH,
@@ -34,20 +34,20 @@ def initialise_producer(request: InitRequest, draft: Draft) -> InitAnswer:
     entry = draft.entry(request.transactional_id)
     if entry is None:
         return _begin(request.transactional_id, timeout_ms, draft)
-    if not _may_ask(request, entry):
+    if not _owns_producer_id(request, entry):
         return InitAnswer(error_code=ErrorCode.PRODUCER_FENCED)
     if entry.state.is_prepared:
         return InitAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
     if entry.state is ONGOING:
-        return InitAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS if abort(entry, draft) else NO_ID_NOW)
-    return _go_on(request, entry, timeout_ms, draft)
+        return InitAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS if abort(entry, draft) else NO_PRODUCER_ID_YET)
+    return _bump_epoch(request, entry, timeout_ms, draft)
 
 
-def _timeout_ms(asked_ms: int, limits: TransactionLimits) -> int | None:
+def _timeout_ms(requested_ms: int, limits: TransactionLimits) -> int | None:
     """The time-out that holds; None: what was asked for is refused."""
-    if not limits.clamps_timeout and not 0 < asked_ms <= limits.timeout_ms_max:
+    if not limits.clamps_timeout and not 0 < requested_ms <= limits.timeout_ms_max:
         return None
-    return min(max(asked_ms, limits.timeout_ms_min), limits.timeout_ms_max)
+    return min(max(requested_ms, limits.timeout_ms_min), limits.timeout_ms_max)
 
 
 def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitAnswer:
@@ -55,21 +55,21 @@ def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitAnswer:
         return InitAnswer(error_code=ErrorCode.POLICY_VIOLATION)
     producer_id = draft.new_producer_id()
     if producer_id is None:
-        return InitAnswer(error_code=NO_ID_NOW)
-    return _give(
+        return InitAnswer(error_code=NO_PRODUCER_ID_YET)
+    return _grant(
         create(transactional_id, producer_id=producer_id, timeout_ms=timeout_ms, now_ms=draft.now_ms),
         draft,
     )
 
 
-def _may_ask(request: InitRequest, entry: TransactionEntry) -> bool:
+def _owns_producer_id(request: InitRequest, entry: TransactionEntry) -> bool:
     """Whether it has, had just before, or is about to get, the producer id that it gives."""
     if request.producer_id in {NO_PRODUCER_ID, entry.producer_id, entry.next_producer_id}:
         return True
     return request.producer_id == entry.previous_producer_id and request.producer_epoch >= LAST_USABLE_EPOCH
 
 
-def _go_on(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
+def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
     """No transaction is open: the next epoch, or the next producer id."""
     given = request.producer_epoch
     takes_over = given == NO_PRODUCER_EPOCH
@@ -82,8 +82,8 @@ def _go_on(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft
     if entry.is_epoch_used_up:
         producer_id = draft.new_producer_id()
         if producer_id is None:
-            return InitAnswer(error_code=NO_ID_NOW)
-        return _give(
+            return InitAnswer(error_code=NO_PRODUCER_ID_YET)
+        return _grant(
             rotate(
                 entry,
                 producer_id=producer_id,
@@ -93,7 +93,7 @@ def _go_on(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft
             ),
             draft,
         )
-    return _give(
+    return _grant(
         initialise(
             entry,
             producer_epoch=ProducerEpoch(entry.producer_epoch + 1),
@@ -109,7 +109,7 @@ def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswe
     """It did not get the answer to what it asked before: the same one."""
     if entry.state is EMPTY and entry.timeout_ms == timeout_ms:
         return InitAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
-    return _give(
+    return _grant(
         initialise(
             entry,
             producer_epoch=entry.producer_epoch,
@@ -121,6 +121,6 @@ def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswe
     )
 
 
-def _give(entry: TransactionEntry, draft: Draft) -> InitAnswer:
+def _grant(entry: TransactionEntry, draft: Draft) -> InitAnswer:
     draft.put(entry)
     return InitAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)

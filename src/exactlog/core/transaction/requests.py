@@ -37,7 +37,7 @@ class AddPartitionsRequest(Struct, frozen=True, kw_only=True, gc=False):
     """Partitions that exist. Their topic names stay in memory: give the names that the registry holds."""
     verify_only: bool = False
     """Only tells whether all of them are part of it already."""
-    is_told_at_once: bool = False
+    answers_before_commit: bool = False
     """Whether the answer leaves before the record is committed; who is told waits for that itself."""
     transaction_version: int = 2
     """The transaction protocol that the client speaks: 2 where a Produce adds its partitions itself (KIP-890)."""

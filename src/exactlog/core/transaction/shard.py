@@ -16,8 +16,8 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.limits import PARKED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
 from exactlog.core.transaction.adding import add_partitions
-from exactlog.core.transaction.deferred_requests import Parking
-from exactlog.core.transaction.draft import NO_ID_NOW, Draft
+from exactlog.core.transaction.deferred_requests import DeferredRequests
+from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.ending import end_transaction
 from exactlog.core.transaction.entry import TransactionEntry, complete
 from exactlog.core.transaction.initialising import initialise_producer
@@ -31,7 +31,7 @@ from exactlog.core.transaction.requests import (
     WriteMarkers,
 )
 from exactlog.core.transaction.states import ONGOING
-from exactlog.core.transaction.timer_keys import ExpiryCheck, ParkTimer, TimeoutCheck
+from exactlog.core.transaction.timer_keys import DeferralTimer, ExpiryCheck, TimeoutCheck
 from exactlog.core.transaction.transaction_record import TransactionRecord, decode_record
 from exactlog.core.transaction.transaction_table import DecidedTransactions, TransactionTable
 
@@ -48,7 +48,7 @@ class TransactionShard:
         new_producer_id: gives a producer id that nobody had before; None while there is none at hand.
 
     Attributes:
-        waited_for: the ids for whose transaction to be over something waits: an end of it that comes is to `queue_end`.
+        ids_with_deferred_requests: the ids for whose transaction to be over something waits: an end of it that comes is to `queue_end`.
     """
 
     def __init__(
@@ -63,8 +63,8 @@ class TransactionShard:
         self._new_producer_id = new_producer_id
         self._head = DecidedTransactions()
         self._committed = TransactionTable()
-        self._parking = Parking()
-        self.waited_for: Collection[str] = self._parking.by_id.keys()
+        self._deferred = DeferredRequests()
+        self.ids_with_deferred_requests: Collection[str] = self._deferred.by_id.keys()
         self._marking: dict[str, TransactionEntry] = {}
         """Prepared entries, as head and committed have them, whose markers somebody writes or is to write."""
         self._ending: dict[str, int] = {}
@@ -82,10 +82,10 @@ class TransactionShard:
         """AddPartitionsToTxn and its like: an `ErrorAnswer`, now or when the transaction before is over."""
         draft = self._draft(now_ms)
         error = None if request.transactional_id in self._ending else add_partitions(request, draft)
-        if error is None and not self._parking.park(request, waiter, draft):
+        if error is None and not self._deferred.defer(request, waiter, draft):
             error = ErrorCode.CONCURRENT_TRANSACTIONS
         if error is not None:
-            self._tell(request, waiter, error, draft)
+            self._answer(request, waiter, error, draft)
         return draft.decision()
 
     def end(self, request: EndRequest, waiter: Waiter, *, was_expected: bool = False, now_ms: int) -> Decision:
@@ -103,7 +103,7 @@ class TransactionShard:
     def queue_end(self, request: EndRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """An end that comes behind what waits: an `ErrorAnswer`, NONE when it may be decided, and is expected."""
         draft = self._draft(now_ms)
-        if not self._parking.park(request, waiter, draft):
+        if not self._deferred.defer(request, waiter, draft):
             draft.answer(waiter, ErrorAnswer(ErrorCode.CONCURRENT_TRANSACTIONS))
         return draft.decision()
 
@@ -120,26 +120,26 @@ class TransactionShard:
         left = self._ending.pop(transactional_id) - 1
         if left:
             self._ending[transactional_id] = left
-        if not self._parking.by_id:
+        if not self._deferred.by_id:
             return
         entry = draft.entry(transactional_id)
         if entry is None or not entry.state.is_prepared:
-            self._let_go_on(transactional_id, draft)
+            self._resume_deferred(transactional_id, draft)
 
-    def _let_go_on(self, transactional_id: str, draft: Draft) -> None:
+    def _resume_deferred(self, transactional_id: str, draft: Draft) -> None:
         """Who waited until the transaction before was over goes on, up to the next end."""
         while transactional_id not in self._ending:
-            parked = self._parking.leave_oldest(transactional_id, draft)
-            if parked is None:
+            deferred = self._deferred.pop_oldest(transactional_id, draft)
+            if deferred is None:
                 return
-            if isinstance(parked.request, EndRequest):
+            if isinstance(deferred.request, EndRequest):
                 self.expect_end(transactional_id)
-                draft.answer(parked.waiter, ErrorAnswer(), at_once=True)
+                draft.answer(deferred.waiter, ErrorAnswer(), at_once=True)
                 return
-            error = add_partitions(parked.request, draft)
+            error = add_partitions(deferred.request, draft)
             if error is None:
                 raise InvariantError(f"transactional id {transactional_id}: over, and still prepared")
-            self._tell(parked.request, parked.waiter, error, draft)
+            self._answer(deferred.request, deferred.waiter, error, draft)
 
     # --- what happens without being asked -----------------------------------------------------------------------
 
@@ -157,8 +157,8 @@ class TransactionShard:
         self._marking.pop(transactional_id, None)
         draft = self._draft(now_ms)
         draft.put(complete(entry, now_ms=now_ms))
-        if self._parking.by_id:
-            self._let_go_on(transactional_id, draft)
+        if self._deferred.by_id:
+            self._resume_deferred(transactional_id, draft)
         return draft.decision()
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:
@@ -168,11 +168,11 @@ class TransactionShard:
                 return self._abort_timed_out(now_ms)
             case ExpiryCheck():
                 return self.expire_ids(now_ms=now_ms)
-            case ParkTimer():
+            case DeferralTimer():
                 draft = self._draft(now_ms)
-                parked = self._parking.leave(key)
-                if parked is not None:
-                    self._tell(parked.request, parked.waiter, ErrorCode.CONCURRENT_TRANSACTIONS, draft)
+                deferred = self._deferred.pop(key)
+                if deferred is not None:
+                    self._answer(deferred.request, deferred.waiter, ErrorCode.CONCURRENT_TRANSACTIONS, draft)
                 return draft.decision()
             case _:
                 raise InvariantError(f"no timer of a transaction coordinator: {key!r}")
@@ -202,7 +202,7 @@ class TransactionShard:
         elif entry.state.is_prepared:
             error = ErrorCode.CONCURRENT_TRANSACTIONS
         else:
-            error = NO_ERROR if abort(entry, draft) else NO_ID_NOW
+            error = NO_ERROR if abort(entry, draft) else NO_PRODUCER_ID_YET
         if waiter is not None:
             draft.answer(waiter, ErrorAnswer(error))
         return draft.decision()
@@ -223,14 +223,14 @@ class TransactionShard:
         draft = self._draft(now_ms)
         is_done = abort_orphan(producer_id, producer_epoch, partition, draft)
         if waiter is not None:
-            draft.answer(waiter, ErrorAnswer(NO_ERROR if is_done else NO_ID_NOW))
+            draft.answer(waiter, ErrorAnswer(NO_ERROR if is_done else NO_PRODUCER_ID_YET))
         return draft.decision()
 
     def _abort_timed_out(self, now_ms: int) -> Decision:
         draft = self._draft(now_ms)
         late = self._timed_out(now_ms) if self._limits.write_abort_markers else []
         for entry in late[:TRANSACTIONS_PER_CHECK_MAX]:
-            abort(entry, draft, is_fenced_for_good=self._limits.fence_on_timeout)
+            abort(entry, draft, is_fenced_permanently=self._limits.fence_on_timeout)
         is_more = len(late) > TRANSACTIONS_PER_CHECK_MAX
         draft.set_timer(TimeoutCheck(), 0 if is_more else self._limits.check_interval_ms)
         return draft.decision()
@@ -264,7 +264,7 @@ class TransactionShard:
             )
         if error is not ErrorCode.CONCURRENT_TRANSACTIONS:
             return None
-        if len(self._parking.by_id.get(transactional_id, ())) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
+        if len(self._deferred.by_id.get(transactional_id, ())) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
             return f"{PARKED_REQUESTS_PER_TRANSACTION_MAX} requests already wait for the previous transaction; retry"
         if self.is_ending(transactional_id):
             return None
@@ -359,9 +359,9 @@ class TransactionShard:
         once more.
         """
         draft = self._draft(now_ms)
-        for transactional_id in self._parking.transactional_ids():
-            for parked in self._parking.leave_all(transactional_id, draft):
-                self._tell(parked.request, parked.waiter, ErrorCode.NOT_COORDINATOR, draft)
+        for transactional_id in self._deferred.transactional_ids():
+            for deferred in self._deferred.pop_all(transactional_id, draft):
+                self._answer(deferred.request, deferred.waiter, ErrorCode.NOT_COORDINATOR, draft)
         marking, self._marking = self._marking, {}
         self._head = DecidedTransactions()
         for record in self._committed.live_records():
@@ -374,8 +374,8 @@ class TransactionShard:
 
     def resign(self) -> list[Waiter]:
         """The shard is given up: everybody who still waits for something."""
-        waiting = [parked.waiter for parked in self._parking]
-        self._parking.by_id.clear()
+        waiting = [deferred.waiter for deferred in self._deferred]
+        self._deferred.by_id.clear()
         return waiting
 
     def _write_missing_markers(self, draft: Draft) -> None:
@@ -385,14 +385,16 @@ class TransactionShard:
                 self._marking[transactional_id] = entry
                 draft.write_markers(entry)
 
-    def _tell(self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, error: ErrorCode, draft: Draft) -> None:
+    def _answer(
+        self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, error: ErrorCode, draft: Draft
+    ) -> None:
         """At once where that is asked for, unless a crash could give what is written then to the transaction before.
 
         Its markers are written again where Complete is lost. In version 1 they have the epoch of the next one too.
         """
         before = self._committed.get(request.transactional_id)
-        is_mixed_up = before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
-        at_once = isinstance(request, AddPartitionsRequest) and request.is_told_at_once and not is_mixed_up
+        is_ambiguous = before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
+        at_once = isinstance(request, AddPartitionsRequest) and request.answers_before_commit and not is_ambiguous
         draft.answer(waiter, _DONE if error is NO_ERROR else ErrorAnswer(error), at_once=at_once)
 
     def _draft(self, now_ms: int) -> Draft:

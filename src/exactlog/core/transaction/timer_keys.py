@@ -11,7 +11,7 @@ class ExpiryCheck(Struct, frozen=True):
     """There are more transactional ids that have expired than fit into one turn."""
 
 
-class ParkTimer(Struct, frozen=True):
+class DeferralTimer(Struct, frozen=True):
     """A request has waited for long enough for the markers of the transaction before."""
 
     transactional_id: str

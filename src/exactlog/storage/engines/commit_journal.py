@@ -34,7 +34,7 @@ PREPARED_BYTES_MAX: Final = 1024 * 1024
 """So many zeros are written at once: as many as there are bytes in the file, within these bounds."""
 
 
-class Journal:
+class CommitJournal:
     """Appends rounds to a data directory's journal.
 
     Args:
@@ -148,3 +148,6 @@ class Journal:
             file.truncate(end)
         except OSError as error:
             raise SyncFailedError(*error.args) from error
+
+
+Journal = CommitJournal

@@ -20,11 +20,11 @@ from exactlog.core.deltalog.commit_journal_format import (
 from exactlog.storage.engines.commit_journal_reader import read_rounds
 from exactlog.storage.fs.filesystem import Buffer, Filesystem
 
-REMAINDER_RECORD_BYTES = 1024 * 1024
+CARRYOVER_RECORD_BYTES = 1024 * 1024
 """About so much goes into one record: each is synced, and delays the rounds behind it."""
 
 
-class Remainder(Struct, frozen=True):
+class Carryover(Struct, frozen=True):
     """A round to be written once more.
 
     Attributes:
@@ -38,7 +38,7 @@ class Remainder(Struct, frozen=True):
     last_sequence: int
 
 
-def read_remainder(filesystem: Filesystem, root: str, number: int, kept: Mapping[str, int]) -> Iterator[Remainder]:
+def read_carryover(filesystem: Filesystem, root: str, number: int, kept: Mapping[str, int]) -> Iterator[Carryover]:
     """What a file that has ended holds of partitions; in order, in a few rounds.
 
     Args:
@@ -59,8 +59,8 @@ def read_remainder(filesystem: Filesystem, root: str, number: int, kept: Mapping
                 partitions.append(partition)
                 content.append(bytes(part))
                 size += len(part)
-        if size >= REMAINDER_RECORD_BYTES:
-            yield Remainder(JournaledRound(tuple(partitions)), content, sequence)
+        if size >= CARRYOVER_RECORD_BYTES:
+            yield Carryover(JournaledRound(tuple(partitions)), content, sequence)
             partitions, content, size = [], [], 0
     if partitions:
-        yield Remainder(JournaledRound(tuple(partitions)), content, sequence)
+        yield Carryover(JournaledRound(tuple(partitions)), content, sequence)

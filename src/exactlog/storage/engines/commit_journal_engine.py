@@ -23,13 +23,13 @@ from exactlog.core.deltalog.commit_journal_format import (
     JournaledPartition,
     JournaledRound,
 )
-from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import (
     CommitWrite,
     ForeignVersion,
-    NameRefused,
     PartitionWrite,
+    PublishFailed,
     SegmentWrite,
     StorageRefused,
     Stored,
@@ -60,7 +60,7 @@ SYNCED_ONE_BY_ONE_MAX = 32
 """Of files; more of them are made durable with one flush of all that the file system has."""
 
 
-class JournalPart(Struct):
+class TouchedFiles(Struct):
     """What the rounds of one file of the journal have touched.
 
     Attributes:
@@ -72,7 +72,7 @@ class JournalPart(Struct):
 
     number: int | None = None
     segments: dict[str, None] = field(default_factory=dict)
-    documents: list[str] = field(default_factory=list)
+    commit_files: list[str] = field(default_factory=list)
     directories: dict[str, None] = field(default_factory=dict)
 
 
@@ -81,14 +81,14 @@ class JournalEngine:
 
     is_atomic_across_partitions = True
 
-    def __init__(self, filesystem: Filesystem, open_files: OpenFiles, journal: Journal) -> None:
+    def __init__(self, filesystem: Filesystem, open_files: OpenFiles, journal: CommitJournal) -> None:
         self._filesystem = filesystem
         self._open_files = open_files
         self._journal = journal
         self._files = RoundFiles(filesystem, open_files)
         self._plain = FilesEngine(filesystem, open_files)
-        self._part = JournalPart()
-        self._kept_bytes = 0  # in the present file, of earlier ones
+        self._touched = TouchedFiles()
+        self._carried_bytes = 0  # in the present file, of earlier ones
         self._unsynced_names: set[str] = set()
         """The directories in which a segment may have a name that is not durable."""
         self._sync_seconds: list[float] = []
@@ -104,56 +104,59 @@ class JournalEngine:
     @property
     def is_file_full(self) -> bool:
         """Whether the present file of the journal is as long as it should be."""
-        return self._journal.size_bytes - self._kept_bytes >= JOURNAL_FILE_BYTES
+        return self._journal.size_bytes - self._carried_bytes >= JOURNAL_FILE_BYTES
 
     @property
     def is_file_empty(self) -> bool:
         """Whether no round has gone to the present file, but for what was kept of earlier files."""
-        return self._journal.size_bytes - self._kept_bytes <= HEADER_BYTES
+        return self._journal.size_bytes - self._carried_bytes <= HEADER_BYTES
 
     def commit(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
-        has_documents = is_apart = False
+        has_commit_files = has_retries = False
         for write in writes:
             if not write.durable:
                 return self._plain.commit(writes)
-            is_apart = is_apart or write.is_fixed
-            has_documents = has_documents or write.has_documents
-        if not has_documents:
+            has_retries = has_retries or write.is_publish_retry
+            has_commit_files = has_commit_files or write.has_commit_files
+        if not has_commit_files:
             has_bytes = any(map(_has_bytes, writes))
-            return self._commit(writes, has_documents=False) if has_bytes else self._plain.commit(writes)
-        if is_apart:
-            return self._commit_apart(writes)
+            return self._commit(writes, has_commit_files=False) if has_bytes else self._plain.commit(writes)
+        if has_retries:
+            return self._commit_with_retries(writes)
         # Before it is in the journal: what is there is put in place by the next start, whoever has the name.
-        rivals = [self._find_rival(write) for write in writes]
-        if not any(rivals):
-            return self._commit(writes, has_documents=True)
+        foreign_versions = [self._find_foreign_version(write) for write in writes]
+        if not any(foreign_versions):
+            return self._commit(writes, has_commit_files=True)
         outcomes: Iterator[WriteOutcome]
-        going = [write for write, rival in zip(writes, rivals, strict=True) if rival is None]
-        missing = next((rival for write, rival in zip(writes, rivals, strict=True) if rival and write.is_tied), None)
+        accepted = [write for write, foreign in zip(writes, foreign_versions, strict=True) if foreign is None]
+        missing = next(
+            (foreign for write, foreign in zip(writes, foreign_versions, strict=True) if foreign and write.is_tied),
+            None,
+        )
         if missing is not None:
             reason = f"what belongs to it cannot be stored: {missing.reason}"
-            outcomes = iter([StorageRefused(f"{write.name}: {reason}", 0) for write in going])
+            outcomes = iter([StorageRefused(f"{write.name}: {reason}", 0) for write in accepted])
         else:
-            outcomes = iter(self._commit(going, has_documents=True))
-        return [next(outcomes) if rival is None else rival for rival in rivals]
+            outcomes = iter(self._commit(accepted, has_commit_files=True))
+        return [next(outcomes) if foreign is None else foreign for foreign in foreign_versions]
 
-    def _commit_apart(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
+    def _commit_with_retries(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
         """Without writing into the journal once more what it has already: it would grow as long as a disk refuses."""
-        fixed = iter(self._plain.commit([write for write in writes if write.is_fixed]))
-        others = iter(self.commit([write for write in writes if not write.is_fixed]))
-        return [next(fixed if write.is_fixed else others) for write in writes]
+        retries = iter(self._plain.commit([write for write in writes if write.is_publish_retry]))
+        others = iter(self.commit([write for write in writes if not write.is_publish_retry]))
+        return [next(retries if write.is_publish_retry else others) for write in writes]
 
     # --- letting files of the journal go --------------------------------------------------------------------------
 
-    def end_file(self) -> JournalPart | None:
+    def end_file(self) -> TouchedFiles | None:
         """Ends the present file; what its rounds have touched, None where there was no round. Between two rounds."""
         number = self._journal.end_file()
         if number is None:
             return None
-        part, self._part = self._part, JournalPart()
-        part.number = number
-        self._kept_bytes = 0
-        return part
+        touched, self._touched = self._touched, TouchedFiles()
+        touched.number = number
+        self._carried_bytes = 0
+        return touched
 
     def keep(self, journaled: JournaledRound, content: list[Buffer]) -> None:
         """Writes once more what a file holds of partitions that stand still, before it goes; between two rounds.
@@ -164,9 +167,9 @@ class JournalEngine:
         """
         size_before = max(self._journal.size_bytes, HEADER_BYTES)
         self._journal.append(journaled, content)
-        self._kept_bytes += self._journal.size_bytes - size_before
+        self._carried_bytes += self._journal.size_bytes - size_before
 
-    def settle(self, part: JournalPart) -> None:
+    def settle(self, touched: TouchedFiles) -> None:
         """Syncs all that a file of the journal holds in its place, and lets the file go.
 
         Beside later rounds; all bytes of the file must be named by delta commits, or have been kept (`keep`), and the
@@ -176,20 +179,20 @@ class JournalEngine:
             SyncFailedError: what is durable is not known.
         """
         JOURNAL_BEFORE_SETTLE_SYNC.reach()
-        if len(part.segments) + len(part.documents) > SYNCED_ONE_BY_ONE_MAX:
+        if len(touched.segments) + len(touched.commit_files) > SYNCED_ONE_BY_ONE_MAX:
             self._journal.sync_all()
         else:
-            self._sync_each(part)
+            self._sync_each(touched)
         JOURNAL_BEFORE_REMOVE.reach()
-        assert part.number is not None
-        self._journal.remove_file(part.number)
+        assert touched.number is not None
+        self._journal.remove_file(touched.number)
 
-    def _sync_each(self, part: JournalPart) -> None:
-        for path in part.segments:
-            self._sync(path, is_document=False)
-        for path in part.documents:
-            self._sync(path, is_document=True)
-        for directory in part.directories:
+    def _sync_each(self, touched: TouchedFiles) -> None:
+        for path in touched.segments:
+            self._sync(path, is_commit_file=False)
+        for path in touched.commit_files:
+            self._sync(path, is_commit_file=True)
+        for directory in touched.directories:
             try:
                 self._filesystem.sync_directory(directory)
             except FileNotFoundError:  # its topic was deleted
@@ -197,46 +200,49 @@ class JournalEngine:
             except OSError as error:
                 raise SyncFailedError(*error.args) from error
 
-    def _sync(self, path: str, *, is_document: bool) -> None:
+    def _sync(self, path: str, *, is_commit_file: bool) -> None:
         try:
             file = self._filesystem.open(path)
         except FileNotFoundError:  # removed, packed, or its topic was deleted: by who has seen to it
             return
-        if is_document:
+        if is_commit_file:
             sync_file(file)
         else:
             sync_data(file)
 
     # --- a round --------------------------------------------------------------------------------------------------
 
-    def _find_rival(self, write: PartitionWrite) -> ForeignVersion | None:
+    def _find_foreign_version(self, write: PartitionWrite) -> ForeignVersion | None:
         """The document of a stranger that has the name of one of these."""
         for group in write.groups:
             commit = group.commit
             if commit is not None and self._filesystem.exists(f"{delta_log_of(write)}/{commit.name}"):
-                rival = self._files.judge_rival(write, commit)
-                if rival is not None:
-                    return rival
+                foreign = self._files.check_existing_commit(write, commit)
+                if foreign is not None:
+                    return foreign
         return None
 
-    def _commit(self, writes: Sequence[PartitionWrite], *, has_documents: bool) -> list[WriteOutcome]:
+    def _commit(self, writes: Sequence[PartitionWrite], *, has_commit_files: bool) -> list[WriteOutcome]:
         try:
-            refusals = [self._write(write) for write in writes]
-            going = writes
-            if any(refusals):
-                going = [write for write, refusal in zip(writes, refusals, strict=True) if refusal is None]
-            if going:
-                partitions, content = self._describe(going)
+            errors = [self._write(write) for write in writes]
+            accepted = writes
+            if any(errors):
+                accepted = [write for write, error_outcome in zip(writes, errors, strict=True) if error_outcome is None]
+            if accepted:
+                partitions, content = self._describe(accepted)
                 began = time.perf_counter()
                 self._journal.append(JournaledRound(tuple(partitions)), content)
                 self._sync_seconds.append(time.perf_counter() - began)
         except SyncFailedError as error:
             return [SyncFailed(f"{write.name}: the commit journal: {error}") for write in writes]
         except OSError as error:
-            return self._refuse(writes, error)
-        if not has_documents:
-            return [refusal or Stored() for refusal in refusals]
-        return [refusal or self._name_documents(write) for write, refusal in zip(writes, refusals, strict=True)]
+            return self._fail_round(writes, error)
+        if not has_commit_files:
+            return [error_outcome or Stored() for error_outcome in errors]
+        return [
+            error_outcome or self._publish_commit_files(write)
+            for write, error_outcome in zip(writes, errors, strict=True)
+        ]
 
     def _write(self, write: PartitionWrite) -> StorageRefused | None:
         """Writes bytes and documents, not durably; why they were refused, where the rest of the round goes on alone.
@@ -255,7 +261,7 @@ class JournalEngine:
             if write.is_tied or isinstance(error, SyncFailedError):
                 raise
             try:
-                self._files.take_back(write, write.groups)
+                self._files.roll_back(write, write.groups)
             except OSError as second:
                 raise SyncFailedError(f"cutting off a refused write failed: {second} (after {error})") from second
             return StorageRefused(f"{write.name}: {error}", 0)
@@ -269,18 +275,18 @@ class JournalEngine:
         """
         partitions: list[JournaledPartition] = []
         content: list[Buffer] = []
-        part = self._part
+        touched = self._touched
         for write in writes:
-            direct = _find_long_runs(write) if write.size_bytes >= DIRECT_BYTES_MIN else ()
+            direct = _find_direct_segments(write) if write.size_bytes >= DIRECT_BYTES_MIN else ()
             described, commits = [], []
-            documents: list[Buffer] = []
+            commit_files: list[Buffer] = []
             for group in write.groups:
                 for segment in group.segments:
                     if not segment.buffers:  # only to be synced
                         continue
-                    part.segments[segment.path] = None
+                    touched.segments[segment.path] = None
                     if segment.is_new:
-                        part.directories[write.directory] = None
+                        touched.directories[write.directory] = None
                         self._unsynced_names.add(write.directory)
                     is_direct = segment.path in direct
                     described.append(_describe_bytes(segment, is_direct=is_direct))
@@ -288,15 +294,15 @@ class JournalEngine:
                         content += segment.buffers
                 if group.commit is not None:
                     commits.append(self._describe_commit(write, group.commit))
-                    documents.append(group.commit.content)
+                    commit_files.append(group.commit.content)
             if direct:
-                self._sync_long_runs(write, direct)
-            content += documents
+                self._sync_direct_segments(write, direct)
+            content += commit_files
             name = write.directory.rpartition("/")[2]
             partitions.append(JournaledPartition(name, write.topic_id, tuple(described), tuple(commits)))
         return partitions, content
 
-    def _sync_long_runs(self, write: PartitionWrite, direct: Collection[str]) -> None:
+    def _sync_direct_segments(self, write: PartitionWrite, direct: Collection[str]) -> None:
         """Syncs the segments that get a long run of bytes."""
         for path in direct:
             self._sync_segment(path)
@@ -306,8 +312,8 @@ class JournalEngine:
 
     def _describe_commit(self, write: PartitionWrite, commit: CommitWrite) -> JournaledCommit:
         delta_log = delta_log_of(write)
-        self._part.documents.append(f"{delta_log}/{commit.name}")
-        self._part.directories[delta_log] = None
+        self._touched.commit_files.append(f"{delta_log}/{commit.name}")
+        self._touched.directories[delta_log] = None
         return JournaledCommit(commit.version, len(commit.content))
 
     def _sync_segment(self, path: str) -> None:
@@ -316,7 +322,7 @@ class JournalEngine:
         except OSError as error:
             raise SyncFailedError(*error.args) from error
 
-    def _name_documents(self, write: PartitionWrite) -> WriteOutcome:
+    def _publish_commit_files(self, write: PartitionWrite) -> WriteOutcome:
         for position, group in enumerate(write.groups):
             commit = group.commit
             if commit is None:
@@ -324,16 +330,16 @@ class JournalEngine:
             try:
                 publish_aside(self._filesystem, delta_log_of(write), commit.name, durable=False)
             except FileExistsError:
-                rival = self._files.judge_rival(write, commit)
-                if rival is not None:
-                    return rival
+                foreign = self._files.check_existing_commit(write, commit)
+                if foreign is not None:
+                    return foreign
             except SyncFailedError as error:
                 return SyncFailed(f"{write.name}, version {commit.version}: {error}")
             except OSError as error:  # it is committed, and nobody can see it: the next start would put it in place
-                return self._leave_unnamed(write, position, error)
+                return self._defer_publication(write, position, error)
         return Stored()
 
-    def _leave_unnamed(self, write: PartitionWrite, position: int, error: OSError) -> WriteOutcome:
+    def _defer_publication(self, write: PartitionWrite, position: int, error: OSError) -> WriteOutcome:
         """The documents from a group on stay without a name, and nothing is left aside."""
         commits = [group.commit for group in write.groups[position:] if group.commit is not None]
         try:
@@ -341,13 +347,13 @@ class JournalEngine:
                 remove_aside(self._filesystem, delta_log_of(write), commit.name)
         except OSError as second:
             return SyncFailed(f"{write.name}, version {commits[0].version}: {second} (after {error})")
-        return NameRefused(f"{write.name}, version {commits[0].version}: {error}", position)
+        return PublishFailed(f"{write.name}, version {commits[0].version}: {error}", position)
 
-    def _refuse(self, writes: Sequence[PartitionWrite], error: OSError) -> list[WriteOutcome]:
+    def _fail_round(self, writes: Sequence[PartitionWrite], error: OSError) -> list[WriteOutcome]:
         """None of the round is there: it is one."""
         try:
             for write in writes:
-                self._files.take_back(write, write.groups)
+                self._files.roll_back(write, write.groups)
         except OSError as second:
             return [
                 SyncFailed(f"{write.name}: cutting off a refused round failed: {second} (after {error})")
@@ -364,7 +370,7 @@ def _has_bytes(write: PartitionWrite) -> bool:
     return False
 
 
-def _find_long_runs(write: PartitionWrite) -> Collection[str]:
+def _find_direct_segments(write: PartitionWrite) -> Collection[str]:
     """The paths of the segments that get a long run of bytes."""
     segments = [segment for group in write.groups for segment in group.segments]
     return {segment.path for segment in segments if segment.size_bytes >= DIRECT_BYTES_MIN}

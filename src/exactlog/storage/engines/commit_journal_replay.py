@@ -75,11 +75,11 @@ def redo_journal(filesystem: Filesystem, root: str) -> RedoneJournal:
         DamageError: rounds that were acknowledged cannot be read any more.
         OSError: a file could not be read or written.
     """
-    redo = _Redo(filesystem, root)
-    for found in redo.read():
-        redo.carry_out(found)
-    redo.sync()
-    return redo.journal
+    replay = _Replay(filesystem, root)
+    for found in replay.read():
+        replay.apply(found)
+    replay.sync()
+    return replay.journal
 
 
 def remove_redone(filesystem: Filesystem, root: str, journal: RedoneJournal) -> None:
@@ -95,7 +95,7 @@ def remove_redone(filesystem: Filesystem, root: str, journal: RedoneJournal) -> 
         sync_names(filesystem, directory)
 
 
-class _Place:
+class _ReplayTarget:
     """A partition directory that rounds have written to.
 
     Attributes:
@@ -107,7 +107,7 @@ class _Place:
         self.tail = tail
         self.delta_log = delta_log
         self.segments: dict[str, None] = {}
-        self.documents: dict[str, None] = {}
+        self.commit_files: dict[str, None] = {}
 
     def has_removed(self, segment: str) -> bool:
         """Whether a segment that is not there has been removed: no file goes before checkpoints say so."""
@@ -127,12 +127,12 @@ class _Place:
         return min([*oldest_run, *self.delta_log.checkpoint_versions[-1:]])
 
 
-class _Redo:
+class _Replay:
     def __init__(self, filesystem: Filesystem, root: str) -> None:
         self.journal = RedoneJournal()
         self._filesystem = filesystem
         self._root = root
-        self._places: dict[tuple[str, str], _Place | None] = {}
+        self._targets: dict[tuple[str, str], _ReplayTarget | None] = {}
         self._expected_sequence: int | None = None
         """Of the round that comes next; None before the first file that says so."""
 
@@ -179,14 +179,14 @@ class _Redo:
             start, end = found.position, found.end
         self.journal.next_sequence = self._expected_sequence
         if is_last:
-            self._keep(path, file.read_at(end - start, start), start)
+            self._resync_last_round(path, file.read_at(end - start, start), start)
         if last is not None:
             yield last
         torn = count_torn_bytes(file, end, size)
         if torn:
             _logger.warning("%s: %d bytes of no whole round are left out: a crash tore them", path, torn)
 
-    def _keep(self, path: str, last: bytes, start: int) -> None:
+    def _resync_last_round(self, path: str, last: bytes, start: int) -> None:
         """Makes the last round durable: its process may have been killed before its sync.
 
         That comes before anything of it is put back, which else could be found in part, and nothing to complete it by;
@@ -199,29 +199,29 @@ class _Redo:
 
     # --- putting back ---------------------------------------------------------------------------------------------
 
-    def carry_out(self, found: FoundRound) -> None:
+    def apply(self, found: FoundRound) -> None:
         """Puts one round back, as far as what it belongs to is still there."""
         for partition, content in found.parts():
-            place = self._place_of(partition)
-            if place is not None:
-                self._put_back(place, partition, content)
+            target = self._target_of(partition)
+            if target is not None:
+                self._apply_partition(target, partition, content)
 
-    def _put_back(self, place: _Place, partition: JournaledPartition, content: memoryview) -> None:
+    def _apply_partition(self, target: _ReplayTarget, partition: JournaledPartition, content: memoryview) -> None:
         for piece in partition.bytes:
-            self._put_bytes(place, piece, content[: piece.size] if piece.crc is None else None)
+            self._restore_bytes(target, piece, content[: piece.size] if piece.crc is None else None)
             content = content[piece.stored_size :]
         for commit in partition.commits:
-            self._put_document(place, DeltaVersion(commit.version), bytes(content[: commit.size]))
+            self._restore_commit_file(target, DeltaVersion(commit.version), bytes(content[: commit.size]))
             content = content[commit.size :]
 
-    def _place_of(self, partition: JournaledPartition) -> _Place | None:
+    def _target_of(self, partition: JournaledPartition) -> _ReplayTarget | None:
         """Where the bytes of a partition go; None where its topic is gone."""
         key = partition.directory, partition.topic_id
-        if key not in self._places:
-            self._places[key] = self._find_place(*key)
-        return self._places[key]
+        if key not in self._targets:
+            self._targets[key] = self._find_target(*key)
+        return self._targets[key]
 
-    def _find_place(self, name: str, topic_id: str) -> _Place | None:
+    def _find_target(self, name: str, topic_id: str) -> _ReplayTarget | None:
         directory = f"{self._root}/{name}"
         if not self._filesystem.exists(directory):
             return None
@@ -235,41 +235,41 @@ class _Redo:
                 "it is not put back"
             )
             return None
-        return _Place(directory, tail, DeltaLogFiles(self._filesystem, directory))
+        return _ReplayTarget(directory, tail, DeltaLogFiles(self._filesystem, directory))
 
-    def _put_bytes(self, place: _Place, piece: JournaledBytes, stored: memoryview | None) -> None:
-        path, end = f"{place.directory}/{piece.segment}", piece.position + piece.size
+    def _restore_bytes(self, target: _ReplayTarget, piece: JournaledBytes, stored: memoryview | None) -> None:
+        path, end = f"{target.directory}/{piece.segment}", piece.position + piece.size
         # What was kept of an earlier file may stand behind what is newer: committed bytes stay committed.
-        place.tail.ends[piece.segment] = max(end, place.tail.ends.get(piece.segment, 0))
+        target.tail.ends[piece.segment] = max(end, target.tail.ends.get(piece.segment, 0))
         try:
             file = self._filesystem.open(path)
         except FileNotFoundError:  # its records were removed, and its file too; should it not be so, the opening tells
-            if stored is None or not piece.is_new or place.has_removed(piece.segment):
+            if stored is None or not piece.is_new or target.has_removed(piece.segment):
                 return
             file = self._filesystem.open(path, create=True)
         if stored is not None:
             file.write_at((stored,), piece.position)
-            place.segments[path] = None
+            target.segments[path] = None
         elif crc32c.crc32c(file.read_at(piece.size, piece.position)) != piece.crc:
-            place.tail.damage = f"{path}, bytes {piece.position} to {end}: they are not what the journal says"
+            target.tail.damage = f"{path}, bytes {piece.position} to {end}: they are not what the journal says"
 
-    def _put_document(self, place: _Place, version: DeltaVersion, document: bytes) -> None:
-        delta_log = place.delta_log
+    def _restore_commit_file(self, target: _ReplayTarget, version: DeltaVersion, document: bytes) -> None:
+        delta_log = target.delta_log
         name = print_commit_name(version)
         path = f"{delta_log.directory}/{name}"
         if version in delta_log.loose_versions:
             present = self._filesystem.read_file(path)
             if present != document:
-                if _is_whole(present, path):
-                    place.tail.damage = f"{path} is not what the journal says of version {version}"
+                if _is_intact(present, path):
+                    target.tail.damage = f"{path} is not what the journal says of version {version}"
                     return
                 replace(self._filesystem, delta_log.directory, name, document, durable=False)
             else:  # the same once more: should a sync of it have failed, it counts as synced unless it is written
                 self._filesystem.open(path).write_at((document,), 0)
-            place.documents[path] = None
-        elif version not in delta_log.versions and version > place.first_version and path not in place.documents:
+            target.commit_files[path] = None
+        elif version not in delta_log.versions and version > target.first_version and path not in target.commit_files:
             publish_new(self._filesystem, delta_log.directory, name, document, durable=False)
-            place.documents[path] = None
+            target.commit_files[path] = None
 
     def sync(self) -> None:
         """Makes all of it durable.
@@ -278,18 +278,18 @@ class _Redo:
             SyncFailedError: whether it is durable is not known.
         """
         JOURNAL_BEFORE_REDO_SYNC.reach()
-        for place in self._places.values():
-            if place is None:
+        for target in self._targets.values():
+            if target is None:
                 continue
-            for path in (*place.segments, *place.documents):
+            for path in (*target.segments, *target.commit_files):
                 sync_file(self._filesystem.open(path))
-            if place.documents:
-                sync_names(self._filesystem, f"{place.directory}/{DELTA_LOG_DIRECTORY}")
-            if place.segments:
-                sync_names(self._filesystem, place.directory)
+            if target.commit_files:
+                sync_names(self._filesystem, f"{target.directory}/{DELTA_LOG_DIRECTORY}")
+            if target.segments:
+                sync_names(self._filesystem, target.directory)
 
 
-def _is_whole(document: bytes, path: str) -> bool:
+def _is_intact(document: bytes, path: str) -> bool:
     """Whether a document is one: a power cut leaves it empty, or a part of it."""
     try:
         decode_commit(document, path_hint=path)

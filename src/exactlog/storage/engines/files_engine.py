@@ -64,27 +64,29 @@ class FilesEngine:
 
     def _commit_in_order(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
         outcomes: list[WriteOutcome] = []
-        missing: PartitionWrite | None = None
+        failed_leader: PartitionWrite | None = None
         for write in writes:
-            if missing is not None and write.is_tied and not write.is_leading:
-                outcomes.append(StorageRefused(f"{write.name}: {missing.name}, on which it rests, was not stored", 0))
+            if failed_leader is not None and write.is_tied and not write.is_leading:
+                outcomes.append(
+                    StorageRefused(f"{write.name}: {failed_leader.name}, on which it rests, was not stored", 0)
+                )
                 continue
             outcome = self._commit_partition(write)
             if write.is_leading and not isinstance(outcome, Stored):
-                missing = write
+                failed_leader = write
             outcomes.append(outcome)
         return outcomes
 
     def _commit_partition(self, write: PartitionWrite) -> WriteOutcome:
         delta_log = delta_log_of(write)
-        is_aside = not write.durable and any(group.commit and group.segments for group in write.groups)
+        is_staged = not write.durable and any(group.commit and group.segments for group in write.groups)
         try:
             for group in write.groups:
-                if is_aside and group.commit is not None:
+                if is_staged and group.commit is not None:
                     write_aside(self._filesystem, delta_log, group.commit.name, group.commit.content, durable=False)
             self._files.write_bytes(write)
         except OSError as error:
-            return self._refuse(write, groups_stored=0, error=error)
+            return self._fail_write(write, groups_stored=0, error=error)
         if write.durable:
             try:
                 self._sync_bytes(write)
@@ -92,7 +94,7 @@ class FilesEngine:
                 return SyncFailed(f"{write.name}: {error}")
         for position, group in enumerate(write.groups):
             if group.commit is not None:
-                outcome = self._publish(write, group.commit, groups_before=position, is_aside=is_aside)
+                outcome = self._publish(write, group.commit, groups_before=position, is_staged=is_staged)
                 if outcome is not None:
                     return outcome
         return Stored()
@@ -115,24 +117,24 @@ class FilesEngine:
             ROUND_AFTER_DIRECTORY_SYNC.reach()
 
     def _publish(
-        self, write: PartitionWrite, commit: CommitWrite, *, groups_before: int, is_aside: bool
+        self, write: PartitionWrite, commit: CommitWrite, *, groups_before: int, is_staged: bool
     ) -> WriteOutcome | None:
         directory = delta_log_of(write)
         try:
-            if not is_aside:
+            if not is_staged:
                 write_aside(self._filesystem, directory, commit.name, commit.content, durable=write.durable)
             publish_aside(self._filesystem, directory, commit.name, durable=write.durable)
         except FileExistsError:
-            return self._files.judge_rival(write, commit)
+            return self._files.check_existing_commit(write, commit)
         except SyncFailedError as error:
             return SyncFailed(f"{write.name}, version {commit.version}: {error}")
         except OSError as error:
-            return self._refuse(write, groups_stored=groups_before, error=error)
+            return self._fail_write(write, groups_stored=groups_before, error=error)
         return None
 
-    def _refuse(self, write: PartitionWrite, *, groups_stored: int, error: OSError) -> WriteOutcome:
+    def _fail_write(self, write: PartitionWrite, *, groups_stored: int, error: OSError) -> WriteOutcome:
         try:
-            self._files.take_back(write, write.groups[groups_stored:])
+            self._files.roll_back(write, write.groups[groups_stored:])
         except OSError as second:
             return SyncFailed(f"{write.name}: cutting off a refused write failed: {second} (after {error})")
         return StorageRefused(f"{write.name}: {error}", groups_stored)

@@ -85,11 +85,11 @@ class PartitionWrite(Struct, frozen=True, kw_only=True, gc=False):
     is_leading: bool = False
     """Whether what is tied counts only with this part, which stands before it in the round: where parts are written one
     after the other, nothing that is tied is written without it. What decides how transactions end is such a part."""
-    is_fixed: bool = False
-    """Whether its documents are durable already and have no names (`NameRefused`): they are to get them, durably."""
+    is_publish_retry: bool = False
+    """Whether its documents are durable already and have no names (`PublishFailed`): they are to get them, durably."""
 
     @property
-    def has_documents(self) -> bool:
+    def has_commit_files(self) -> bool:
         """Whether it brings delta commits."""
         return self.groups[0].commit is not None
 
@@ -109,7 +109,7 @@ class StorageRefused(Struct, frozen=True):
     groups_stored: int
 
 
-class NameRefused(Struct, frozen=True):
+class PublishFailed(Struct, frozen=True):
     """All of it is durable, and a document could not get its name: there is no room for that, above all.
 
     The first `groups_stored` groups are in place. The documents of the others are fixed: they are to be handed out
@@ -128,7 +128,7 @@ class ForeignVersion(Struct, frozen=True):
     their_txn_id: str
     reason: str
 
-    def tell(self, partition: str) -> str:
+    def describe(self, partition: str) -> str:
         """What has happened to the partition, and what to do."""
         return (
             f"{partition}: delta version {self.version} was already published by {self.their_txn_id!r} when "
@@ -143,7 +143,7 @@ class SyncFailed(Struct, frozen=True):
     reason: str
 
 
-WriteOutcome = Stored | StorageRefused | NameRefused | ForeignVersion | SyncFailed
+WriteOutcome = Stored | StorageRefused | PublishFailed | ForeignVersion | SyncFailed
 
 
 class DurabilityEngine(Protocol):

@@ -45,7 +45,7 @@ class RoundFiles:
             self._open_files.get(first.path).write_at(buffers, first.position)
         ROUND_AFTER_SEGMENT_WRITE.reach()
 
-    def take_back(self, write: PartitionWrite, groups: Sequence[GroupWrite]) -> None:
+    def roll_back(self, write: PartitionWrite, groups: Sequence[GroupWrite]) -> None:
         """Cuts the bytes of groups off again, and removes their documents that have no name yet.
 
         Raises:
@@ -56,16 +56,16 @@ class RoundFiles:
             if group.commit is not None:
                 remove_aside(self._filesystem, delta_log_of(write), group.commit.name)
 
-    def judge_rival(self, write: PartitionWrite, commit: CommitWrite) -> ForeignVersion | None:
+    def check_existing_commit(self, write: PartitionWrite, commit: CommitWrite) -> ForeignVersion | None:
         """The name of a document is taken: by our own earlier success (None), or by a stranger."""
         path = f"{delta_log_of(write)}/{commit.name}"
         try:
-            rival = decode_commit(self._filesystem.read_file(path), path_hint=path).commit
+            existing = decode_commit(self._filesystem.read_file(path), path_hint=path).commit
         except (DamageError, OSError) as error:
             return ForeignVersion(commit.version, commit.txn_id, "unreadable", str(error))
-        if rival.txn_id == commit.txn_id:
+        if existing.txn_id == commit.txn_id:
             return None
-        return ForeignVersion(commit.version, commit.txn_id, rival.txn_id, f"{path} exists")
+        return ForeignVersion(commit.version, commit.txn_id, existing.txn_id, f"{path} exists")
 
     def _cut_off(self, groups: Sequence[GroupWrite]) -> None:
         firsts: dict[str, SegmentWrite] = {}

@@ -14,8 +14,8 @@ from functools import partial
 
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.storage.engines.commit_journal_carryover import read_remainder
-from exactlog.storage.engines.commit_journal_engine import JournalEngine, JournalPart
+from exactlog.storage.engines.commit_journal_carryover import read_carryover
+from exactlog.storage.engines.commit_journal_engine import JournalEngine, TouchedFiles
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.group_commit.committer import RoundCommitter
@@ -54,8 +54,8 @@ class JournalUpkeep:
         self._executor = executor
         self._clock = clock
         self._on_sync_failed = on_sync_failed
-        self._ended: deque[JournalPart] = deque()
-        self._kept: dict[int, dict[str, int]] = {}
+        self._ended: deque[TouchedFiles] = deque()
+        self._carried: dict[int, dict[str, int]] = {}
         """By the number of a file that is to go: up to which of its rounds each partition has been kept."""
         self._began_ms: int | None = None
         self._running: asyncio.Task[None] | None = None
@@ -70,7 +70,7 @@ class JournalUpkeep:
             return
         is_due = self._is_due()
         if is_due or self._ended:
-            self._running = asyncio.ensure_future(self._let_go(ends_file=is_due))
+            self._running = asyncio.ensure_future(self._clean(ends_file=is_due))
 
     def _is_due(self) -> bool:
         if self._engine.is_file_empty:
@@ -86,15 +86,15 @@ class JournalUpkeep:
         self._is_finishing = True
         if self._running is not None:
             await asyncio.wait([self._running])
-        await self._let_go(ends_file=True)
+        await self._clean(ends_file=True)
 
-    async def _let_go(self, *, ends_file: bool) -> None:
+    async def _clean(self, *, ends_file: bool) -> None:
         if self._has_failed:
             return
         try:
             if ends_file:
                 await self._end_file()
-            await self._settle()
+            await self._delete_ended_files()
         except SyncFailedError as error:
             self._has_failed = True
             self._on_sync_failed(f"the commit journal: {error}")
@@ -107,19 +107,19 @@ class JournalUpkeep:
         if ended is not None:
             self._ended.append(ended)
 
-    async def _settle(self) -> None:
+    async def _delete_ended_files(self) -> None:
         loop = asyncio.get_running_loop()
         while self._ended:
-            still = await self._rounds.published()
-            if still is None:  # the next start makes versions of what has none
+            stalled = await self._rounds.published()
+            if stalled is None:  # the next start makes versions of what has none
                 return
             part = self._ended[0]
             assert part.number is not None
-            names = {partition.directory.rpartition("/")[2] for partition in still}
+            names = {partition.directory.rpartition("/")[2] for partition in stalled}
             await self.keep(part.number, names.union(self._unopened()))
             await loop.run_in_executor(self._executor, self._engine.settle, part)
             self._ended.popleft()
-            self._kept.pop(part.number, None)
+            self._carried.pop(part.number, None)
 
     async def keep(self, number: int, directories: Collection[str]) -> None:
         """Writes once more what a file holds of partitions, by the names of their directories, before it goes.
@@ -133,10 +133,10 @@ class JournalUpkeep:
         if not directories:
             return
         loop = asyncio.get_running_loop()
-        kept = self._kept.setdefault(number, {})
-        wanted = {directory: kept.get(directory, 0) for directory in directories}
-        rounds = read_remainder(self._filesystem, self._root, number, wanted)
+        carried = self._carried.setdefault(number, {})
+        wanted = {directory: carried.get(directory, 0) for directory in directories}
+        rounds = read_carryover(self._filesystem, self._root, number, wanted)
         while (found := await loop.run_in_executor(self._executor, next, rounds, None)) is not None:
             await self._rounds.between_rounds(partial(self._engine.keep, found.round, found.content))
             for directory in wanted:
-                kept[directory] = max(kept.get(directory, 0), found.last_sequence)
+                carried[directory] = max(carried.get(directory, 0), found.last_sequence)

@@ -20,14 +20,14 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.engines.port import (
     DurabilityEngine,
-    NameRefused,
     PartitionWrite,
+    PublishFailed,
     RoundGuarantee,
     StorageRefused,
     WriteOutcome,
 )
 from exactlog.storage.group_commit.interval_syncer import IntervalSyncer
-from exactlog.storage.group_commit.linger import QuietTurn
+from exactlog.storage.group_commit.linger import Linger
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.group_commit.publisher import Publisher
 from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, RoundState, illegal_transition
@@ -93,7 +93,7 @@ class RoundCommitter:
             on_partition_failed=self._on_publication_failed_partition,
             on_finished=self._schedule_if_needed,
         )
-        self._linger = QuietTurn(loop, self._start_round)
+        self._linger = Linger(loop, self._start_round)
 
         self._state = _IDLE
         self._dirty: dict[PartitionLog, None] = {}
@@ -165,14 +165,14 @@ class RoundCommitter:
         if self._deferred_timer is None:
             self._deferred_timer = self._loop.call_later(DEFERRED_WRITE_DELAY_MS / 1000, self._on_deferred_timer)
 
-    def hurry(self) -> None:
+    def expedite_deferred(self) -> None:
         """Schedule a round for the deferred writes, because a request now waits for one of them."""
         if self._deferred and self._state is not _GATHERING:  # `_gather` is about to call them anyway.
             self._gatherers += self._deferred
             self._deferred = []
             self._schedule()
 
-    def withdraw(self) -> None:
+    def mark_incomplete(self) -> None:
         """Report that a coordinator failed. A round being gathered may now hold markers without their outcome."""
         self._is_incomplete |= self._state is _GATHERING
 
@@ -205,9 +205,9 @@ class RoundCommitter:
 
     async def flush(self) -> None:
         """Wait until all appended data is committed, published and, unless the flush mode is `none`, synced."""
-        self.hurry()
+        self.expedite_deferred()
         while not self._writer.is_stopped and (self._state is not _IDLE or self._publisher.has_work):
-            self.hurry()
+            self.expedite_deferred()
             if self._state is _IDLE:
                 self._publisher.publish_if_unscheduled()
             await asyncio.sleep(_FLUSH_POLL_S)
@@ -261,7 +261,7 @@ class RoundCommitter:
 
     def _on_deferred_timer(self) -> None:
         self._deferred_timer = None
-        self.hurry()
+        self.expedite_deferred()
 
     def _on_publication_failed_partition(self) -> None:
         # An inline round may already be gathered and waiting for this publication. It has just lost a partition.
@@ -301,7 +301,7 @@ class RoundCommitter:
             gatherers, self._gatherers = self._gatherers, []
             _call_all(gatherers)
         # Deferred callbacks get two passes, because a callback of the first pass can make a coordinator decide more
-        # records (a failed append notifies its waiters, for example). Those belong in this round, and `hurry` does not
+        # records (a failed append notifies its waiters, for example). Those belong in this round, and `expedite_deferred` does not
         # schedule another one while gathering. The passes are bounded so that the round always starts.
         if self._deferred:
             self._call_deferred()
@@ -351,7 +351,7 @@ class RoundCommitter:
                 partition.complete_write(outcome, now_ms=now_ms)
             except Exception as error:  # noqa: BLE001  it is logged, and the other partitions need their outcomes
                 fail_partition(partition, "applying a group commit", error)
-            if isinstance(outcome, NameRefused):
+            if isinstance(outcome, PublishFailed):
                 self._publisher.retry_later(partition)
         if self._syncs_on_interval:
             self._syncer.add(partitions)

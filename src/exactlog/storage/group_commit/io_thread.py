@@ -15,7 +15,7 @@ Work = Callable[[], None]
 """Must not raise: nobody would be told."""
 
 
-class RoundThread:
+class IoThread:
     """Takes work until it is stopped; begins with the first piece."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class RoundThread:
             raise RuntimeError("the thread of the rounds has stopped")
         if self._thread is None:
             # A daemon: a process whose broker was not stopped must be able to end all the same, as after a kill.
-            self._thread = Thread(target=self._carry_out, name="exactlog-round", daemon=True)
+            self._thread = Thread(target=self._run, name="exactlog-round", daemon=True)
             self._thread.start()
         self._queue.put(work)
 
@@ -45,7 +45,7 @@ class RoundThread:
             self._thread.join()
             self._thread = None
 
-    def _carry_out(self) -> None:
+    def _run(self) -> None:
         while (work := self._queue.get()) is not None:
             try:
                 work()

@@ -15,7 +15,7 @@ QUIET_TURNS = 3
 """Of the loop, one after the other, end a burst; a bare one takes 1 to 2 µs."""
 
 
-class QuietTurn:
+class Linger:
     """Waits for turns of the loop in which no connection brings something for a round.
 
     Args:
@@ -26,18 +26,18 @@ class QuietTurn:
         has_appended: set by whoever has something for the next round.
     """
 
-    __slots__ = ("_is_reading", "_latest", "_loop", "_reads", "_seen", "_then", "_turns_left", "has_appended")
+    __slots__ = ("_deadline", "_is_reading", "_loop", "_on_quiet", "_reads", "_seen", "_turns_left", "has_appended")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, then: Callable[[], None]) -> None:
         self._loop = loop
-        self._then = then
+        self._on_quiet = then
         self.has_appended = False
         self._is_reading = False
         self._reads = 0
         """How many reads from sockets have brought something, ever."""
         self._seen = 0
         self._turns_left = 0
-        self._latest = 0.0
+        self._deadline = 0.0
 
     def begin_read(self) -> None:
         """What is appended from here on came in one read from a socket."""
@@ -57,15 +57,15 @@ class QuietTurn:
         self._wait(turns=QUIET_TURNS, seen=self._reads)
 
     def _wait(self, *, turns: int, seen: int) -> None:
-        self._turns_left, self._seen, self._latest = turns, seen, self._loop.time() + BURST_S_MAX
-        self._loop.call_soon(self._look)
+        self._turns_left, self._seen, self._deadline = turns, seen, self._loop.time() + BURST_S_MAX
+        self._loop.call_soon(self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         if self._seen != self._reads:
             self._turns_left, self._seen = QUIET_TURNS, self._reads
         else:
             self._turns_left -= 1
-        if self._turns_left > 0 and self._loop.time() < self._latest:  # two waits may count the same turns
-            self._loop.call_soon(self._look)
+        if self._turns_left > 0 and self._loop.time() < self._deadline:  # two waits may count the same turns
+            self._loop.call_soon(self._check)
         else:
-            self._then()
+            self._on_quiet()

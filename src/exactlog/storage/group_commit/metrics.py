@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.engines.port import NameRefused, PartitionWrite, StorageRefused, Stored, WriteOutcome
+from exactlog.storage.engines.port import PartitionWrite, PublishFailed, StorageRefused, Stored, WriteOutcome
 
 _ROUND_SIZE_BOUNDS = [4.0**exponent for exponent in range(5, 14)]  # 1 KiB to 64 MiB
 _SYNC_SECONDS_BOUNDS = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0]
@@ -33,7 +33,7 @@ class RoundMetrics:
         size_bytes = versions = refused = 0
         for write, outcome in zip(writes, outcomes, strict=True):
             size_bytes += write.size_bytes
-            if write.has_documents:
+            if write.has_commit_files:
                 versions += _versions_stored(write, outcome)
             if not isinstance(outcome, Stored):
                 refused += isinstance(outcome, StorageRefused)
@@ -59,7 +59,7 @@ def _versions_stored(write: PartitionWrite, outcome: WriteOutcome) -> int:
     match outcome:
         case Stored():
             stored = len(write.groups)
-        case StorageRefused(groups_stored=stored) | NameRefused(groups_stored=stored):
+        case StorageRefused(groups_stored=stored) | PublishFailed(groups_stored=stored):
             pass
         case _:
             stored = 0

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import TypeVar
 
 from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, SyncFailed, WriteOutcome
-from exactlog.storage.group_commit.io_thread import RoundThread
+from exactlog.storage.group_commit.io_thread import IoThread
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -34,7 +34,7 @@ class RoundWriter:
         self._loop = loop
         self._metrics = metrics
         self._on_sync_failed = on_sync_failed
-        self._thread = RoundThread()
+        self._thread = IoThread()
         self.is_stopped = False
         """Once set, no write starts and no outcome is applied. It is never cleared.
 

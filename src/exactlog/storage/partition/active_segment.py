@@ -10,7 +10,7 @@ from exactlog.storage.segments.segment import Segment
 from exactlog.storage.settings import LogSettings
 
 
-class HeadSegment:
+class ActiveSegment:
     """A segment, and how far it is filled by what is decided.
 
     Attributes:

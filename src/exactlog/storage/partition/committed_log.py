@@ -20,7 +20,7 @@ from exactlog.storage.fs.background import Lane
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.partition.pending_versions import PendingVersion, Rewriting
 from exactlog.storage.partition.retention import CHECKPOINTS_NEEDED, RemovedFiles, RemovedSegments
-from exactlog.storage.partition.write_group import Group
+from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.aborted_transactions import find_aborted
 from exactlog.storage.segments.lookup import (
     FoundRecord,
@@ -54,10 +54,10 @@ class ClosedVersion(Struct, frozen=True):
     checkpoint: PreparedCheckpoint | None = None
 
 
-class CarriedGroups(Struct, frozen=True, gc=False):
+class InFlightGroups(Struct, frozen=True, gc=False):
     """One group write of a round: groups to commit, and the version to publish with them, if any."""
 
-    groups: Sequence[Group]
+    groups: Sequence[WriteGroup]
     version: ClosedVersion | None
 
     def group_write(self) -> GroupWrite:
@@ -162,7 +162,7 @@ class CommittedLog:
 
     # --- moving -------------------------------------------------------------------------------------------------
 
-    def commit(self, group: Group) -> None:
+    def commit(self, group: WriteGroup) -> None:
         """Takes in the batches of a group that a round has carried out."""
         if group.is_new_segment:
             self._begin_segment(group.segment)
@@ -270,7 +270,7 @@ class CommittedLog:
         """Whether files of removed segments are still there."""
         return bool(self._removed)
 
-    def sweep_removed(self, *, now_ms: int, delay_ms: int, is_quiet: bool) -> bool:
+    def sweep_removed(self, *, now_ms: int, delay_ms: int, is_idle: bool) -> bool:
         """Lets files of removed segments go that have waited so long, once two checkpoints can do without them.
 
         With `is_quiet` (all that is committed is published) a checkpoint is made for it where one lacks. To be called
@@ -282,7 +282,7 @@ class CommittedLog:
         durable = self._checkpointer.durable_versions
         if sum(checkpoint >= version for checkpoint in durable) >= CHECKPOINTS_NEEDED:
             self._removed.unlink_due()
-        elif is_quiet and not self._checkpointer.is_running:
+        elif is_idle and not self._checkpointer.is_running:
             if durable and durable[-1] >= self.table.version:
                 return True
             self._write_checkpoint(now_ms=now_ms)

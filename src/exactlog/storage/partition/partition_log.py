@@ -42,8 +42,8 @@ from exactlog.storage.deltalog.checkpointer import Checkpointer
 from exactlog.storage.engines.port import (
     ForeignVersion,
     GroupWrite,
-    NameRefused,
     PartitionWrite,
+    PublishFailed,
     SegmentWrite,
     StorageRefused,
     Stored,
@@ -51,12 +51,12 @@ from exactlog.storage.engines.port import (
     WriteOutcome,
 )
 from exactlog.storage.fs.background import Lane
-from exactlog.storage.partition.committed_log import CarriedGroups, ClosedVersion, CommittedLog, OpenedLog
-from exactlog.storage.partition.pending_log import Appended, AppendRefused, LogHead
-from exactlog.storage.partition.pending_versions import DecidedChanges, PendingVersion, PendingVersions, TableChange
+from exactlog.storage.partition.committed_log import ClosedVersion, CommittedLog, InFlightGroups, OpenedLog
+from exactlog.storage.partition.pending_log import Appended, AppendRefused, PendingLog
+from exactlog.storage.partition.pending_versions import PendingChanges, PendingVersion, PendingVersions, TableChange
 from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
-from exactlog.storage.partition.waiters import WaitCallback, Waiting
+from exactlog.storage.partition.waiters import WaitCallback, WaiterQueue
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
@@ -111,7 +111,7 @@ class PartitionLog:
         self._mark_dirty = mark_dirty
         self._conflicts = conflicts
         self._versions = PendingVersions(opened.table.version)
-        self._in_flight: list[CarriedGroups] = []
+        self._in_flight: list[InFlightGroups] = []
         self._publication = Publication(self.committed, settings)
         self._always_publishes_in_round = settings.publishes_in_round
         self.is_always_tied = False
@@ -121,16 +121,18 @@ class PartitionLog:
         self._is_durable = settings.flush_mode is FlushMode.COMMIT
         self._syncs_on_interval = settings.flush_mode is FlushMode.INTERVAL
         self._unsynced = _UnsyncedSegments(self._name, directory)
-        self._waiting = Waiting()
-        self._waiting_for_version = Waiting()
-        self._reset_decisions()
+        self._waiting = WaiterQueue()
+        self._waiting_for_version = WaiterQueue()
+        self._reset_pending()
 
-    def _reset_decisions(self) -> None:
+    def _reset_pending(self) -> None:
         """Head stands where committed does."""
         self._publication.rewind()
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
-        self._head = LogHead(self.committed, self._versions, self.settings, files=self._files, directory=self.directory)
-        self._changes = DecidedChanges(self.table, [version.pending for version in self._publication.versions])
+        self._head = PendingLog(
+            self.committed, self._versions, self.settings, files=self._files, directory=self.directory
+        )
+        self._changes = PendingChanges(self.table, [version.pending for version in self._publication.versions])
         if self._changes.segments_leaving == len(self.segments):  # a removal that is being published is not undone
             self._head.begin_segment(self.committed.end_offset)
         self._has_markers = False  # among what waits for a round
@@ -165,7 +167,7 @@ class PartitionLog:
     @property
     def storage_error(self) -> str | None:
         """Why writes currently fail with KAFKA_STORAGE_ERROR, or None if the last write succeeded."""
-        return self.failure or self._write_error or self._publication.unnamed
+        return self.failure or self._write_error or self._publication.unpublished_reason
 
     # --- appending ----------------------------------------------------------------------------------------------
 
@@ -194,9 +196,9 @@ class PartitionLog:
             first_sequence_max=first_sequence_max,
         )
         if isinstance(decision, Fresh):
-            if is_client and self._publication.is_clogged:
+            if is_client and self._publication.is_backlog_full:
                 reason = (
-                    f"too much data is waiting for a commit file that cannot be written: {self._publication.refusal}"
+                    f"too much data is waiting for a commit file that cannot be written: {self._publication.last_error}"
                 )
                 return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, reason)
             appended = self._head.append(header, batch, now_ms)
@@ -222,14 +224,14 @@ class PartitionLog:
         """
         if self.failure is not None:
             return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
-        judged = self._head.producers.judge_marker(
+        verdict = self._head.producers.judge_marker(
             producer_id=producer_id,
             producer_epoch=producer_epoch,
             coordinator_epoch=marker.coordinator_epoch,
             transaction_version=transaction_version,
         )
-        if isinstance(judged, Refused):
-            return AppendRefused(judged.error_code, judged.message)
+        if isinstance(verdict, Refused):
+            return AppendRefused(verdict.error_code, verdict.message)
         appended, size_bytes = self._head.append_marker(marker, producer_id, producer_epoch, now_ms)
         self._has_markers = True
         self._mark_dirty(self, size_bytes)
@@ -250,14 +252,14 @@ class PartitionLog:
 
         Who comes again with the id or the sequence of an earlier append gets the first result.
         """
-        refusal = self.failure or self._publication.unnamed
+        refusal = self.failure or self._publication.unpublished_reason
         if refusal is not None:
             return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, refusal)
         if header.has_producer_id:
             return AppendRefused(ErrorCode.INVALID_REQUEST, "an append on terms cannot be an idempotent producer's")
         versions = self._versions
-        judged = self._ids.judge(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
-        match judged:
+        verdict = self._ids.judge(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
+        match verdict:
             case Accepted():
                 pass
             case TermsRefused(message=message):
@@ -266,16 +268,16 @@ class PartitionLog:
                 self._conflicts.inc()
                 self._versions.close()  # so that the actual version can be expected next
                 self._head.open_group = None
-                return judged
+                return verdict
             case _:
-                return judged
-        placed = self._head.append(header, batch, now_ms)
+                return verdict
+        appended = self._head.append(header, batch, now_ms)
         self._mark_dirty(self, len(batch))
-        committed = Committed(versions.newest, placed.base_offset, self._head.offset - 1)
+        committed = Committed(versions.newest, appended.base_offset, self._head.offset - 1)
         group = self._head.open_group
         if group is not None and (terms.txn_id is not None or terms.origin_id is not None):
-            group.mark_last_as_own(terms, origin_seq=judged.origin_seq)
-            self._ids.decide(terms, judged, committed)
+            group.mark_last_as_conditional(terms, origin_seq=verdict.origin_seq)
+            self._ids.decide(terms, verdict, committed)
         return committed
 
     def when_committed(self, callback: WaitCallback) -> None:
@@ -293,7 +295,7 @@ class PartitionLog:
         """Calls back when all that is decided by now is published, or has failed; at once when it already is."""
         if self._versions.newest == self.table.version:
             callback(NO_ERROR)
-        elif self.failure or self._publication.unnamed:  # it might be for long, and rounds would wait too
+        elif self.failure or self._publication.unpublished_reason:  # it might be for long, and rounds would wait too
             callback(ErrorCode.KAFKA_STORAGE_ERROR)
         else:
             self._waiting_for_version.add(self._versions.newest, callback)
@@ -306,7 +308,7 @@ class PartitionLog:
 
         Nothing happens where they are gone. Told by `when_published`: OFFSET_OUT_OF_RANGE above the high watermark.
         """
-        if self.failure is not None or self._publication.unnamed is not None:
+        if self.failure is not None or self._publication.unpublished_reason is not None:
             return ErrorCode.KAFKA_STORAGE_ERROR
         if offset == HIGH_WATERMARK:
             offset = self.committed.end_offset
@@ -326,8 +328,8 @@ class PartitionLog:
         """Lets files of removed segments go when they may (`CommittedLog.sweep_removed`); as `apply_retention`."""
         if self.failure is not None or not self.committed.has_removed_files:
             return False
-        settings, is_quiet = self.settings, not (self._versions or self._publication.versions or self._is_busy)
-        if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=settings.file_delete_delay_ms, is_quiet=is_quiet):
+        settings, is_idle = self.settings, not (self._versions or self._publication.versions or self._is_busy)
+        if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=settings.file_delete_delay_ms, is_idle=is_idle):
             return False
         self.change(TableChange(metadata=self._changes.metadata))  # says anew what the table is
         return True
@@ -380,10 +382,10 @@ class PartitionLog:
         if publishes:
             for pending in self._versions.take_all():
                 version = self._publication.close(pending, now_ms=now_ms)
-                self._in_flight.append(CarriedGroups(pending.uncommitted_groups, version))
+                self._in_flight.append(InFlightGroups(pending.uncommitted_groups, version))
             self._head.take_forming()
         else:
-            self._in_flight = [CarriedGroups((group,), None) for group in self._head.take_forming()]
+            self._in_flight = [InFlightGroups((group,), None) for group in self._head.take_forming()]
         writes = [carried.group_write() for carried in self._in_flight]
         is_tied, self._has_markers = self.is_always_tied or self._has_markers, False
         return PartitionWrite(
@@ -406,26 +408,26 @@ class PartitionLog:
                 self._commit(taken, now_ms=now_ms)
                 if self._publication.is_overdue:
                     self.when_published(lambda _: None)
-            case NameRefused(reason=reason, groups_stored=stored):
-                self._commit(taken, named=stored, now_ms=now_ms)
-                self._publication.park(taken[stored:], reason, now_ms=now_ms)
+            case PublishFailed(reason=reason, groups_stored=stored):
+                self._commit(taken, published=stored, now_ms=now_ms)
+                self._publication.defer(taken[stored:], reason, now_ms=now_ms)
             case StorageRefused(reason=reason, groups_stored=stored):
                 self._write_error = f"cannot write to the data directory: {reason}"
                 self._error_log.log("write", self._write_error)
                 self._commit(taken[:stored], now_ms=now_ms)
                 self._reset_head(put_back=[refused.version.pending for refused in taken[stored:] if refused.version])
             case ForeignVersion():
-                self.fail(outcome.tell(self._name))
+                self.fail(outcome.describe(self._name))
             case SyncFailed(reason=reason):
                 raise InvariantError(reason)
-        self._give_up_waiting_for_names()
+        self._fail_version_waiters_if_stalled()
 
     def take_publication(self, *, now_ms: int) -> PartitionWrite | None:
         """Closes a version over all that is committed and not yet published, where rounds do not publish."""
         publication = self._publication
         if self.failure is not None or publication.is_running:
             return None
-        if not publication.is_parked and not self._waiting_for_version:
+        if not publication.awaits_retry and not self._waiting_for_version:
             closed = [publication.close(pending, now_ms=now_ms) for pending in self._versions.take_committed()]
             publication.begin(closed, now_ms=now_ms)
         if not publication.versions:
@@ -433,34 +435,34 @@ class PartitionLog:
         return PartitionWrite(
             name=self._name,
             directory=self.directory,
-            groups=publication.hand_out(),
+            groups=publication.take_writes(),
             size_bytes=0,
             durable=self._is_durable,
             topic_id=self._topic_id,
             is_leading=self.is_leading,
-            is_fixed=publication.is_fixed,
+            is_publish_retry=publication.is_publish_retry,
         )
 
     def complete_publication(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Takes in how the publication ended. What was refused is closed anew and handed out again."""
-        named, refused = self._publication.end(outcome)
-        self._publish(named, now_ms=now_ms, is_in_round=False)
+        published, refused = self._publication.end(outcome)
+        self._publish(published, now_ms=now_ms, is_in_round=False)
         if refused:
             self._versions.put_back([version.pending for version in refused])
             self._publication.rewind()
         if isinstance(outcome, ForeignVersion):
-            self.fail(outcome.tell(self._name))
-        self._give_up_waiting_for_names()
+            self.fail(outcome.describe(self._name))
+        self._fail_version_waiters_if_stalled()
 
-    def _give_up_waiting_for_names(self) -> None:
+    def _fail_version_waiters_if_stalled(self) -> None:
         """While versions cannot get their names nobody waits for one: it might be for long."""
-        if self._publication.unnamed is not None and self._waiting_for_version and not self._in_flight:
+        if self._publication.unpublished_reason is not None and self._waiting_for_version and not self._in_flight:
             self._reset_head()
 
     @property
     def has_unpublished(self) -> bool:
         """Whether something is committed that no published version names yet."""
-        return self._publication.is_parked or self._versions.has_publishable
+        return self._publication.awaits_retry or self._versions.has_publishable
 
     def take_sync(self) -> PartitionWrite | None:
         """What is committed and not yet synced (`interval`), as a round that writes nothing and syncs it."""
@@ -496,7 +498,7 @@ class PartitionLog:
         to_write = self._versions if self._publishes_in_round else self._head.is_forming
         return bool(to_write or self._in_flight or self._publication.is_running or self._unsynced.is_syncing)
 
-    def _commit(self, taken: Sequence[CarriedGroups], *, named: int | None = None, now_ms: int) -> None:
+    def _commit(self, taken: Sequence[InFlightGroups], *, published: int | None = None, now_ms: int) -> None:
         """Takes in what is durable; the versions of the first `named` ones (None: of all) have their names."""
         for position, carried in enumerate(taken):
             version = carried.version
@@ -506,8 +508,8 @@ class PartitionLog:
                     self._unsynced.add(group.segment, is_new=group.is_new_segment)
                 if version is None:
                     self._versions.commit_next()
-            if version is not None and (named is None or position < named):
-                self._publication.refusal = None
+            if version is not None and (published is None or position < published):
+                self._publication.last_error = None
                 self._publish([version], now_ms=now_ms, is_in_round=True)
         self._waiting.reach(self.committed.end_offset)
         self.committed.notify()
@@ -525,7 +527,7 @@ class PartitionLog:
         """Forgets what is decided and not committed: its bytes are cut off or were never written."""
         self._mark_dirty(self, -self._head.forming_bytes)
         self._versions.reset(self.table.version + len(self._publication.versions), put_back)
-        self._reset_decisions()
+        self._reset_pending()
         for callback in [*self._waiting.take_all(), *self._waiting_for_version.take_all()]:
             callback(error)
         self.committed.notify()

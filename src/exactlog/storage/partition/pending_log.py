@@ -8,10 +8,10 @@ from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, Offset, ProducerE
 from exactlog.core.record.batch_format import BatchHeader, decode_header, place, set_log_append_time
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker
 from exactlog.storage.fs.filesystem import Buffer
-from exactlog.storage.partition.active_segment import HeadSegment
+from exactlog.storage.partition.active_segment import ActiveSegment
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.pending_versions import PendingVersions
-from exactlog.storage.partition.write_group import Group
+from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import LogSettings
 
@@ -30,7 +30,7 @@ class AppendRefused(Struct, frozen=True, gc=False):
     message: str
 
 
-class LogHead:
+class PendingLog:
     """Gives batches their places and lets them join the forming group; a new one when what is decided is undone.
 
     Attributes:
@@ -64,12 +64,12 @@ class LogHead:
         """Stand where `committed` does."""
         self.offset = committed.end_offset
         self.producers = ProducerStates(committed.producers.entries())
-        self.open_group: Group | None = None
-        self._forming: list[Group] = []
+        self.open_group: WriteGroup | None = None
+        self._forming: list[WriteGroup] = []
         self._versions = versions
         self._files = files
         self._directory = directory
-        self._segment = HeadSegment(committed.active_segment(), settings)
+        self._segment = ActiveSegment(committed.active_segment(), settings)
         self.apply(settings)
 
     def apply(self, settings: LogSettings) -> None:
@@ -114,7 +114,7 @@ class LogHead:
             group.aborted.append(aborted)
         return Appended(base_offset, append_time), len(batch)
 
-    def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> Group:
+    def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> WriteGroup:
         """Puts a batch into the open group, or a new one; in a new segment, when it would not fit the old one."""
         if not self._segment.has_room_for(header):
             self.begin_segment(header.base_offset)
@@ -127,11 +127,11 @@ class LogHead:
         self.offset = group.end_offset
         return group
 
-    def _begin_group(self, header: BatchHeader) -> Group:
-        head = self._segment
-        group = Group(head.segment, position=head.position, base_offset=header.base_offset)
+    def _begin_group(self, header: BatchHeader) -> WriteGroup:
+        active = self._segment
+        group = WriteGroup(active.segment, position=active.position, base_offset=header.base_offset)
         if group.is_new_segment:
-            head.begin(header)
+            active.begin(header)
         self._versions.open().groups.append(group)
         self._forming.append(group)
         self.open_group = group
@@ -147,7 +147,7 @@ class LogHead:
         """How many bytes wait for the next round."""
         return sum([group.size for group in self._forming])
 
-    def take_forming(self) -> list[Group]:
+    def take_forming(self) -> list[WriteGroup]:
         """What waits goes to a round: the open group, and those before it."""
         taken, self._forming = self._forming, []
         self.open_group = None
@@ -155,5 +155,5 @@ class LogHead:
 
     def begin_segment(self, base_offset: int) -> None:
         """What comes next goes to a new segment."""
-        self._segment = HeadSegment(self._files.new(self._directory, base_offset=base_offset), self._settings)
+        self._segment = ActiveSegment(self._files.new(self._directory, base_offset=base_offset), self._settings)
         self.open_group = None

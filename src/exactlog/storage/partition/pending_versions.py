@@ -12,7 +12,7 @@ from exactlog.core.deltalog.commit_format import TableMetadata
 from exactlog.core.deltalog.table_state import TableSegment, TableState
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset
-from exactlog.storage.partition.write_group import Group
+from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.segment import Segment
 
 
@@ -47,13 +47,13 @@ class PendingVersion:
     def __init__(self, number: int, change: TableChange | None = None) -> None:
         self.number = number
         self.change = change
-        self.groups: list[Group] = []
+        self.groups: list[WriteGroup] = []
         self.committed = 0
         self.crc = 0
         self.is_closed = change is not None
 
     @property
-    def uncommitted_groups(self) -> list[Group]:
+    def uncommitted_groups(self) -> list[WriteGroup]:
         """The groups that no round has carried out yet."""
         return self.groups[self.committed :]
 
@@ -162,7 +162,7 @@ class PendingVersions:
         return version
 
 
-class DecidedChanges:
+class PendingChanges:
     """The table as it will be, as far as it matters before its versions are published.
 
     Attributes:

@@ -21,14 +21,14 @@ from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
 from exactlog.core.model.ids import BrokerId, DeltaVersion, LeaderEpoch, Offset, TimestampMs
 from exactlog.storage.engines.port import CommitWrite
 from exactlog.storage.partition.pending_versions import Rewriting, TableChange
-from exactlog.storage.partition.write_group import AddRange, Group
+from exactlog.storage.partition.write_group import AddRange, WriteGroup
 from exactlog.storage.settings import LogSettings
 
 NO_CHANGE: Final = TableChange()
 NO_TERMS: Final = AppendTerms()
 
 
-class DeltaHead:
+class VersionChain:
     """Numbers and chains versions from where a table stands; a new one each time head is set back to committed."""
 
     def __init__(self, table: TableState, settings: LogSettings) -> None:
@@ -43,7 +43,7 @@ class DeltaHead:
         self._origin_seq = origin.last_seq if origin is not None else 0
 
     def close(
-        self, groups: Sequence[Group], *, data_crc: int, now_ms: int, change: TableChange = NO_CHANGE
+        self, groups: Sequence[WriteGroup], *, data_crc: int, now_ms: int, change: TableChange = NO_CHANGE
     ) -> tuple[CommitWrite, DecodedCommit]:
         """The next version, over groups that follow each other, or over a change of the table.
 
@@ -88,7 +88,7 @@ class DeltaHead:
         write = CommitWrite(version, print_commit_name(version), encoded.document, txn_id)
         return write, DecodedCommit(commit, encoded.chain_crc)
 
-    def _adds(self, groups: Sequence[Group]) -> Iterator[Operation]:
+    def _adds(self, groups: Sequence[WriteGroup]) -> Iterator[Operation]:
         """One add for each range of one origin in one segment."""
         segment, pending = "", None
         for group in groups:

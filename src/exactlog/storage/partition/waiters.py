@@ -10,23 +10,23 @@ from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 WaitCallback = Callable[[ErrorCode], None]
 """Called once what it waits for is reached (NONE), or will never be (the error)."""
 
-Settling = Callable[[WaitCallback], None]
+WaitFunction = Callable[[WaitCallback], None]
 """Calls back once what is decided somewhere has come to a point (NONE), or never will."""
 
 
-async def until_settled(settling: Settling) -> ErrorCode:
+async def until_settled(settling: WaitFunction) -> ErrorCode:
     """Waits until what is decided somewhere has come to a point (NONE), or has failed."""
-    told: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
-    settling(partial(_tell, told))
-    return await told
+    result: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
+    settling(partial(_set_result, result))
+    return await result
 
 
-def _tell(told: asyncio.Future[ErrorCode], error: ErrorCode) -> None:
-    if not told.done():  # nobody waits any more where this was cancelled
-        told.set_result(error)
+def _set_result(result: asyncio.Future[ErrorCode], error: ErrorCode) -> None:
+    if not result.done():  # nobody waits any more where this was cancelled
+        result.set_result(error)
 
 
-class Waiting:
+class WaiterQueue:
     """Those who wait, in order: the points they wait for never go down."""
 
     __slots__ = ("_queue",)

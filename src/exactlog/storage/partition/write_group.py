@@ -31,7 +31,7 @@ class AddRange(Struct, frozen=True, gc=False):
     origin_seq: int | None = None
 
 
-class Group:
+class WriteGroup:
     """Batches that follow each other in one segment; offsets and positions are fixed when they join.
 
     Attributes:
@@ -42,7 +42,7 @@ class Group:
     """
 
     __slots__ = (
-        "_own_adds",
+        "_conditional_adds",
         "aborted",
         "base_offset",
         "buffers",
@@ -70,7 +70,7 @@ class Group:
         self.aborted: list[AbortedTransaction] = []
         """The transactions whose abort markers are among the batches, in their order."""
         self.first_undecided_offset: Offset | None = None
-        self._own_adds: list[AddRange] = []
+        self._conditional_adds: list[AddRange] = []
         """The appends on terms, in order; what lies between them is the node's."""
 
     @property
@@ -92,11 +92,11 @@ class Group:
         self.end_position += header.batch_length + LENGTH_OVERHEAD
         self.end_offset = Offset(header.base_offset + header.last_offset_delta + 1)
 
-    def mark_last_as_own(self, terms: AppendTerms, *, origin_seq: int | None) -> None:
+    def mark_last_as_conditional(self, terms: AppendTerms, *, origin_seq: int | None) -> None:
         """The batch that joined last was an append on terms: an add of its own."""
         header = self.headers[-1]
         size = header.size_bytes
-        self._own_adds.append(
+        self._conditional_adds.append(
             AddRange(header.base_offset, header.last_offset, self.end_position - size, size, terms, origin_seq)
         )
 
@@ -105,7 +105,7 @@ class Group:
         ranges: list[AddRange] = []
         offset: int = self.base_offset
         position = self.position
-        for own in self._own_adds:
+        for own in self._conditional_adds:
             if own.offset_start > offset:
                 ranges.append(AddRange(offset, own.offset_start - 1, position, own.position - position))
             ranges.append(own)
@@ -123,3 +123,6 @@ class Group:
         for buffer in self.buffers:
             crc = crc32c.crc32c(buffer, crc)
         return crc
+
+
+Group = WriteGroup

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from msgspec import Struct
 
 from exactlog.broker.coordinator import pending_records as decided_records
-from exactlog.broker.coordinator.pending_records import AllForming, NewestForming, batches_of, encode_records
+from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer, batches_of, encode_records
 
 
 class Put(Struct, frozen=True):
@@ -24,7 +24,7 @@ puts = st.lists(st.builds(Put, st.integers(0, 3), st.integers(0, 9)), max_size=2
 
 @given(st.lists(puts, max_size=3))
 def test_the_newest_of_each_give_the_same_map_with_each_key_once(batches):
-    every, newest_of_each = AllForming(), NewestForming()
+    every, newest_of_each = KeepAllBuffer(), KeepLatestBuffer()
     for now_ms, decided in enumerate(batches):
         every.add(decided, now_ms=now_ms)
         newest_of_each.add(decided, now_ms=now_ms)

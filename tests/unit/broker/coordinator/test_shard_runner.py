@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.broker.coordinator import shard_runner
 from exactlog.broker.coordinator.loading import load_shard
-from exactlog.broker.coordinator.pending_records import AllForming, NewestForming
+from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer
 from exactlog.core.model.decisions import Answer, Decision
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
@@ -22,9 +22,9 @@ def directory():
         yield directory
 
 
-@pytest.fixture(params=[AllForming, NewestForming])
+@pytest.fixture(params=[KeepAllBuffer, KeepLatestBuffer])
 async def shard(request, directory):
-    return await Shard(directory, directory.make(), forming=request.param()).load()
+    return await Shard(directory, directory.make(), buffer=request.param()).load()
 
 
 async def test_an_answer_leaves_when_its_records_are_committed(shard):
@@ -46,9 +46,9 @@ async def test_an_answer_without_records_waits_for_what_it_may_tell_of(shard):
     assert shard.get("a").told == [1], "nothing is undecided: it leaves at once"
 
 
-@pytest.mark.parametrize(("forming", "written"), [(AllForming, 50), (NewestForming, 1)])
+@pytest.mark.parametrize(("forming", "written"), [(KeepAllBuffer, 50), (KeepLatestBuffer, 1)])
 async def test_what_is_decided_while_a_round_runs_is_one_batch_of_the_next(directory, forming, written):
-    shard = await Shard(directory, directory.make(), forming=forming()).load()
+    shard = await Shard(directory, directory.make(), buffer=forming()).load()
     first = shard.put("a", 1)
     taken = shard.rounds.take()
     later = [shard.put("b", number) for number in range(50)]

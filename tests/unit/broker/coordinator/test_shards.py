@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from exactlog.broker.coordinator import loading
-from exactlog.broker.coordinator.shards import LOAD_RETRY_DELAY_MS, UNASKED_LOAD_DELAY_MS, Shards
+from exactlog.broker.coordinator.shards import BACKGROUND_LOAD_DELAY_MS, LOAD_RETRY_DELAY_MS, Shards
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import NotOpenYet
 from exactlog.core.model.error_code import ErrorCode
@@ -196,7 +196,7 @@ async def test_a_shard_whose_rules_broke_is_loaded_though_nobody_asks(coordinato
     first = await coordinator.shards.load("a")
     first.decide(break_down)
 
-    await clockwork.advance(UNASKED_LOAD_DELAY_MS - 1)
+    await clockwork.advance(BACKGROUND_LOAD_DELAY_MS - 1)
     assert coordinator.loaded == [first]
     await clockwork.advance(1)
 
@@ -215,7 +215,7 @@ async def test_a_shard_that_breaks_at_every_load_is_loaded_once_in_a_while(coord
     monkeypatch.setattr(Numbers, "loaded", loaded)
     await coordinator.shards.load("a")
     for _ in range(5):
-        await clockwork.advance(UNASKED_LOAD_DELAY_MS)
+        await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
 
     assert len(loads) == 6
 
@@ -227,9 +227,9 @@ async def test_a_shard_that_could_not_be_loaded_is_loaded_though_nobody_asks(coo
     with monkeypatch.context() as patch:
         patch.setattr(loading, "until_settled", fail)
         assert await coordinator.shards.load("a") is ErrorCode.COORDINATOR_NOT_AVAILABLE
-        await clockwork.advance(UNASKED_LOAD_DELAY_MS)
+        await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
         assert coordinator.shards.find("a") is None
-    await clockwork.advance(UNASKED_LOAD_DELAY_MS)
+    await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
 
     assert [coordinator.shards.find("a")] == coordinator.loaded
 
@@ -238,7 +238,7 @@ async def test_who_asked_meanwhile_has_the_shard_that_is_there(coordinator, cloc
     (await coordinator.shards.load("a")).decide(break_down)
     second = await coordinator.shards.load("a")
 
-    await clockwork.advance(UNASKED_LOAD_DELAY_MS)
+    await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
 
     assert coordinator.shards.find("a") is second
 
@@ -250,7 +250,7 @@ async def test_nothing_is_loaded_unasked_once_there_is_nothing_to_coordinate(coo
         coordinator.shards.resign()
     else:
         coordinator.topics.partition_count = 0
-    await clockwork.advance(UNASKED_LOAD_DELAY_MS)
+    await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
 
     assert len(coordinator.loaded) == 1
 

@@ -213,7 +213,7 @@ def test_where_an_orphan_is_being_aborted_nothing_of_its_producer_goes(world):
 
 def test_a_partition_that_is_held_off_takes_nothing_of_that_producer_though_its_transaction_is_open_there(world):
     world.partitions[0].open.add((7, 0))
-    world.writes.hold_off([(world.partitions[0], ProducerId(7))])
+    world.writes.block_producers([(world.partitions[0], ProducerId(7))])
 
     world.write(("resent", 0))
     world.write(("elsewhere", 1))

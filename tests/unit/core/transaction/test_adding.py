@@ -66,9 +66,9 @@ def test_who_waits_for_the_commit_itself_is_told_at_once():
     producer = runtime.producer()
     runtime.commits_at_once = False
 
-    assert runtime.add(producer, is_told_at_once=True).error_code is ErrorCode.NONE
-    assert runtime.add(producer, is_told_at_once=True).error_code is ErrorCode.NONE
-    assert runtime.add((9, 9), is_told_at_once=True).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert runtime.add(producer, answers_before_commit=True).error_code is ErrorCode.NONE
+    assert runtime.add(producer, answers_before_commit=True).error_code is ErrorCode.NONE
+    assert runtime.add((9, 9), answers_before_commit=True).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert len(runtime.log) == 1
 
 
@@ -113,7 +113,7 @@ def test_those_who_wait_go_on_in_order_in_one_decision_with_the_end():
     waiting = [
         runtime.add(producer, BILLS),
         runtime.add(producer, ORDERS, verify_only=True),
-        runtime.add(producer, ORDERS, is_told_at_once=True),
+        runtime.add(producer, ORDERS, answers_before_commit=True),
         runtime.add(producer, ORDERS, verify_only=True),
     ]
     runtime.commits_at_once = False
@@ -135,7 +135,7 @@ def test_those_who_wait_go_on_in_order_in_one_decision_with_the_end():
 def test_after_100_ms_it_is_to_ask_again_and_nothing_is_written_for_it():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
-    waiting = [runtime.add(producer, BILLS), runtime.add(producer, BILLS, is_told_at_once=True)]
+    waiting = [runtime.add(producer, BILLS), runtime.add(producer, BILLS, answers_before_commit=True)]
 
     runtime.advance(99)
     assert not any(each.is_done for each in waiting)

@@ -191,7 +191,7 @@ def test_an_empty_transactional_id_is_no_request(told_at_once):
     runtime, transactional_id = TransactionRuntime(), ""
     producer = (PRODUCER, EPOCH)
 
-    added = runtime.add(producer, transactional_id=transactional_id, is_told_at_once=told_at_once)
+    added = runtime.add(producer, transactional_id=transactional_id, answers_before_commit=told_at_once)
 
     assert added.error_code is ErrorCode.INVALID_REQUEST
     for version in (1, 2):

@@ -101,9 +101,9 @@ def test_they_wait_for_the_last_of_several_ends(runtime, producer):
 
 
 def test_an_end_that_comes_behind_what_waits_ends_that_and_holds_up_what_comes_behind_it(runtime, producer):
-    assert ID not in runtime.shard.waited_for
+    assert ID not in runtime.shard.ids_with_deferred_requests
     second = runtime.add(producer, BILLS, transaction_version=1)
-    assert ID in runtime.shard.waited_for
+    assert ID in runtime.shard.ids_with_deferred_requests
     end = queue_end(runtime, producer)
     third = runtime.add(producer, ORDERS, transaction_version=1)
 
@@ -117,7 +117,7 @@ def test_an_end_that_comes_behind_what_waits_ends_that_and_holds_up_what_comes_b
     assert ended.partitions == (BILLS,)
     assert third.error_code is ErrorCode.NONE
     assert runtime.entry().partitions == (ORDERS,)
-    assert ID not in runtime.shard.waited_for
+    assert ID not in runtime.shard.ids_with_deferred_requests
 
 
 def test_an_end_that_is_queued_waits_no_longer_than_the_others(runtime, producer):

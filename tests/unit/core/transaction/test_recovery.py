@@ -110,7 +110,7 @@ def test_what_a_failed_round_held_never_happened():
 def test_who_waits_for_markers_is_sent_away_when_a_round_fails():
     runtime = TransactionRuntime()
     following = identity(prepared(runtime))
-    waiting = [runtime.add(following), runtime.add(following, is_told_at_once=True)]
+    waiting = [runtime.add(following), runtime.add(following, answers_before_commit=True)]
     runtime.fail_round()
 
     assert [each.error_code for each in waiting] == [ErrorCode.NOT_COORDINATOR] * 2
@@ -167,10 +167,10 @@ def test_nothing_is_written_that_markers_of_the_transaction_before_could_end(ver
     runtime = TransactionRuntime()
     ended = prepared(runtime, version=version)
     following = identity(ended) if version >= 2 else (1, 0)
-    parked = runtime.add(following, is_told_at_once=True)
+    parked = runtime.add(following, answers_before_commit=True)
     runtime.commits_at_once = False
     runtime.write_markers()
-    verified = runtime.add(following, is_told_at_once=True, verify_only=True)
+    verified = runtime.add(following, answers_before_commit=True, verify_only=True)
     assert runtime.state() == "Ongoing"
 
     assert [parked.is_done, verified.is_done] == [version >= 2] * 2

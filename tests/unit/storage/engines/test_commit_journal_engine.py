@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, decode_file_header, print_journal_name
 from exactlog.storage.engines import commit_journal_engine as engine_module
 from exactlog.storage.engines.commit_journal_engine import JournalEngine
-from exactlog.storage.engines.port import ForeignVersion, GroupWrite, NameRefused, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.port import ForeignVersion, GroupWrite, PublishFailed, StorageRefused, Stored, SyncFailed
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -210,7 +210,7 @@ def test_a_long_run_in_a_segment_that_an_earlier_round_made_has_its_name_synced_
 def named_later(engine, writes, outcomes):
     """A document of one partition could not get its name, and nobody else was touched; when there is room, it can."""
     (refused,) = [outcome for outcome in outcomes if outcome != Stored()]
-    assert isinstance(refused, NameRefused)
+    assert isinstance(refused, PublishFailed)
     write = writes[outcomes.index(refused)]
     assert refused.reason.startswith(f"{write.name}, version {write.groups[refused.groups_stored].commit.version}: ")
     rest = documents_of(*write.groups[refused.groups_stored :])

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY, JournaledRound, print_journal_name
 from exactlog.storage.engines import commit_journal_reader as journal_reading
-from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_reader import count_torn_bytes
 from exactlog.storage.engines.commit_journal_replay import redo_journal
 from exactlog.storage.fs.filesystem import MemoryFilesystem
@@ -21,7 +21,7 @@ PATH = f"{ROOT}/{JOURNAL_DIRECTORY}/{print_journal_name(1)}"
 def written(rounds: int = 3) -> MemoryFilesystem:
     filesystem = MemoryFilesystem()
     filesystem.make_directories(f"{ROOT}/{JOURNAL_DIRECTORY}")
-    journal = Journal(filesystem, ROOT, number=1, sequence=1)
+    journal = CommitJournal(filesystem, ROOT, number=1, sequence=1)
     for _ in range(rounds):
         journal.append(JournaledRound(()), [])
     return filesystem

@@ -309,7 +309,7 @@ async def test_what_is_kept_makes_no_file_long_or_old(upkept, monkeypatch):
 
 
 async def test_what_is_kept_goes_into_as_many_records_as_it_takes(upkept, monkeypatch):
-    monkeypatch.setattr(journal_remainder, "REMAINDER_RECORD_BYTES", 100)
+    monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 100)
     await stopped(upkept)
     for _ in range(2):
         await upkept.append(batch_of(b"x"), to=upkept.disk.opened[OTHER])
@@ -320,7 +320,7 @@ async def test_what_is_kept_goes_into_as_many_records_as_it_takes(upkept, monkey
 
 async def test_what_is_kept_outlives_a_power_cut_at_any_step(upkept, monkeypatch):
     """Also where only a part of it has been written once more: what it says first is not the end of it."""
-    monkeypatch.setattr(journal_remainder, "REMAINDER_RECORD_BYTES", 1)
+    monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 1)
     await stopped(upkept)
     cuts = []
     keep = upkept.disk.engine.keep
@@ -366,7 +366,7 @@ async def test_where_there_is_no_room_for_what_is_kept_the_file_stays_until_ther
 
 @pytest.mark.parametrize("kept_before", [1, 2])
 async def test_what_has_been_kept_is_not_kept_again_when_the_rest_could_not_be(upkept, monkeypatch, kept_before):
-    monkeypatch.setattr(journal_remainder, "REMAINDER_RECORD_BYTES", 1)
+    monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 1)
     other = await stopped(upkept)
     await upkept.append(batch_of(b"b"), to=other)
     kept = []

@@ -184,7 +184,7 @@ async def test_who_begins_to_wait_brings_about_the_round_also_while_another_one_
         await served.engine.begun()
     asks = []
     served.committer.with_next_round(lambda: asks.append(served.append(partition, batch_of(b"patient"))))
-    served.committer.hurry()
+    served.committer.expedite_deferred()
     for _ in range(1 + is_running):
         served.engine.let_end()
     await until(lambda: asks and asks[0].offset is not None)
@@ -241,7 +241,7 @@ async def test_a_partition_that_cannot_give_its_version_stops_and_the_others_are
     def break_down(groups, **_):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(broken._publication._head, "close", break_down)
+    monkeypatch.setattr(broken._publication._chain, "close", break_down)
     for number in (1, 2):
         for partition in (broken, sound):
             served.append(partition, batch_of(b"a"))
@@ -575,7 +575,7 @@ async def test_what_waited_in_a_partition_that_cannot_close_its_version_waits_no
     def break_down(groups, **_):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(partition._publication._head, "close", break_down)
+    monkeypatch.setattr(partition._publication._chain, "close", break_down)
     served.append(partition, batch_of(b"a"))
     await until(lambda: partition.failure is not None)
     served.append(served.make("others"), batch_of(b"b"))

@@ -4,11 +4,11 @@ import threading
 
 import pytest
 
-from exactlog.storage.group_commit.io_thread import RoundThread
+from exactlog.storage.group_commit.io_thread import IoThread
 
 
 def test_work_is_done_in_order_on_one_thread_and_stopping_waits_for_it():
-    thread, done = RoundThread(), []
+    thread, done = IoThread(), []
     for number in range(100):
         thread.submit(lambda number=number: done.append((number, threading.current_thread().name)))
     thread.stop()
@@ -17,7 +17,7 @@ def test_work_is_done_in_order_on_one_thread_and_stopping_waits_for_it():
 
 
 def test_what_is_submitted_later_is_refused():
-    thread, done = RoundThread(), []
+    thread, done = IoThread(), []
     thread.submit(lambda: done.append("before"))
     thread.stop()
     with pytest.raises(RuntimeError, match="stopped"):
@@ -28,7 +28,7 @@ def test_what_is_submitted_later_is_refused():
 
 
 def test_work_that_breaks_is_told_and_the_next_is_done(caplog):
-    thread, done = RoundThread(), []
+    thread, done = IoThread(), []
 
     def break_down():
         raise SystemExit
@@ -42,4 +42,4 @@ def test_work_that_breaks_is_told_and_the_next_is_done(caplog):
 
 
 def test_one_that_was_never_used_stops_at_once():
-    RoundThread().stop()
+    IoThread().stop()

@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.storage.group_commit.linger import BURST_S_MAX, QUIET_TURNS, QuietTurn
+from exactlog.storage.group_commit.linger import BURST_S_MAX, QUIET_TURNS, Linger
 
 
 class StepLoop:
@@ -34,7 +34,7 @@ class Waiting:
         self.loop = StepLoop()
         self.turns = 0
         self.came = []
-        self.quiet_turn = QuietTurn(self.loop, lambda: self.came.append(self.turns))
+        self.quiet_turn = Linger(self.loop, lambda: self.came.append(self.turns))
 
     def read(self, *, appends):
         self.quiet_turn.begin_read()
@@ -118,7 +118,7 @@ def test_a_burst_without_end_is_waited_for_no_longer_than_so_long():
 def test_on_a_real_loop_it_comes_though_nothing_is_ever_read():
     async def come():
         came = asyncio.Event()
-        QuietTurn(asyncio.get_running_loop(), came.set).wait_after_burst()
+        Linger(asyncio.get_running_loop(), came.set).wait_after_burst()
         async with asyncio.timeout(20):
             await came.wait()
 

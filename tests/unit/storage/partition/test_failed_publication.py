@@ -7,7 +7,7 @@ import pytest
 from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.deltalog.commit_journal_format import decode_file_header, print_journal_name
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.engines.port import NameRefused, StorageRefused, Stored
+from exactlog.storage.engines.port import PublishFailed, StorageRefused, Stored
 from exactlog.storage.partition.partition_log import AppendRefused
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.audits import damage
@@ -51,7 +51,7 @@ def parked(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
     refuse_names(disk)
-    assert isinstance(disk.publish(partition), NameRefused)
+    assert isinstance(disk.publish(partition), PublishFailed)
     return partition
 
 
@@ -86,7 +86,7 @@ def test_it_gets_its_name_as_it_was_when_there_is_room(disk, parked):
 def test_a_disk_that_goes_on_refusing_changes_nothing_about_it(disk, parked):
     for operation in ("link", "write_at", "link"):
         disk.filesystem.fail(operation, times=1)
-        assert isinstance(disk.publish(parked), NameRefused | StorageRefused)
+        assert isinstance(disk.publish(parked), PublishFailed | StorageRefused)
         assert left(disk) == (VALUES, 3)
 
     assert disk.publish(parked) == Stored()
