@@ -1,1 +1,1 @@
-"""Bytes on disk: files, rounds, fsync, recovery, the catalog."""
+"""Everything on disk: partitions, group commit, durability engines, recovery and the catalog."""

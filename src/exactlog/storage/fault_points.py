@@ -1,8 +1,8 @@
-"""Named places between two steps, where a test may let the process die or make a step fail.
+"""Named points between two steps, where a test can crash the process or inject a failure.
 
-A point is declared once, as a constant, and passed with `reach()`, which costs next to nothing while nothing is armed
-there. Names are public and say `layer.action.step`; descriptions say what has happened by then and what has not. Points
-belong to the process, not to one broker in it.
+A point is declared once as a constant, and the code calls `reach()` on it, which is a no-op unless the point is armed.
+Names are public and have the form `layer.action.step`. A description states what has and has not happened at that
+point. "Round" means one group commit. Points are global to the process, so they apply to every broker in it.
 """
 
 from collections.abc import Callable
@@ -18,10 +18,10 @@ Action = Callable[[], None]
 
 
 class ArmedAction:
-    """An action that waits for the n-th time its point is reached.
+    """An action that runs the n-th time its point is reached.
 
     Attributes:
-        has_fired: whether that time has come.
+        has_fired: whether the action has been triggered.
     """
 
     def __init__(self, action: Action, *, at: int) -> None:
@@ -31,7 +31,7 @@ class ArmedAction:
         self._lock = Lock()
 
     def count(self) -> None:
-        """The point is reached once more, by whatever thread."""
+        """Count one pass through the point, and run the action if it is the n-th. Thread-safe."""
         with self._lock:
             self._left -= 1
             if self._left != 0:
@@ -44,10 +44,10 @@ class FaultPoint:
     """One named point.
 
     Attributes:
-        reach: says that the code is here: does what is armed, whatever that raises.
+        reach: the function to call at this point. It runs the armed action and lets its exception propagate.
 
     Raises:
-        InvariantError: the name is taken.
+        InvariantError: another point has the same name.
     """
 
     __slots__ = ("description", "name", "reach")
@@ -63,39 +63,38 @@ class FaultPoint:
         return f"FaultPoint({self.name!r})"
 
     def arm(self, action: Action, *, at: int = 1) -> ArmedAction:
-        """Lets `action` happen the `at`-th time the point is reached from now on, in place of what was armed before.
+        """Run `action` the `at`-th time the point is reached from now on. This replaces any armed action.
 
         Raises:
             ConfigError: `at` is less than 1.
         """
         if at < 1:
-            raise ConfigError(f"fault point {self.name} cannot be reached a {at}th time", hint="Count from 1.")
+            raise ConfigError(f"cannot arm fault point {self.name} with at={at}", hint="Use at=1 or higher.")
         armed = ArmedAction(action, at=at)
         self.reach = armed.count
         return armed
 
     def disarm(self) -> None:
-        """Lets nothing happen here any more."""
         self.reach = _nothing
 
 
 def _nothing() -> None:
-    """What is done where nothing is armed."""
+    pass
 
 
 _points: Final[dict[str, FaultPoint]] = {}
 
 
 def points() -> tuple[FaultPoint, ...]:
-    """Every point, in the order of declaration."""
+    """Return all points in declaration order."""
     return tuple(_points.values())
 
 
 def find(name: str) -> FaultPoint:
-    """The point of a name.
+    """Return the point with this name.
 
     Raises:
-        ConfigError: there is none; the hint names the one that is most like it.
+        ConfigError: the name is unknown. The hint suggests the closest match.
     """
     if name not in _points:
         hint = nearest_name_hint(name, _points) or "exactlog.testing.faults.points() lists them."
@@ -104,152 +103,158 @@ def find(name: str) -> FaultPoint:
 
 
 def arm(name: str, action: Action, *, at: int = 1) -> ArmedAction:
-    """Lets `action` happen the `at`-th time the point of that name is reached; see `FaultPoint.arm`.
+    """Arm the point with this name. See `FaultPoint.arm`.
 
     Raises:
-        ConfigError: there is no such point, or `at` is less than 1.
+        ConfigError: the name is unknown, or `at` is less than 1.
     """
     return find(name).arm(action, at=at)
 
 
 def disarm_all() -> None:
-    """Lets nothing happen anywhere any more."""
     for point in _points.values():
         point.disarm()
 
 
 class RenamePoints(Struct, frozen=True, kw_only=True):
-    """The points around a rename, for the code that renames on behalf of others."""
+    """The points before and after a rename, passed to shared code that does the rename."""
 
     before: FaultPoint
     after: FaultPoint
 
 
-# --- a partition is created ------------------------------------------------------------------------------------------
+# --- creating a partition --------------------------------------------------------------------------------------------
 
 CREATE_BEFORE_RENAME: Final = FaultPoint(
-    "storage.create.before_rename", "a new partition is whole and synced under .creating/, and has no name yet"
+    "storage.create.before_rename", "a new partition is complete and synced under .creating/, but not yet renamed"
 )
 CREATE_AFTER_RENAME: Final = FaultPoint(
-    "storage.create.after_rename", "a new partition has its name, which is not synced yet"
+    "storage.create.after_rename", "a new partition is renamed into place; the rename is not synced"
 )
 
-# --- a round: the bytes of appends, one partition at a time ----------------------------------------------------------
+# --- a round writes one partition's data -----------------------------------------------------------------------------
 
 ROUND_BEFORE_WRITE: Final = FaultPoint(
-    "storage.round.before_write", "a round begins in a partition: nothing of it is written"
+    "storage.round.before_write", "a group commit is about to write a partition's data"
 )
 ROUND_AFTER_SEGMENT_WRITE: Final = FaultPoint(
-    "storage.round.after_segment_write", "the bytes of a round are written, nothing of it is synced"
+    "storage.round.after_segment_write", "a group commit's data is written to a segment, but not synced"
 )
 ROUND_AFTER_SEGMENT_SYNC: Final = FaultPoint(
     "storage.round.after_segment_sync",
-    "the bytes of a round are synced; the name of a new segment is not, and no delta commit names the bytes",
+    "the data is synced; a new segment's directory entry is not, and no commit file covers the data",
 )
 ROUND_AFTER_DIRECTORY_SYNC: Final = FaultPoint(
     "storage.round.after_directory_sync",
-    "the bytes of a round and the name of its new segment are synced; no delta commit names the bytes",
+    "the data and the new segment's directory entry are synced; no commit file covers the data",
 )
 
-# --- a round goes through the commit journal -------------------------------------------------------------------------
+# --- a round is written to the commit journal ------------------------------------------------------------------------
 
 JOURNAL_AFTER_CREATE: Final = FaultPoint(
-    "storage.journal.after_create", "a file of the commit journal has its header; neither it nor its name is synced"
+    "storage.journal.after_create",
+    "a new commit journal file has its header; neither the file nor its directory is synced",
 )
 JOURNAL_BEFORE_WRITE: Final = FaultPoint(
-    "storage.journal.before_write", "the bytes of a round are in their segments, and not in the journal"
+    "storage.journal.before_write", "a group commit's data is in the segments, but not in the commit journal"
 )
 JOURNAL_AFTER_WRITE: Final = FaultPoint(
-    "storage.journal.after_write", "the record of a round is written to the journal, and not synced"
+    "storage.journal.after_write", "a group commit is written to the commit journal, but not synced"
 )
 JOURNAL_AFTER_SYNC: Final = FaultPoint(
-    "storage.journal.after_sync", "a round is durable in the journal; its documents have no names, nobody has been told"
+    "storage.journal.after_sync", "a group commit is durable in the commit journal, but not published or acknowledged"
 )
 JOURNAL_BEFORE_SETTLE_SYNC: Final = FaultPoint(
-    "storage.journal.before_settle_sync", "a file of the journal is to go; nothing that it holds is synced in its place"
+    "storage.journal.before_settle_sync",
+    "a commit journal file is due for deletion; the partition files that it covers are not synced",
 )
 JOURNAL_BEFORE_REMOVE: Final = FaultPoint(
-    "storage.journal.before_remove", "all that a file of the journal holds is synced in its place; it is still there"
+    "storage.journal.before_remove",
+    "the partition files that a commit journal file covers are synced; it is not deleted yet",
 )
 JOURNAL_BEFORE_REDO_SYNC: Final = FaultPoint(
-    "storage.journal.before_redo_sync", "a start has put back what the journal holds; nothing of it is synced"
+    "storage.journal.before_redo_sync", "startup has replayed the commit journal; the restored data is not synced"
 )
 
-# --- a delta commit is published -------------------------------------------------------------------------------------
+# --- publishing a commit file ----------------------------------------------------------------------------------------
 
 PUBLISH_AFTER_WRITE: Final = FaultPoint(
-    "storage.publish.after_write", "a delta commit is written under a temporary name, and not synced"
+    "storage.publish.after_write", "a commit file is written under a temporary name, but not synced"
 )
 PUBLISH_BEFORE_LINK: Final = FaultPoint(
-    "storage.publish.before_link", "a delta commit is written under a temporary name, and synced if it must be durable"
+    "storage.publish.before_link", "a commit file is written under a temporary name, and synced if it must be durable"
 )
 PUBLISH_AFTER_LINK: Final = FaultPoint(
-    "storage.publish.after_link", "a delta commit has its name, and its temporary name still; neither is synced"
+    "storage.publish.after_link", "a commit file has both its final and its temporary name; the directory is not synced"
 )
 PUBLISH_AFTER_UNLINK: Final = FaultPoint(
-    "storage.publish.after_unlink", "a delta commit has its name only, which is not synced"
+    "storage.publish.after_unlink", "a commit file has only its final name; the directory is not synced"
 )
 PUBLISH_AFTER_DIRECTORY_SYNC: Final = FaultPoint(
-    "storage.publish.after_directory_sync", "a delta commit is durable; nobody has been told"
+    "storage.publish.after_directory_sync", "a commit file is durable, but not acknowledged"
 )
 
-# --- a checkpoint is written -----------------------------------------------------------------------------------------
+# --- writing a checkpoint --------------------------------------------------------------------------------------------
 
 CHECKPOINT_BEFORE_RENAME: Final = FaultPoint(
     "storage.checkpoint.before_rename", "a checkpoint is written under a temporary name, and synced"
 )
 CHECKPOINT_AFTER_RENAME: Final = FaultPoint(
-    "storage.checkpoint.after_rename", "a checkpoint has its name, which is not synced"
+    "storage.checkpoint.after_rename", "a checkpoint is renamed into place; the rename is not synced"
 )
 CHECKPOINT_RENAME: Final = RenamePoints(before=CHECKPOINT_BEFORE_RENAME, after=CHECKPOINT_AFTER_RENAME)
 CHECKPOINT_AFTER_DIRECTORY_SYNC: Final = FaultPoint(
     "storage.checkpoint.after_directory_sync", "a checkpoint is durable"
 )
 
-# --- a partition is deleted ------------------------------------------------------------------------------------------
+# --- deleting a partition --------------------------------------------------------------------------------------------
 
 DELETE_BEFORE_RENAME: Final = FaultPoint(
-    "storage.delete.before_rename", "the deletion of a partition is decided, its directory is untouched"
+    "storage.delete.before_rename", "a partition is about to be deleted; its directory is unchanged"
 )
 DELETE_AFTER_RENAME: Final = FaultPoint(
-    "storage.delete.after_rename", "the directory of a partition is under .deleted/, which is not synced"
+    "storage.delete.after_rename", "a partition's directory is moved to .deleted/; the move is not synced"
 )
 DELETE_BEFORE_FILES: Final = FaultPoint(
-    "storage.delete.before_files", "the directory of a partition is durably under .deleted/, with all its files"
+    "storage.delete.before_files", "a partition's directory is durably in .deleted/ and still has all its files"
 )
 
-# --- a partition is recovered ----------------------------------------------------------------------------------------
+# --- recovering a partition ------------------------------------------------------------------------------------------
 
 RECOVERY_BEFORE_TRUNCATE: Final = FaultPoint(
-    "storage.recovery.before_truncate", "recovery is about to cut off bytes that no delta commit names"
+    "storage.recovery.before_truncate", "recovery is about to truncate data that no commit file covers"
 )
 RECOVERY_AFTER_TRUNCATE: Final = FaultPoint(
-    "storage.recovery.after_truncate", "recovery has cut off bytes that no delta commit names; nothing is synced"
+    "storage.recovery.after_truncate", "recovery has truncated data that no commit file covers; this is not synced"
 )
 RECOVERY_BEFORE_PUBLISH: Final = FaultPoint(
     "storage.recovery.before_publish",
-    "recovery is about to publish a delta commit: of batches that had none, or of another flush mode",
+    "recovery is about to publish a commit file for recovered batches or for changed settings",
 )
 
-# --- old delta commits are packed ------------------------------------------------------------------------------------
+# --- packing old commit files ----------------------------------------------------------------------------------------
 
 PACK_BEFORE_RENAME: Final = FaultPoint(
-    "storage.pack.before_rename", "a pack of delta commits is written under a temporary name, and synced"
+    "storage.pack.before_rename", "a pack of commit files is written under a temporary name, and synced"
 )
-PACK_AFTER_RENAME: Final = FaultPoint("storage.pack.after_rename", "a pack has its name, which is not synced")
+PACK_AFTER_RENAME: Final = FaultPoint(
+    "storage.pack.after_rename", "a pack is renamed into place; the rename is not synced"
+)
 PACK_BEFORE_UNLINK: Final = FaultPoint(
-    "storage.pack.before_unlink", "a pack is durable; the delta commits in it are still there one by one"
+    "storage.pack.before_unlink", "a pack is durable; the individual commit files are not deleted yet"
 )
 
-# --- removed segments and expired versions go ------------------------------------------------------------------------
+# --- deleting removed segments and expired versions ------------------------------------------------------------------
 
 REMOVAL_BEFORE_UNLINK: Final = FaultPoint(
-    "storage.removal.before_unlink", "the files of a removed segment may go, and are all there"
+    "storage.removal.before_unlink", "the files of a removed segment are about to be deleted"
 )
 REMOVAL_AFTER_UNLINK: Final = FaultPoint(
-    "storage.removal.after_unlink", "the files of a removed segment are gone, which is not synced"
+    "storage.removal.after_unlink", "the files of a removed segment are deleted; the directory is not synced"
 )
 VACUUM_BEFORE_UNLINK: Final = FaultPoint(
-    "storage.vacuum.before_unlink", "vacuum has decided what to expire, and removed nothing"
+    "storage.vacuum.before_unlink", "vacuum has chosen the files to expire, and has deleted none"
 )
-VACUUM_AFTER_UNLINK: Final = FaultPoint("storage.vacuum.after_unlink", "vacuum has removed a file, which is not synced")
+VACUUM_AFTER_UNLINK: Final = FaultPoint(
+    "storage.vacuum.after_unlink", "vacuum has deleted a file; the directory is not synced"
+)

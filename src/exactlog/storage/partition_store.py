@@ -1,7 +1,8 @@
-"""The partitions of one data directory: made, opened, taken away.
+"""Creates, opens and deletes the partitions of one data directory.
 
-A partition is made under `.creating/` and renamed when it is whole, and renamed to `.deleted/` before its files go: a
-name in the data directory is always a whole partition. Everything here blocks; call it from a thread.
+A partition is built under `.creating/` and renamed into place when it is complete. It is moved to `.deleted/` before
+its files are deleted. A partition directory is therefore always complete, even after a crash. The methods block, so
+call them from a worker thread.
 """
 
 import logging
@@ -56,7 +57,7 @@ _logger = logging.getLogger(__name__)
 
 
 class NodeSettings(Struct, frozen=True):
-    """What all partitions of a node have in common."""
+    """The settings that all partitions of a node share."""
 
     node_id: int
     leader_epoch: int
@@ -66,14 +67,16 @@ class NodeSettings(Struct, frozen=True):
     versions_keep: int = 1000
     pack_versions: int = PACK_VERSIONS
     is_journaled: bool = False
-    """Whether rounds go through a commit journal (`commit.engine`)."""
+    """Whether group commits go through the commit journal (`commit.engine`)."""
     boot_epoch: LeaderEpoch | None = None
-    """The leader epoch of the first start since the machine was started: what was written under it or a later one is
-    there, synced or not. None if that is not known."""
+    """The leader epoch of the first broker startup since the machine booted, or None if unknown.
+
+    Data written in this epoch or later has not been through a power cut, so it is present even if it was never synced.
+    """
 
 
 class PartitionStore:
-    """Makes, opens and removes the partition directories below `root`."""
+    """Manages the partition directories below `root`."""
 
     def __init__(
         self,
@@ -100,27 +103,29 @@ class PartitionStore:
             "exactlog_recovery_versions_replayed_total", "Delta commits replayed when partitions were opened."
         )
         self._conflicts = metrics.counter(
-            "exactlog_delta_conflicts_total", "Appends refused since what they expected was no longer so."
+            "exactlog_delta_conflicts_total",
+            "Conditional appends rejected because the expected version was out of date.",
         )
 
     def prepare(self) -> list[str]:
-        """Makes the data directory and removes what a crash left half made.
+        """Create the data directory, and delete partitions that a crash left half created.
 
         Returns:
-            the directories of partitions that were taken away and still have their files, for `remove_deleted`.
+            The directories of deleted partitions that still have files. Pass each to `remove_deleted`.
         """
         for name in (CREATING_DIRECTORY, DELETED_DIRECTORY):
             self._filesystem.make_directories(f"{self._root}/{name}")
         self.sync_root()
-        with suppress(PermissionError):  # what may not be read is not where a new name was just put
-            self._filesystem.sync_directory(self._root.rpartition("/")[0] or "/")  # the root's own name
+        with suppress(PermissionError):  # An unreadable parent is not one in which we just created the root.
+            # Makes the root's own directory entry durable.
+            self._filesystem.sync_directory(self._root.rpartition("/")[0] or "/")
         creating, deleted = f"{self._root}/{CREATING_DIRECTORY}", f"{self._root}/{DELETED_DIRECTORY}"
         for leftover in self._filesystem.list_names(creating):
             remove_tree(self._filesystem, f"{creating}/{leftover}")
         return [f"{deleted}/{name}" for name in self._filesystem.list_names(deleted)]
 
     def create(self, topic_partition: TopicPartition, topic_id: UUID, *, config: TopicConfig, created_ms: int) -> None:
-        """Makes a partition with version 0; durable once `sync_root` has returned."""
+        """Create a partition with version 0. It is durable after `sync_root` returns."""
         name = print_partition_directory_name(topic_partition.topic, topic_partition.partition)
         staging = f"{self._root}/{CREATING_DIRECTORY}/{name}"
         delta_log = f"{staging}/{DELTA_LOG_DIRECTORY}"
@@ -144,14 +149,14 @@ class PartitionStore:
         CREATE_AFTER_RENAME.reach()
 
     def sync_root(self) -> None:
-        """Makes the names of the partitions durable."""
+        """Make the directory entries of the partitions durable."""
         self._filesystem.sync_directory(self._root)
 
     def remove(self, topic_partition: TopicPartition, topic_id: UUID) -> str | None:
-        """Takes a partition away; one that is not there is fine, and one of another topic of that name stays.
+        """Move a partition to `.deleted/`. Do nothing if it is missing or belongs to another topic with the same name.
 
         Returns:
-            the directory that its files are in until `remove_deleted`; None when there are none.
+            The directory to pass to `remove_deleted`, or None if nothing was moved.
         """
         name = print_partition_directory_name(topic_partition.topic, topic_partition.partition)
         directory = f"{self._root}/{name}"
@@ -162,7 +167,7 @@ class PartitionStore:
             return None
         owner = find_owner(self._filesystem, directory)
         if owner is not None and owner != topic_id:
-            _logger.warning("%s stays: it belongs to topic id %s, not to %s", directory, owner, topic_id)
+            _logger.warning("not deleting %s: it belongs to topic id %s, not to %s", directory, owner, topic_id)
             return None
         self._journaled.pop(name, None)
         self._open_files.forget_directory(directory)
@@ -174,17 +179,17 @@ class PartitionStore:
         return deleted
 
     def remove_deleted(self, directory: str) -> None:
-        """Lets the files of a partition go that was taken away; one that is gone is fine."""
+        """Delete the files of a removed partition, if they still exist."""
         DELETE_BEFORE_FILES.reach()
         if self._filesystem.exists(directory):
             self._open_files.forget_directory(directory)
             remove_tree(self._filesystem, directory)
 
     def open(self, topic_partition: TopicPartition, topic_id: UUID, config: TopicConfig) -> PartitionLog:
-        """Opens a partition, recovering it if it must be.
+        """Open a partition, and recover it if necessary.
 
         Raises:
-            DamageError: it cannot be opened without losing what was acknowledged, or it belongs to another topic.
+            DamageError: opening it would lose acknowledged data, or it belongs to another topic.
             OSError: a file could not be read or written.
         """
         name = print_partition_directory_name(topic_partition.topic, topic_partition.partition)
@@ -192,7 +197,7 @@ class PartitionStore:
         settings = self._log_settings(config)
         tail = self._journaled.get(name, JournaledTail())
         if tail.damage is not None:
-            raise DamageError(f"{topic_partition}: {tail.damage}", hint="restore the file from a copy")
+            raise DamageError(f"{topic_partition}: {tail.damage}", hint="restore the file from a backup")
         files = SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
         boot_epoch = self._settings.boot_epoch
         log = recover(
@@ -250,29 +255,29 @@ class PartitionStore:
         )
 
     def apply(self, partition: PartitionLog, config: TopicConfig) -> None:
-        """Lets an open partition work under another configuration of its topic; does not block."""
+        """Apply a new topic configuration to an open partition. This method does not block."""
         partition.apply(self._log_settings(config))
 
 
 def _check_belongs(log: RecoveredLog, what: str, *, topic_id: UUID, leader_epoch: int) -> TableMetadata:
-    """The metadata of a table that is this topic's, and not younger than the catalog.
+    """Check that a recovered table matches the catalog, and return its metadata.
 
     Raises:
-        DamageError: it is another one's, or of a later start.
+        DamageError: the table belongs to another topic, or was written in a later leader epoch than the catalog's.
     """
     metadata = log.table.metadata
     if metadata is None or metadata.topic_id != topic_id:
         found_id = None if metadata is None else metadata.topic_id
         raise DamageError(
             f"{what} belongs to topic id {found_id}, not to {topic_id}",
-            hint="put the directory of this topic back in its place",
+            hint="move this directory away and restore the one that belongs to this topic",
         )
     written_epoch = max(log.table.leader_epoch, log.adopted_leader_epoch)
     if written_epoch > leader_epoch:
         raise DamageError(
-            f"{what} was written at leader epoch {written_epoch}, this start has only {leader_epoch}: "
+            f"{what} was written at leader epoch {written_epoch}, but the broker is at epoch {leader_epoch}: "
             "the catalog is older than the partition",
-            hint="put the catalog back that belongs to this data directory",
+            hint="restore the catalog that belongs to this data directory",
         )
     return metadata
 
@@ -286,7 +291,7 @@ def _publish_recovered(
     *,
     now_ms: int,
 ) -> None:
-    """Makes a version of what recovery adopted, and of settings that differ, before the first append under them."""
+    """Publish versions for the batches that recovery adopted and for changed settings, before any new append."""
     mode_before = recorded_flush_mode(metadata)
     if not log.adopted and settings.are_recorded_in(metadata):
         return
@@ -296,7 +301,7 @@ def _publish_recovered(
         for segment in {group.segment: None for group in log.adopted}:
             segment.sync()
         filesystem.sync_directory(directory)
-        # Under the epoch of its batches: it was another start that wrote them.
+        # Use the leader epoch of the adopted batches, because an earlier incarnation wrote them.
         as_written = replace(settings, leader_epoch=max(log.adopted_leader_epoch, log.table.leader_epoch))
         chain = VersionChain(log.table, as_written)
         _publish(filesystem, directory, log, chain, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms)
@@ -324,7 +329,7 @@ def _publish(
 
 
 def _sync_all(filesystem: Filesystem, directory: str, log: RecoveredLog) -> None:
-    """Makes durable what was written without syncs: from here on it is promised."""
+    """Sync data that was written in a weaker flush mode, because mode `commit` promises that it is durable."""
     delta_log = f"{directory}/{DELTA_LOG_DIRECTORY}"
     for segment in log.segments:
         segment.sync()

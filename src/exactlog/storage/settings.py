@@ -1,4 +1,4 @@
-"""What a partition log is told when it is opened."""
+"""The flush modes, and the settings of a partition log."""
 
 from collections.abc import Mapping
 from enum import StrEnum
@@ -10,52 +10,52 @@ from exactlog.core.model.limits import INDEX_INTERVAL_BYTES, SEGMENT_BYTES_MAX
 
 
 class FlushMode(StrEnum):
-    """When what was appended is made durable (`flush.mode`)."""
+    """When appended data is made durable (`flush.mode`)."""
 
     COMMIT = "commit"
-    """Every round is synced before anything is answered: what is acknowledged survives a power cut."""
+    """Every group commit is synced before it is acknowledged, so acknowledged data survives a power cut."""
     INTERVAL = "interval"
-    """Acknowledged once the operating system has it, synced every `flush.interval.ms`."""
+    """Data is acknowledged when it is in the page cache, and synced every `flush.interval.ms`."""
     NONE = "none"
-    """Acknowledged once the operating system has it, as in Apache Kafka by default; synced only before a checkpoint."""
+    """Data is acknowledged when it is in the page cache, as in Apache Kafka. It is synced only before a checkpoint."""
 
 
 class LogSettings(Struct, frozen=True):
-    """The settings of one partition log; those of its topic and those of its node."""
+    """The topic and node settings that apply to one partition log."""
 
     node_id: int = 1
     leader_epoch: int = 0
     flush_mode: FlushMode = FlushMode.COMMIT
     is_journaled: bool = False
-    """Whether what a round makes durable is in a commit journal first, and in the partition's files later."""
+    """Whether data becomes durable in the commit journal first, and in the partition's own files later."""
     segment_bytes: int = SEGMENT_BYTES_MAX
     segment_ms: int = 2**63 - 1
-    """A segment rolls when a batch comes that is so much younger than its first one."""
+    """A segment rolls when a batch's timestamp is more than this much later than that of its first batch."""
     checkpoint_interval: int = 10
-    """A checkpoint is due at every so manyth version (seed 000 §2.3)."""
+    """A checkpoint is due every this many versions."""
     checkpoint_min_interval_ms: int = 1000
     versions_keep: int = 1000
-    """How many of the newest versions keep a document of their own (`delta.versions.keep`); older ones are packed."""
+    """How many of the newest versions keep their own commit file (`delta.versions.keep`). Older ones are packed."""
     file_delete_delay_ms: int = 60_000
-    """How long the files of removed segments stay."""
+    """How long the files of a removed segment are kept."""
     log_append_time: bool = False
-    """`message.timestamp.type=LogAppendTime`: the broker's clock replaces the producer's."""
+    """Whether the broker's time replaces the producer's timestamps (`message.timestamp.type=LogAppendTime`)."""
     index_interval_bytes: int = INDEX_INTERVAL_BYTES
     topic_config: Mapping[str, str] = {}
-    """What was set on the topic, as given: it stands in the table's metadata, with the flush mode."""
+    """The topic's explicit overrides. They are stored in the table's metadata, together with the flush mode."""
 
     @property
     def publishes_in_round(self) -> bool:
-        """Whether a round gives what it commits its delta version too; else that follows within a moment."""
+        """Whether each group commit also publishes its delta version. Otherwise the publisher does so shortly after."""
         return self.flush_mode is FlushMode.COMMIT and not self.is_journaled
 
     def are_recorded_in(self, metadata: TableMetadata) -> bool:
-        """Whether the table says already what was set, and how it is made durable."""
+        """Return whether the metadata already has these topic overrides and this flush mode."""
         set_on_topic = {name: value for name, value in metadata.config.items() if name != FLUSH_MODE_KEY}
         return set_on_topic == self.topic_config and recorded_flush_mode(metadata) is self.flush_mode
 
     def record_in(self, metadata: TableMetadata) -> TableMetadata:
-        """What the table is to say of itself under these settings."""
+        """Return a copy of the metadata with these topic overrides and this flush mode."""
         return TableMetadata(
             topic=metadata.topic,
             partition=metadata.partition,
@@ -70,5 +70,5 @@ FLUSH_MODE_KEY = "flush.mode"
 
 
 def recorded_flush_mode(metadata: TableMetadata) -> FlushMode:
-    """The flush mode under which a table has been written since that metadata: what a crash may have taken."""
+    """Return the flush mode in effect since that metadata was written. It determines what a crash may have lost."""
     return FlushMode(metadata.config.get(FLUSH_MODE_KEY, FlushMode.COMMIT))

@@ -1,13 +1,13 @@
 """EndTxn (key 26), versions 0 to 5.
 
-Does: commits or aborts a transaction. What was written in it is committed first; the answer leaves when the outcome is,
-and the markers in the partitions follow.
-Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (an empty transactional id),
-INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, INVALID_TXN_STATE (nothing was written, or the other outcome stands),
-CONCURRENT_TRANSACTIONS (the outcome is known and not everywhere yet), COORDINATOR_NOT_AVAILABLE,
-COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
-Versions: 2 PRODUCER_FENCED, before that INVALID_PRODUCER_EPOCH; 5 the next transaction has another epoch, which the
-answer tells, and an abort may be of nothing (KIP-890).
+Does: commits or aborts a transaction. The response is sent when the outcome is committed, which is never before the
+transaction's data. The markers are written with the outcome or after it (see `end_txn_strategy`).
+Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id), INVALID_PRODUCER_ID_MAPPING,
+PRODUCER_FENCED, INVALID_TXN_STATE (no transaction is open, or the opposite outcome was decided),
+CONCURRENT_TRANSACTIONS (markers are still being written), COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS,
+NOT_COORDINATOR.
+Versions: 2 returns PRODUCER_FENCED instead of INVALID_PRODUCER_EPOCH; 5 returns the epoch of the next transaction, and
+allows an abort when no transaction is open (KIP-890).
 """
 
 import logging
@@ -27,13 +27,13 @@ _logger = logging.getLogger(__name__)
 
 FENCED_SINCE = 2
 NEXT_PRODUCER_SINCE = 5
-# As `NO_ERROR`: names for what every request asks.
+# Module-level aliases avoid a slow enum lookup in every request.
 _WRITE: Final = Operation.WRITE
 _TRANSACTIONAL_ID: Final = ResourceType.TRANSACTIONAL_ID
 
 
 def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | Coroutine[None, None, None] | None:
-    """Ends the transaction."""
+    """Commit or abort the transaction."""
     if not context.allows(_WRITE, _TRANSACTIONAL_ID, request.transactional_id):
         return EndTxnResponse(error_code=ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     if not request.transactional_id:
@@ -64,11 +64,11 @@ def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | 
 
 
 async def _end_when_ready(ending: EndRequest, waiter: RequestWaiter, context: RequestContext) -> None:
-    """Ends it once the shard is loaded, and a producer id is at hand in case that the present one is used up."""
+    """End the transaction once its shard is loaded and a spare producer id exists, in case the epoch is exhausted."""
     try:
         await context.broker.producer_ids.fill()
     except OSError as error:
-        _logger.error("no block of producer ids could be set aside: %s", error)
+        _logger.error("cannot reserve a block of producer ids: %s", error)
         waiter.fail(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         return
     found = await context.broker.transactions.load(ending.transactional_id)

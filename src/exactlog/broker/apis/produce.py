@@ -1,21 +1,20 @@
 """Produce (key 0), versions 3 to 13.
 
-Does: validates each batch whole before any offset is given, appends it, and answers once what it was told is committed.
-Answers an idempotent producer's repeated batch with its first offsets (KIP-98). Lets a transactional batch in once the
-coordinator knows that its partition is part of the transaction. A batch with terms (the feature `exactlog.append`) is
-appended if they hold, and answered once its delta version is published; who comes again with a txn_id gets the first
-result.
+Does: validates each batch completely before assigning offsets, appends it, and responds when the result is committed. A
+duplicate batch of an idempotent producer gets its original offsets (KIP-98). A transactional batch is appended once the
+coordinator has registered its partition. A conditional append (feature `exactlog.append`) is appended if its conditions
+hold, and is acknowledged when its delta version is published. A retry with the same txn_id gets the original result.
 Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, TOPIC_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-(transactional batches without a transactional id, or with one that may not be used: for the whole request),
-INVALID_PRODUCER_ID_MAPPING (transactional batches of several producers: for the whole request; or an id that is not the
-transactional id's), CONCURRENT_TRANSACTIONS, TRANSACTION_ABORTABLE, INVALID_TXN_STATE (no transaction is open),
-INVALID_TOPIC_EXCEPTION (a coordinator's topic), INVALID_REQUIRED_ACKS, CORRUPT_MESSAGE, MESSAGE_TOO_LARGE,
-INVALID_RECORD, INVALID_TIMESTAMP, UNSUPPORTED_FOR_MESSAGE_FORMAT, OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH,
-NOT_ENOUGH_REPLICAS, KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE. With acks=0 an error closes the connection, as in Kafka.
-With terms also INVALID_UPDATE_VERSION (another delta version than the expected one; the actual one is told) and
-INVALID_REQUEST (terms that cannot be met; or a txn_id that came before with another payload, whose version is told).
-Versions: 0 to 2 are advertised and refused (KAFKA-18659); 8 error messages; 9 flexible; 11 TRANSACTION_ABORTABLE; 12
-partitions become part of the transaction by being written to, before they must be it (KIP-890); 13 topic ids (KIP-516).
+(for the whole request: the transactional id is missing or not allowed), INVALID_PRODUCER_ID_MAPPING (the producer id is
+not the transactional id's; or, for the whole request, transactional batches of several producers),
+CONCURRENT_TRANSACTIONS, TRANSACTION_ABORTABLE, INVALID_TXN_STATE (no transaction is open), INVALID_TOPIC_EXCEPTION
+(internal topic), INVALID_REQUIRED_ACKS, CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, INVALID_RECORD, INVALID_TIMESTAMP,
+UNSUPPORTED_FOR_MESSAGE_FORMAT, OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH, NOT_ENOUGH_REPLICAS,
+KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE. With acks=0 an error closes the connection, as in Kafka. A conditional append
+can also get INVALID_UPDATE_VERSION (with the actual delta version) and INVALID_REQUEST (invalid conditions; or a txn_id
+reused with another payload, with the original version).
+Versions: 0 to 2 are advertised but rejected (KAFKA-18659); 8 error messages; 9 flexible; 11 TRANSACTION_ABORTABLE; 12 a
+write adds its partition to the transaction (KIP-890); 13 topic ids (KIP-516).
 """
 
 import logging
@@ -71,25 +70,25 @@ ERRORS_WITH_LOG_START = frozenset(
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
     }
 )
-"""Errors found in what the log knows: they come with where it starts, as in Kafka."""
+"""The errors whose response includes the log start offset, as in Kafka."""
 _LOGGED_ERRORS: Final = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.POLICY_VIOLATION}
 )
 """Errors that always come from the broker's disk or one of its limits. Most clients drop the response's message."""
 INTERNAL_WRITER = "__admin_client"
-"""The client id that may write to the coordinators' topics, as in Kafka."""
-# As `NO_ERROR`: names for what every request asks.
+"""The client id that may write to internal topics, as in Kafka."""
+# Module-level aliases avoid a slow enum lookup in every request.
 _WRITE: Final = Operation.WRITE
 _TOPIC: Final = ResourceType.TOPIC
 
 _ACKS_0_FAILED: Final = "acks-0-failed"
 _NOT_COMMITTED: Final = "The write was not committed. Retry it."
 _NO_RESULT: Final = PartitionProduceResponse()
-"""In place of one that is not known yet."""
+"""The placeholder for a partition whose result is not known yet."""
 
 
 def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
-    """Appends what the request brings; the answer follows when the last of its partitions is committed."""
+    """Append the request's batches. The response is sent when the last partition has a result."""
     produce = _PendingProduce(request, context, context.broker.clock.now_ms())
     producers = transactional_producers(request)
     if producers:
@@ -105,7 +104,7 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
 
 
 async def _handle_when_open(request: ProduceRequest, context: RequestContext, closed: list[TopicPartition]) -> None:
-    """Begins anew once what has to be opened is open, or will not be."""
+    """Try to open the closed partitions, then validate the request again and append it."""
     await open_partitions(context.broker.topics, closed)
     produce = _PendingProduce(request, context, context.broker.clock.now_ms())
     writes, _ = produce.check()
@@ -113,14 +112,14 @@ async def _handle_when_open(request: ProduceRequest, context: RequestContext, cl
 
 
 class _PendingProduce(Struct, eq=False):
-    """One request on its way: checked, appended, and answered when the last partition's result is known.
+    """One request, from validation until its response.
 
-    It does not hold its shares: they hold it, for as long as something is to come of them.
+    Its partition appends refer to it, but it does not refer to them. This avoids a reference cycle.
 
     Attributes:
-        now_ms: when it is checked; 0 where that is over.
-        may_add: of the shares that are part of a transaction, see `Writer`.
-        queued: how many of those, by now, have neither gone nor been refused.
+        now_ms: the time of validation, or 0 if queued appends must read the clock again.
+        may_add: see `Writer`.
+        queued: the number of transactional batches that are neither appended nor rejected yet.
     """
 
     request: ProduceRequest
@@ -128,13 +127,18 @@ class _PendingProduce(Struct, eq=False):
     now_ms: TimestampMs
     may_add: bool = False
     queued: int = 0
-    _deferred_bytes: int = 0  # of those that could not go at once
+    _deferred_bytes: int = 0  # The size of the transactional batches, if any of them had to be queued.
     _results: list[PartitionProduceResponse] = []
     _missing: int = 0
+    """The number of callbacks that the response waits for: one for each batch, and two for a transactional batch.
+
+    The second is for the partition's registration. Responding without it could acknowledge data that is later aborted
+    as an orphan.
+    """
     _has_error: bool = False
 
     def check(self) -> "tuple[list[_PartitionAppend], list[TopicPartition]]":
-        """Refuses what cannot be appended; gives the rest, and what has to be opened before all is known."""
+        """Validate all batches and record the rejections. Return the valid batches and the partitions to open first."""
         context, results = self.context, self._results
         topics = context.broker.topics
         by_id = context.api_version >= TOPIC_IDS_SINCE
@@ -156,14 +160,14 @@ class _PendingProduce(Struct, eq=False):
                 results.append(checked)
                 self._has_error = True
                 if ErrorCode(checked.error_code).is_retriable:
-                    with suppress(DecodeError):  # then nobody can tell whose it is
+                    with suppress(DecodeError):  # A batch without a readable header has no known producer.
                         self._note_first(TopicPartition(topic.name, part.index), decode_header(part.records or b""))
                 if checked.error_code == ErrorCode.LEADER_NOT_AVAILABLE:
                     closed.append(TopicPartition(topic.name, part.index))
         return writes, closed
 
     def _refuse_topic(self, topic: Topic | None, name: str) -> ErrorCode:
-        """Why a topic cannot be written to. Who may not is not told whether there is one of that name."""
+        """Return the error for an unusable topic. An unauthorized client does not learn whether the name exists."""
         if topic is None and self.context.api_version >= TOPIC_IDS_SINCE:
             return ErrorCode.UNKNOWN_TOPIC_ID
         if topic is None and self.context.allows(_WRITE, _TOPIC, name):
@@ -171,7 +175,7 @@ class _PendingProduce(Struct, eq=False):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
     def _offline_reason(self, topic_name: str, index: int) -> str | None:
-        """Why a partition cannot be used, where there is more to say than its error code does."""
+        """Return why a partition is offline, or None if it is not."""
         found = self.context.broker.topics.partition(topic_name, index)
         if isinstance(found, PartitionLog):
             return found.failure
@@ -180,7 +184,7 @@ class _PendingProduce(Struct, eq=False):
     def _check_part(
         self, part: PartitionProduceData, topic: Topic, result_index: int
     ) -> "_PartitionAppend | PartitionProduceResponse":
-        """What is to be appended to a partition, or why it cannot be; no log is asked."""
+        """Validate one partition's batch, without the checks that depend on the log. Return it or its rejection."""
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
             reason = self._offline_reason(topic.name, part.index)
@@ -227,25 +231,25 @@ class _PendingProduce(Struct, eq=False):
     def _check_request(self, part: PartitionProduceData, topic_name: str, config: TopicConfig) -> None:
         acks = self.request.acks
         if acks not in LEGAL_ACKS:
-            raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks is {acks}; it can be -1, 0 or 1.")
+            raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks must be -1, 0 or 1, not {acks}.")
         if topic_name in INTERNAL_TOPICS and self.context.client_id != INTERNAL_WRITER:
-            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Only the broker writes to '{topic_name}'.")
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic_name}'.")
         if acks == -1 and config.min_insync_replicas > 1:
             raise KafkaError(
                 ErrorCode.NOT_ENOUGH_REPLICAS, "min.insync.replicas is above 1 and this broker is the only replica."
             )
         if part.terms is not None and acks == 0:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "An append on terms needs an answer: acks cannot be 0.")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "A conditional append needs a response, so acks cannot be 0.")
 
     def refuse(self, error_code: ErrorCode) -> None:
-        """Refuses every partition."""
+        """Reject every partition with the same error."""
         parts = [part for data in self.request.topic_data for part in data.partition_data]
         self._results = [_refusal(part.index, error_code, error_code.name) for part in parts]
         self._has_error = True
         self._finish_without_waiting()
 
     def append(self, writes: "Sequence[_PartitionAppend]") -> None:
-        """Appends what was checked just now; with acks=0 nobody waits for what comes of it."""
+        """Append the validated batches. With acks=0, do not wait for their results."""
         self._missing = len(writes)
         in_transaction: list[_PartitionAppend] = []
         for write in writes:
@@ -264,26 +268,26 @@ class _PendingProduce(Struct, eq=False):
             writer = writer_of(self.request, context, in_transaction[0].header)
             self.may_add = writer.may_add
             self.queued = count
-            self._missing += count  # each waits for the coordinator too
+            self._missing += count  # Each also waits for its partition's registration.
             context.broker.transactions.writes.write(writer, in_transaction)
             if self.queued:
                 self._deferred_bytes = sum(len(write.records) for write in in_transaction)
                 context.park(self._deferred_bytes)
-                self.now_ms = TimestampMs(0)  # they go later
+                self.now_ms = TimestampMs(0)  # The queued batches are appended later.
         if not writes or self.request.acks == 0:
             self._finish_without_waiting()
 
     def _finish_without_waiting(self) -> None:
-        """Answers what waits for no append: all is refused, or nobody wants to know what comes of it."""
+        """Finish a request that waits for no append, because all batches were rejected or acks is 0."""
         if self.request.acks != 0:
             self._send()
         elif self._has_error:
-            self.context.close(_ACKS_0_FAILED)  # what else could tell the client
-        elif not self.queued:  # else it is in flight until the last one has gone: so many are read, and no more
+            self.context.close(_ACKS_0_FAILED)  # With acks=0, this is the only way to signal an error.
+        elif not self.queued:  # With queued batches the request stays in flight, which limits further reads.
             self.context.skip()
 
     def set_result(self, write: "_PartitionAppend", result: PartitionProduceResponse) -> None:
-        """One partition's result is known."""
+        """Record one partition's result."""
         if write.join_error is not None:
             result = write.refusal(*write.join_error)
         self._results[write.result_index] = result
@@ -292,23 +296,23 @@ class _PendingProduce(Struct, eq=False):
         self.count_down()
 
     def set_join_error(self, write: "_PartitionAppend", error_code: ErrorCode, message: str) -> None:
-        """A share that has gone is part of no transaction, whatever comes of its append."""
+        """Fail an appended batch because its partition did not become part of the transaction."""
         write.join_error = error_code, message
         self._has_error = True
         if self._results[write.result_index] is not _NO_RESULT:
             self._results[write.result_index] = write.refusal(error_code, message)
 
     def count_down(self) -> None:
-        """One more of what the answer waits for is known: the last one completes it."""
+        """Count one awaited callback. The last one sends the response."""
         missing = self._missing = self._missing - 1
         if self.request.acks == 0:
-            if self._has_error:  # found out after the request was let go
+            if self._has_error:  # The error occurred after the request was finished.
                 self.context.close(_ACKS_0_FAILED)
         elif not missing:
             self.context.finish(self._send)
 
     def on_dequeued(self) -> None:
-        """One more share that is part of a transaction has gone, or been refused."""
+        """Record that a transactional batch has been appended or rejected."""
         self.queued -= 1
         if self._deferred_bytes and not self.queued:
             self.context.unpark(self._deferred_bytes)
@@ -330,14 +334,12 @@ class _PendingProduce(Struct, eq=False):
 
 
 class _PartitionAppend(Struct, eq=False):
-    """One partition's share of a request: what it brings, where it goes, what comes of it.
-
-    Where it is part of a transaction it is a `coordinator.transaction_writes.Write`.
+    """One partition's batch in a request. For a transactional batch, it implements `transaction_writes.Write`.
 
     Attributes:
-        result_index: of its result in the answer, where those of all topics follow each other.
-        outcome: of its append.
-        join_error: why it is part of no transaction, though it has gone.
+        result_index: the index of its result in the flat list for all topics.
+        outcome: the result of the append, which is reported after the commit.
+        join_error: the error and message if the batch was appended but its partition's registration failed.
     """
 
     produce: _PendingProduce
@@ -351,11 +353,11 @@ class _PartitionAppend(Struct, eq=False):
 
     @property
     def sender(self) -> tuple[TopicPartition, int]:
-        """Its partition and its producer id."""
+        """The partition and the producer id."""
         return self.partition.topic_partition, self.header.producer_id
 
     def append_on_terms(self, terms: AppendTerms, *, now_ms: int) -> None:
-        """Appends it if the terms hold; what came of it is told once it is published."""
+        """Append the batch if its conditions hold, and record the result once its version is published."""
         partition = self.partition
         outcome = partition.append_on_terms(self.header, self.records, terms, now_ms=now_ms)
 
@@ -368,7 +370,7 @@ class _PartitionAppend(Struct, eq=False):
         partition.when_published(when_published)
 
     def go(self) -> None:
-        """Appends it: also where nobody waits any more, for whoever wants no answer may have gone by now."""
+        """Append the transactional batch, even if the client has disconnected, as an acks=0 client may have."""
         produce, partition = self.produce, self.partition
         try:
             self.outcome = partition.append(
@@ -380,12 +382,12 @@ class _PartitionAppend(Struct, eq=False):
             )
             partition.when_committed(self.on_committed)
             produce.on_dequeued()
-        except Exception:  # the request would never be answered: its connection ends, and nobody else is hurt
-            _logger.exception("a batch of a transaction could not be appended to %s", partition.topic_partition)
+        except Exception:  # The request would never get a response, so close its connection.
+            _logger.exception("cannot append a transactional batch to %s", partition.topic_partition)
             produce.context.close("handler-error")
 
     def on_committed(self, error: ErrorCode) -> None:
-        """What came of its append is committed, or never will be."""
+        """Record the result, now that the append is committed or has failed."""
         outcome, partition = self.outcome, self.partition
         if error is not NO_ERROR:
             result = self.refusal(error, partition.storage_error or _NOT_COMMITTED)
@@ -399,26 +401,26 @@ class _PartitionAppend(Struct, eq=False):
             )
         else:
             assert outcome is not None
-            if self.produce.may_add:  # it has to begin with 0, whatever came before
+            if self.produce.may_add:  # Its retry must start at sequence 0 anyway.
                 self.produce.context.broker.first_sequences.end(self.sender)
             result = self.refusal(outcome.error_code, outcome.message)
         self.produce.set_result(self, result)
 
     def is_joined(self, error: ErrorCode) -> None:
-        """What makes it part of the transaction is committed, or never will be."""
+        """Handle the commit or failure of the partition's registration in the transaction."""
         produce = self.produce
         if error is not NO_ERROR:
             produce.set_join_error(self, *self._coordinator_error(error))
         produce.count_down()
 
     def refuse(self, error: ErrorCode) -> None:
-        """It may not be appended."""
+        """Reject the batch with the coordinator's error."""
         produce = self.produce
         if not error.is_retriable:
             produce.context.broker.first_sequences.end(self.sender)
         produce.set_result(self, self.refusal(*self._coordinator_error(error)))
         produce.on_dequeued()
-        produce.count_down()  # nor does it wait for the coordinator any more
+        produce.count_down()  # There is no registration to wait for either.
 
     def _coordinator_error(self, error: ErrorCode) -> tuple[ErrorCode, str]:
         """Return the error code and message for a batch that the coordinator rejected, and log a broker-side cause."""
@@ -438,15 +440,15 @@ class _PartitionAppend(Struct, eq=False):
     def refusal(
         self, error_code: ErrorCode, message: str, *, delta_version: int = NO_DELTA_VERSION
     ) -> PartitionProduceResponse:
-        """The result that says why nothing was appended."""
+        """Build the partition's error result."""
         return _refusal(self.data.index, error_code, message, partition=self.partition, delta_version=delta_version)
 
 
 def _check_batch(header: BatchHeader, topic: Topic, *, now_ms: int) -> None:
-    """What its topic asks of a batch.
+    """Check a batch against the rules of its topic.
 
     Raises:
-        KafkaError: INVALID_TIMESTAMP; INVALID_TOPIC_EXCEPTION: no transaction has a part in that topic.
+        KafkaError: INVALID_TIMESTAMP, or INVALID_TOPIC_EXCEPTION for a transactional write to `__transaction_state`.
     """
     config = topic.config
     if config.message_timestamp_type != "LogAppendTime":
@@ -459,7 +461,7 @@ def _check_batch(header: BatchHeader, topic: Topic, *, now_ms: int) -> None:
                 f"They should be within [{earliest}, {latest}].",
             )
     if topic.name == TRANSACTION_STATE and header.is_transactional:
-        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"No transaction has a part in '{topic.name}'.")
+        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"A transaction cannot write to '{topic.name}'.")
 
 
 def _terms_of(terms: ProduceTerms) -> AppendTerms:
@@ -490,7 +492,7 @@ def _conditional_result(
         case AppendRefused(error_code=error_code, message=message):
             return write.refusal(error_code, message)
         case Superseded():
-            raise InvariantError("no sequence of an origin travels in a request")
+            raise InvariantError("a Produce request has no origin sequence, so it cannot be superseded")
         case unreachable:
             assert_never(unreachable)
 

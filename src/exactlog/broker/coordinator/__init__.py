@@ -1,1 +1,1 @@
-"""Coordinators: state that a partition of an internal topic keeps, and requests that are answered out of it."""
+"""Runs the group and transaction coordinators, whose state is stored in the partitions of internal topics."""

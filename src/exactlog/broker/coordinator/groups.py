@@ -1,4 +1,4 @@
-"""The consumer groups of one broker. They are kept in the topic `__consumer_offsets`."""
+"""The group coordinator of one broker. Its state is stored in the topic `__consumer_offsets`."""
 
 import asyncio
 import logging
@@ -29,7 +29,10 @@ _EXPIRY: Final = "offsets-expiry"
 
 
 class GroupCoordinator(Shards[GroupShard]):
-    """Hands every group to its shard, and has done what happens without being asked. It belongs to the event loop."""
+    """Routes each group to its shard, and removes offsets that expire or whose topic is deleted.
+
+    Used only on the event loop.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class GroupCoordinator(Shards[GroupShard]):
         metrics.gauge("exactlog_groups", "Consumer groups that are loaded.", read=self._count_groups)
 
     def force_rebalance(self, group_id: str) -> bool:
-        """Makes a group rebalance now, as if a member had come; False where nobody has asked for the group yet."""
+        """Rebalance a group now, as if a member had joined. Return False if the group is not loaded."""
         runner = self.find(group_id)
         if runner is None or runner.machine.describe(group_id) is None:
             return False
@@ -79,7 +82,7 @@ class GroupCoordinator(Shards[GroupShard]):
         self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, expire)
 
     def _on_any_topic_deleted(self, topic: Topic) -> None:
-        """Offsets in a topic go with it; also those of groups that nobody has asked for since the start."""
+        """Delete the committed offsets for the topic in all groups, including those that are not loaded yet."""
         if topic.name != CONSUMER_OFFSETS:
             task = asyncio.ensure_future(self._drop_offsets(topic.name, topic.topic_id))
             self._tasks.add(task)
@@ -88,7 +91,9 @@ class GroupCoordinator(Shards[GroupShard]):
     async def _drop_offsets(self, topic: str, topic_id: UUID) -> None:
         loaded = await self.load_each()
         for index, error in loaded.missing.items():
-            _logger.error("%s-%d: offsets in the deleted topic %s stay: %s", CONSUMER_OFFSETS, index, topic, error.name)
+            _logger.error(
+                "%s-%d: cannot remove offsets of deleted topic %s: %s", CONSUMER_OFFSETS, index, topic, error.name
+            )
         for runner in loaded.runners:
             runner.decide(lambda shard, now_ms: shard.delete_topic(topic, topic_id=topic_id, now_ms=now_ms))
 

@@ -1,6 +1,6 @@
-"""How a shard comes by its state: all records of its partition, from the log start on.
+"""Rebuilds a shard's state by reading its partition from the log start.
 
-All that is committed is read, also in transactions that are open: what they hold is pending until their marker.
+All committed records are read, including those of open transactions, which stay pending until their marker.
 """
 
 import asyncio
@@ -20,15 +20,15 @@ _READ_BYTES: Final = 1024 * 1024
 
 
 async def load_shard(partition: PartitionLog, machine: Machine, *, is_wanted: Callable[[], bool]) -> int:
-    """Restores a machine from its partition, a megabyte at a time so that others get their turn.
+    """Restore a state machine from its partition, yielding to the event loop after each megabyte.
 
-    What is on its way into the log, as by a shard that was given up a moment ago, belongs to it: its round is awaited.
+    It first waits for in-flight writes, because a runner that has just resigned may have left some.
 
     Returns:
-        how many bytes of log were read.
+        The number of bytes read.
 
     Raises:
-        DecodeError: a record is not in any known schema.
+        DecodeError: a record matches no known schema.
         OSError: the partition cannot be read.
     """
     await until_settled(partition.when_committed)

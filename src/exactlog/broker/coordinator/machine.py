@@ -1,4 +1,4 @@
-"""What a coordinator's pure rules look like to the runtime."""
+"""The interface between a coordinator's pure state machine and the shard runner."""
 
 from collections.abc import Hashable, Iterable
 from typing import Protocol, TypeVar
@@ -8,53 +8,55 @@ from exactlog.core.model.ids import ProducerId
 
 
 class Machine(Protocol):
-    """The rules and the state of one shard, twice: head is what was decided, committed is what a round made good.
+    """The rules and state of one shard.
 
-    Decisions look at head. The runtime replays their records onto head at once, and onto committed once they are.
+    The state exists twice. The *head* state includes every decided record, and decisions are based on it. The
+    *committed* state includes only records that a round has committed. The runner replays each record onto the head
+    state immediately, and onto the committed state after its round.
 
-    A record with a producer id is part of that producer's transaction: it is pending until the marker that ends the
-    transaction. A machine that decides no such records is never given one, nor a marker: it raises `InvariantError`.
+    A record with a producer id belongs to that producer's transaction, and is pending until the transaction's marker. A
+    machine that never decides such records raises `InvariantError` if it gets one, or a marker.
     """
 
     def restore(self, key: bytes, value: bytes | None, *, producer_id: ProducerId | None = None) -> None:
-        """Takes in one record of the log at a load: it is committed, so onto both."""
+        """Apply a record to both states while the shard is loading."""
 
     def restore_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Takes in the end of a transaction at a load, onto both."""
+        """Apply a transaction marker to both states while the shard is loading."""
 
     def replay(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes a decided record in, onto head."""
+        """Apply a decided record to the head state."""
 
     def replay_committed(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes the same record in, onto committed."""
+        """Apply a committed record to the committed state."""
 
     def replay_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """The producer's transaction ends: its pending records count now, or never will. Onto head."""
+        """Apply or discard the producer's pending records in the head state."""
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Takes the same end in, onto committed."""
+        """Apply or discard the producer's pending records in the committed state."""
 
     def loaded(self, *, now_ms: int) -> Decision:
-        """All of the log has been restored."""
+        """Decide what to do now that the whole log is restored."""
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:
-        """A timer that was set has gone off."""
+        """Handle an expired timer."""
 
     def reset(self, *, now_ms: int) -> Decision:
-        """What was decided and is not committed never happened: head goes back to committed."""
+        """Discard uncommitted decisions by resetting the head state to the committed state."""
 
     def resign(self) -> Iterable[Waiter]:
-        """This shard is no longer ours; gives everybody who still waits for something."""
+        """Give up the shard, and return all waiters that have no response yet."""
 
     def live_records(self) -> Iterable[CoordinatorRecord]:
-        """What must stand in the log for all of head to be found again, but for what is pending.
+        """Return the records that reproduce the head state, excluding pending transactional records.
 
-        They are written behind records of open transactions that stay in the log. To say a live value again must not
-        change what becomes of those.
+        They are written after records of open transactions that remain in the log. Rewriting a live value must not
+        change the effect of those records.
         """
 
     def pending_records(self) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
-        """What has to be said again behind the live records, in transactions that are open, in this order."""
+        """Return the records of open transactions that must be rewritten after the live records, in order."""
 
 
 AnyMachine = TypeVar("AnyMachine", bound=Machine)

@@ -1,13 +1,12 @@
-"""Carries out what a coordinator's rules decide: records to the log, answers once they are committed, timers.
+"""Executes the decisions of a coordinator shard: appends records, sets timers, and responds after the commit.
 
-Records that are decided while a round is in flight wait together and become one batch of the next, or only the newest
-of each key does, where that is enough; those that are part of a transaction are a batch of their producer, at once. An
-answer leaves when everything that had been decided by then is committed, even where it needs no record of its own: it
-may tell what an earlier, still undecided record says. When a round fails, all that was decided since is forgotten and
-everybody who waits for it is sent away to ask again.
+Records that are decided between two rounds are buffered and become one batch. Transactional records are appended
+immediately, as a batch of their producer. A response is sent when everything decided before it is committed, even if it
+has no record of its own, because it may reveal an earlier uncommitted decision. When a round fails, all uncommitted
+decisions are rolled back and their waiters get a retriable error.
 
-The log is bounded: once enough has been appended, all that is live is written anew at its end, and the log start moves
-up to there, or to the first open transaction. Replaying from there gives the same state.
+The log's size is bounded. When it has grown enough, all live records are rewritten at its end. The log start then moves
+to the rewrite, or to the first open transaction. Replaying from there gives the same state.
 """
 
 import logging
@@ -60,29 +59,29 @@ from exactlog.storage.partition.partition_log import Appended, AppendRefused, Pa
 _logger = logging.getLogger(__name__)
 
 _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
-_STOPPED: Final = "%s: the coordinator stops"
+_STOPPED: Final = "%s: the coordinator shard stopped after an internal error and will be reloaded"
 _NO_PRODUCER: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 
 
 def expect_no_effect(effect: Struct) -> None:
-    """For rules that never decide an effect.
+    """Handle an effect for a state machine that must never decide one.
 
     Raises:
         InvariantError: always.
     """
-    raise InvariantError(f"nobody carries this out: {effect!r}")
+    raise InvariantError(f"no handler for effect {effect!r}")
 
 
 class ShardRunner(Generic[AnyMachine]):
-    """One shard at work. It belongs to the event loop.
+    """Runs one loaded shard. Used only on the event loop.
 
     Args:
-        on_effect: carries out what the rules decide to be done elsewhere.
-        on_broken: called when its rules have broken; it has resigned.
-        forming: gathers what is to be the next batch; nothing yet. None: each record goes into it.
+        on_effect: executes an effect, such as writing markers, after the decision is committed.
+        on_broken: called after the runner has resigned because of an unexpected error.
+        buffer: an empty buffer for the next batch. The default keeps every record.
 
     Attributes:
-        machine: its rules and state.
+        machine: the shard's rules and state.
     """
 
     def __init__(
@@ -109,30 +108,38 @@ class ShardRunner(Generic[AnyMachine]):
         self._buffer = KeepAllBuffer() if buffer is None else buffer
         self._is_gathering = False
         self._decided = 0
-        """How many records and markers have been decided, ever; an answer waits for this count to be committed."""
+        """The total number of decided records and markers. A response waits until `_committed` reaches this count.
+
+        Counts are used instead of offsets because buffered records have no offsets yet. The buffer must be appended
+        before any transactional batch or marker. Otherwise the log order would differ from the order in the head state.
+        """
         self._committed = 0
         self._waiting: deque[tuple[int, Callable[[ErrorCode], None]]] = deque()
         self._term = 0
-        """Grows by one when what was decided is forgotten; what a batch of an earlier term comes to is nobody's."""
+        """Incremented by each rollback and by resigning. Commit callbacks from an earlier term are ignored.
+
+        A failed round fails every pending batch. Without the term, the second failure would roll back again and discard
+        decisions that the first failure's waiters have just made.
+        """
         self._end_offset: int = partition.high_watermark
         self._log_bytes = 0
         self._live_bytes = 0
         self._rewritten_from: int | None = None
-        """Where the newest rewrite begins that the log start has not reached yet."""
+        """The offset of the newest rewrite, until the log start has moved there."""
         self._is_resigned = False
 
     @property
     def is_usable(self) -> bool:
-        """Whether requests may be handed to it."""
+        """Whether the runner accepts requests."""
         return not self._is_resigned and self._partition.failure is None
 
     @property
     def partition(self) -> PartitionLog:
-        """Its log. Nobody else appends to it."""
+        """The shard's log. Only this runner appends to it."""
         return self._partition
 
     def start(self, *, loaded_bytes: int) -> None:
-        """The machine has been loaded from so many bytes of log."""
+        """Start the shard after its machine has been restored from `loaded_bytes` of log."""
         self._log_bytes = loaded_bytes
         self.decide(lambda machine, now_ms: machine.loaded(now_ms=now_ms))
 
@@ -145,12 +152,13 @@ class ShardRunner(Generic[AnyMachine]):
         asker: Waiter | None = None,
         on_effect_now: Callable[[Struct], None] | None = None,
     ) -> None:
-        """Lets the rules decide something now, and does it. Rules that break stop this shard, and no other.
+        """Call the state machine and execute its decision. An unexpected error stops only this shard.
 
         Args:
-            asker: whose request it is; it is sent away where nothing can be decided any more.
-            on_effect_now: whether effects are carried out before what decided them is committed: what they bring is
-                part of the same round, and that is whole or absent.
+            asker: the waiter of the request. It is failed if the shard can no longer decide.
+            on_effect_now: if given, it executes the effects immediately, instead of `on_effect` after the commit. Use
+                it only while a round is being gathered, and only if that round cannot store the effects without the
+                decision.
         """
         if self._is_resigned or (on_effect_now is not None and self._partition.failure is not None):
             fail_waiters([] if asker is None else [asker])
@@ -180,7 +188,7 @@ class ShardRunner(Generic[AnyMachine]):
             send_answers(decision.told_at_once, asker=asker)
 
     def _record(self, decision: Decision, now_ms: TimestampMs) -> bool:
-        """Has its records written; False: they cannot be, so nothing of it has happened, and who waits is told."""
+        """Buffer or append the decision's records. On failure, fail its waiters and return False."""
         producer, decided = decision.producer, decision.records
         records: list[DecidedRecord] = []
         try:
@@ -188,8 +196,8 @@ class ShardRunner(Generic[AnyMachine]):
                 self._buffer.add(decided, now_ms=now_ms)
             else:
                 records = encode_records(decided, now_ms=now_ms)
-        except EncodeError as error:  # it concerns who asked, and nobody else
-            _logger.error("%s: a decision cannot be written down: %s", self._partition.topic_partition, error)
+        except EncodeError as error:  # Only this request is affected.
+            _logger.error("%s: cannot encode a coordinator record: %s", self._partition.topic_partition, error)
             fail_waiters(waiters_of(decision), ErrorCode.UNKNOWN_SERVER_ERROR)
             return False
         if producer is None:
@@ -201,7 +209,7 @@ class ShardRunner(Generic[AnyMachine]):
         return refusal is NO_ERROR
 
     def _on_decision_committed(self, answers: Sequence[Answer], effects: Sequence[Struct], error: ErrorCode) -> None:
-        """What was decided is committed, or never will be."""
+        """Send the responses and run the effects of a decision, or fail its waiters if it was not committed."""
         if error is not NO_ERROR:
             fail_waiters([answer.waiter for answer in answers], error)
             return
@@ -211,11 +219,11 @@ class ShardRunner(Generic[AnyMachine]):
 
     @property
     def is_settled(self) -> bool:
-        """Whether all that is decided by now is committed, or never will be."""
+        """Whether no decision is waiting to be committed."""
         return self._is_resigned or self._committed == self._decided
 
     def when_committed(self, callback: Callable[[ErrorCode], None]) -> None:
-        """Calls back when all that is decided by now is committed (NONE) or never will be; at once when it is."""
+        """Call back when all current decisions are committed (NONE) or have failed, immediately if none is pending."""
         if self._is_resigned:
             callback(ErrorCode.NOT_COORDINATOR)
         elif self._committed == self._decided:
@@ -233,15 +241,16 @@ class ShardRunner(Generic[AnyMachine]):
         transaction_version: int,
         refused: Callable[[ErrorCode], None],
     ) -> bool:
-        """Ends a producer's transaction in this shard: what it has pending here counts from now on, or never will.
-
-        Gives whether the marker is on its way into the log; `when_committed` tells when it is there.
+        """End a producer's transaction in this shard, which applies or discards its pending records.
 
         Args:
-            marker: whether it commits, and which coordinator says so.
-            identity: whose transaction, and the epoch that the marker carries.
-            transaction_version: 2 where that epoch is above the transaction's own (KIP-890).
-            refused: called once where it is not on its way: it cannot be (NOT_COORDINATOR), or may not (the error).
+            marker: commit or abort, and the coordinator epoch.
+            identity: the producer id, and the epoch that the marker carries.
+            transaction_version: 2 if that epoch is above the transaction's own epoch (KIP-890).
+            refused: called once with the error if the marker is not appended.
+
+        Returns:
+            Whether the marker was appended. Use `when_committed` to wait for its commit.
         """
         refusal = ErrorCode.NOT_COORDINATOR
         try:
@@ -256,7 +265,7 @@ class ShardRunner(Generic[AnyMachine]):
         return False
 
     def _reject(self, refusal: ErrorCode, then: Callable[[ErrorCode], None]) -> None:
-        """Tells of a refusal once that by which it was judged is committed; what failed instead may be tried again."""
+        """Report a rejection once the state behind it is committed. If that commit fails, report a retriable error."""
         self.when_committed(lambda error: then(refusal if error is NO_ERROR else error))
 
     def _set_timers(self, changes: Iterable[SetTimer | CancelTimer]) -> None:
@@ -273,7 +282,7 @@ class ShardRunner(Generic[AnyMachine]):
         self.decide(lambda machine, now_ms: machine.time_out(key, now_ms=now_ms))
 
     def _run_effect(self, handler: Callable[[Struct], None], effect: Struct) -> None:
-        """An effect is carried out; where that breaks, the next load of this shard sees that it is still to be done."""
+        """Execute an effect. If it raises, stop the shard. The next load finds the effect still to be done."""
         if self._is_resigned:
             return
         try:
@@ -285,7 +294,7 @@ class ShardRunner(Generic[AnyMachine]):
     # --- the log ------------------------------------------------------------------------------------------------
 
     def _gather(self, records: Sequence[CoordinatorRecord]) -> None:
-        """Records of no transaction wait for the next round; who waits for them brings it about."""
+        """Buffer non-transactional records for the next round. A waiter schedules that round in `when_committed`."""
         for record in records:
             self.machine.replay(record)
         self._decided += len(records)
@@ -294,7 +303,7 @@ class ShardRunner(Generic[AnyMachine]):
             self._rounds.with_next_round(self._append_gathered)
 
     def _append_gathered(self) -> None:
-        """A round is about to start, and goes on with what others have for it whatever happens here."""
+        """Append the buffer as a round is gathered. An error here stops this shard and does not propagate."""
         self._is_gathering = False
         if self._is_resigned:
             return
@@ -305,7 +314,7 @@ class ShardRunner(Generic[AnyMachine]):
             self._stop_after_error()
 
     def _append_buffered(self) -> bool:
-        """What was gathered until now becomes one batch; False where it has to be forgotten."""
+        """Append the buffered records as one batch. Return False if that failed and they were rolled back."""
         count = self._buffer.count
         if not count:
             return True
@@ -317,7 +326,7 @@ class ShardRunner(Generic[AnyMachine]):
         return self._rewrite_if_due()
 
     def _append_pending(self, records: list[DecidedRecord], producer: ProducerIdentity) -> ErrorCode:
-        """Records of a transaction are appended at once: the partition may refuse them, and then nothing happened."""
+        """Append transactional records immediately. The partition may reject them, and the state is then unchanged."""
         if not self._append_buffered():
             return ErrorCode.NOT_COORDINATOR
         producer_id = producer.producer_id
@@ -351,7 +360,7 @@ class ShardRunner(Generic[AnyMachine]):
         return NO_ERROR if self._rewrite_if_due() else ErrorCode.NOT_COORDINATOR
 
     def _reason(self, refused: AppendRefused) -> ErrorCode:
-        """What to tell who is refused: it concerns nobody else, unless the partition takes nothing any more."""
+        """Return the error for a rejected append. If the partition is offline, also roll back all pending decisions."""
         if self._partition.failure is None:
             return refused.error_code
         self._roll_back(refused.error_code)
@@ -360,7 +369,7 @@ class ShardRunner(Generic[AnyMachine]):
     def _append(
         self, records: list[DecidedRecord], producer: ProducerIdentity = _NO_PRODUCER, *, then: Callable[[], None]
     ) -> AppendRefused | None:
-        """Appends one batch and calls `then` once it is committed; says why, where it is refused."""
+        """Append one batch and call `then` when it is committed. Return the rejection, if any."""
         batch = build_batch(
             records,
             producer_id=producer.producer_id,
@@ -382,7 +391,7 @@ class ShardRunner(Generic[AnyMachine]):
         self._log_bytes += size_bytes
 
     def _await_commit(self, then: Callable[[], None]) -> None:
-        """Calls `then` once what was appended last is committed; forgets what was decided, where it never will be."""
+        """Call `then` when the last append is committed, or roll back if it fails."""
         term = self._term
 
         def when_committed(error: ErrorCode) -> None:
@@ -411,30 +420,33 @@ class ShardRunner(Generic[AnyMachine]):
         while waiting and waiting[0][0] <= committed:
             try:
                 waiting.popleft()[1](NO_ERROR)
-            except Exception:  # who waits behind it must not wait for ever
+            except Exception:  # Later waiters must still be notified.
                 _logger.exception(NOTIFY_FAILED)
 
     def _roll_back(self, error: ErrorCode) -> None:
-        """What was decided since the last commit never happened."""
-        _logger.error("%s: the log took no record (%s)", self._partition.topic_partition, error.name)
+        """Discard all uncommitted decisions and fail their waiters."""
+        _logger.error(
+            "%s: cannot write coordinator records, rolling back (%s)", self._partition.topic_partition, error.name
+        )
         self._term += 1
         self._decided = self._committed
         self._buffer.clear()
         waiting, self._waiting = self._waiting, deque()
         self.decide(lambda machine, now_ms: machine.reset(now_ms=now_ms))
-        notify_all([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)  # some decide on, by what is left
+        # This comes after the reset, because some callbacks make new decisions.
+        notify_all([callback for _, callback in waiting], ErrorCode.NOT_COORDINATOR)
 
-    # --- its bound ----------------------------------------------------------------------------------------------
+    # --- bounding the log ---------------------------------------------------------------------------------------
 
     def _rewrite_if_due(self) -> bool:
-        """Writes all that is live at the end of the log, once that has become long; False where the log refuses.
+        """Rewrite the live records at the end of the log if it has grown too large. Return False if an append fails.
 
-        Nothing of it changes any state, wherever it ends: a value that is there already is said again.
+        The rewrite only repeats existing values, so a crash at any point in it leaves the state unchanged.
         """
         if self._log_bytes <= max(COORDINATOR_LOG_BYTES_MAX, 2 * self._live_bytes):
             return True
         start, term = self._end_offset, self._term
-        # What is said again keeps its order only if all the first records of it are replayed, or none.
+        # Rewritten transactional records keep their order only if all of the originals are replayed, or none.
         kept_from = min((entry.txn_start_offset or 0 for entry in self._partition.open_transactions()), default=start)
         self._log_bytes = 0
         live = encode_records(self.machine.live_records(), now_ms=self._clock.now_ms())
@@ -456,40 +468,40 @@ class ShardRunner(Generic[AnyMachine]):
         return True
 
     def _pending_batches(self) -> Iterator[tuple[ProducerIdentity, list[DecidedRecord]]]:
-        """What is pending, in the transactions as they stand open in the partition."""
+        """Yield the pending transactional records, each batch with the epoch of its open transaction."""
         epochs: dict[ProducerId, ProducerEpoch] | None = None
         for producer_id, pending in groupby(self.machine.pending_records(), key=itemgetter(0)):
             if epochs is None:
                 epochs = {entry.producer_id: entry.producer_epoch for entry in self._partition.open_transactions()}
             if producer_id not in epochs:
-                raise InvariantError(f"producer {producer_id} has records pending, and no transaction in its partition")
+                raise InvariantError(f"producer {producer_id} has pending records but no open transaction")
             records = encode_records((record for _, record in pending), now_ms=self._clock.now_ms())
             for part in batches_of(records):
                 yield ProducerIdentity(producer_id, epochs[producer_id]), part
 
     def _move_log_start(self) -> None:
-        """Lets go of what stands before the newest rewrite, once no transaction that began there is open."""
+        """Drop the log before the newest rewrite, once no transaction that began there is still open."""
         if self._rewritten_from is not None and self._partition.last_stable_offset >= self._rewritten_from:
             self._partition.move_log_start(self._rewritten_from)
             self._rewritten_from = None
 
-    # --- the end ------------------------------------------------------------------------------------------------
+    # --- stopping -----------------------------------------------------------------------------------------------
 
     def _stop_after_error(self, unanswered: Iterable[Waiter] = ()) -> None:
-        """Its rules have broken, or what carries them out: nobody else is hurt, and who waits here is sent away."""
+        """Resign after an unexpected error, and cancel the round if it is being gathered."""
         self._rounds.mark_incomplete()
         self.resign(unanswered)
         self._on_broken()
 
     def append_decided(self) -> None:
-        """Has what is decided in the log before this shard resigns: what others have written because of it stays so."""
+        """Append the buffered records before resigning, because data that depends on them may already be appended."""
         self._append_gathered()
 
     def resign(self, also: Iterable[Waiter] = ()) -> None:
-        """Lets everybody go who waits here, to ask again elsewhere or later; nothing is decided any more.
+        """Stop deciding, and fail all waiters with NOT_COORDINATOR so that their clients retry.
 
         Args:
-            also: who waits, and neither the machine nor an answer that was decided knows of it.
+            also: further waiters, which neither the machine nor a pending response knows about.
         """
         if self._is_resigned:
             return
@@ -503,4 +515,4 @@ class ShardRunner(Generic[AnyMachine]):
 
 
 def _nothing() -> None:
-    """A rewrite changes no state."""
+    """Do nothing, because a rewrite changes no state."""

@@ -1,7 +1,7 @@
-"""The shards of one coordinator: which one a key belongs to, loaded when it is first asked for.
+"""Maps a coordinator's keys to shards, and loads each shard on first use.
 
-The coordinator's topic is made when somebody first needs it. It is a partition log like any other; its number of
-partitions stays what it was then.
+A shard is one partition of the coordinator's internal topic. The topic is created on first use, and its partition count
+never changes.
 """
 
 import asyncio
@@ -34,36 +34,38 @@ _logger = logging.getLogger(__name__)
 _BACKGROUND_LOAD: Final = "unasked-load"
 
 LOAD_WAIT_S: Final = 5.0
-"""How long a request waits for its shard; where that takes longer, clients are told to try again."""
+"""How long a request waits for its shard to load before it gets a retriable error."""
 
 LOAD_RETRY_DELAY_MS: Final = 1_000
-"""How long a shard that could not be loaded is left alone: reading it again tells nothing new so soon."""
+"""How long requests fail immediately after a failed load, before they trigger another attempt."""
 
 BACKGROUND_LOAD_DELAY_MS: Final = 10_000
-"""After which a shard that could not be loaded, or that broke, is loaded though nobody asks: what is open in it times
-out, as often as transactions are looked at for that (`check_interval_ms`)."""
+"""The delay before a failed shard is reloaded without any request, so that its transactions still time out.
+
+It equals the default `check_interval_ms`.
+"""
 
 
 class LoadedShards(Struct, Generic[AnyMachine]):
-    """The shards of a coordinator, as far as they can be loaded."""
+    """The result of loading all shards of a coordinator."""
 
     runners: list[ShardRunner[AnyMachine]]
     missing: dict[int, ErrorCode]
-    """Those that cannot be had now, by their partition, and why: as `Shards.load`."""
+    """The error for each partition index whose shard is unavailable. See `Shards.load`."""
 
 
 class Shards(Generic[AnyMachine]):
-    """Hands every key to its shard. It belongs to the event loop.
+    """The shards of one coordinator. Used only on the event loop.
 
     Args:
-        topic: the coordinator's topic.
-        partition_count: how many partitions the topic gets when it is made.
-        config: the settings it gets then.
-        make_machine: a shard's rules, with nothing loaded yet, by the index of its partition.
-        on_loaded: called when a shard begins to work; nobody has asked it anything yet.
-        on_dismissed: called when one has ended that had begun.
-        make_buffer: what gathers a shard's next batch; see `ShardRunner`.
-        on_effect: carries out what the rules decide to be done elsewhere.
+        topic: the coordinator's internal topic.
+        partition_count: the partition count with which to create the topic.
+        config: returns the configuration with which to create the topic.
+        make_machine: creates an empty state machine for a partition index.
+        on_loaded: called when a shard has started, before it gets any request.
+        on_dismissed: called when a started shard has resigned.
+        make_buffer: creates a shard's record buffer.
+        on_effect: executes the effects that the state machines decide.
     """
 
     def __init__(
@@ -98,49 +100,49 @@ class Shards(Generic[AnyMachine]):
         self._make_buffer = make_buffer
         self._runners: dict[int, ShardRunner[AnyMachine]] = {}
         self._count_found = 0
-        """How many partitions the topic has, by the newest load: it does not grow. 0: there was none."""
+        """The topic's partition count as of the last load, or 0 before the first load."""
         self._loading: dict[int, asyncio.Task[ShardRunner[AnyMachine] | ErrorCode]] = {}
         self._not_loaded: set[int] = set()
-        """Those that could not be loaded a moment ago."""
+        """The shards whose load failed within the last `LOAD_RETRY_DELAY_MS`."""
         self._making_topic = asyncio.Lock()
         self._is_resigned = False
         topics.when_deleted(self._on_topic_deleted)
 
-    # --- the shard of a key -------------------------------------------------------------------------------------
+    # --- finding and loading shards -----------------------------------------------------------------------------
 
     def partition_of(self, key: str) -> int | None:
-        """Which partition of the topic a key belongs to; None while there is no topic."""
+        """Return the partition index of a key, or None if the topic does not exist yet."""
         topic = self._topics.by_name(self._topic)
         return None if topic is None else coordinator_partition(key, topic.partition_count)
 
     def find(self, key: str) -> ShardRunner[AnyMachine] | None:
-        """The shard of a key if it is loaded and works; None: `load` says more."""
+        """Return the key's shard if it is loaded and usable. Otherwise return None; the caller should use `load`."""
         if not self._count_found:
             return None
-        # As `find_index`, written out: every write of a transaction asks.
+        # This inlines `find_index`, because every transactional write calls it.
         runner = self._runners.get(coordinator_partition(key, self._count_found))
         return runner if runner is not None and runner.is_usable else None
 
     def find_index(self, index: int) -> ShardRunner[AnyMachine] | None:
-        """The shard of a partition if it is loaded and works; None: `load_index` says more."""
+        """Like `find`, by partition index."""
         runner = self._runners.get(index)
         return runner if runner is not None and runner.is_usable else None
 
     async def load(self, key: str) -> ShardRunner[AnyMachine] | ErrorCode:
-        """The shard of a key, loaded; or the error that tells a client why there is none now.
+        """Return the key's shard, loading it if necessary, or the error for the client.
 
-        COORDINATOR_LOAD_IN_PROGRESS where it takes long, COORDINATOR_NOT_AVAILABLE where the disk refuses,
-        NOT_COORDINATOR where this broker is about to stop.
+        The error is COORDINATOR_LOAD_IN_PROGRESS if loading is slow, COORDINATOR_NOT_AVAILABLE if it failed, and
+        NOT_COORDINATOR if the broker is stopping.
         """
         try:
             topic = await self.ensure_topic()
         except KafkaError as error:
-            _logger.error("no coordinator for %s: %s", key, error)
+            _logger.error("cannot create the coordinator's topic for %s: %s", key, error)
             return ErrorCode.COORDINATOR_NOT_AVAILABLE
         return await self.load_index(coordinator_partition(key, topic.partition_count))
 
     async def load_index(self, index: int) -> ShardRunner[AnyMachine] | ErrorCode:
-        """The shard of a partition of the topic, which is there; or why it cannot be had now, as `load`."""
+        """Like `load`, by partition index. The topic must exist."""
         if self._is_resigned:
             return ErrorCode.NOT_COORDINATOR
         runner = self.find_index(index)
@@ -153,7 +155,7 @@ class Shards(Generic[AnyMachine]):
         return task.result() if done else ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
     async def load_each(self) -> LoadedShards[AnyMachine]:
-        """All shards, as far as they can be loaded; none where nobody ever needed one."""
+        """Load as many shards as possible. The result is empty if the topic does not exist."""
         topic = self._topics.by_name(self._topic)
         loaded: LoadedShards[AnyMachine] = LoadedShards([], {})
         for index in range(0 if topic is None else topic.partition_count):
@@ -165,7 +167,7 @@ class Shards(Generic[AnyMachine]):
         return loaded
 
     async def load_all(self) -> list[ShardRunner[AnyMachine]] | ErrorCode:
-        """All shards, loaded; or why one of them cannot be had now, as `load`."""
+        """Return all shards, or the error of the first one that is unavailable."""
         loaded = await self.load_each()
         return next(iter(loaded.missing.values()), loaded.runners)
 
@@ -175,14 +177,14 @@ class Shards(Generic[AnyMachine]):
         return task
 
     def runners(self) -> list[ShardRunner[AnyMachine]]:
-        """The shards that are loaded; some may not work any more."""
+        """Return the loaded shards, including any that are no longer usable."""
         return list(self._runners.values())
 
     async def ensure_topic(self) -> Topic:
-        """The coordinator's topic, made now if there is none yet.
+        """Return the coordinator's topic, creating it if necessary.
 
         Raises:
-            KafkaError: the disk refuses.
+            KafkaError: the topic could not be written to disk.
         """
         async with self._making_topic:
             found = self._topics.by_name(self._topic)
@@ -196,10 +198,10 @@ class Shards(Generic[AnyMachine]):
             )
 
     async def open_partition_of(self, key: str) -> TopicPartition:
-        """Where the records of a key are kept: a partition that is open, unless it cannot be or that takes long.
+        """Return the partition that stores a key's records, after trying to open it within the usual timeout.
 
         Raises:
-            KafkaError: the disk refuses to make the topic.
+            KafkaError: the topic could not be written to disk.
         """
         topic = await self.ensure_topic()
         found = TopicPartition(topic.name, coordinator_partition(key, topic.partition_count))
@@ -220,10 +222,10 @@ class Shards(Generic[AnyMachine]):
         try:
             size_bytes = await load_shard(partition, machine, is_wanted=lambda: not self._is_resigned)
         except (DecodeError, DamageError, InvariantError, OSError) as error:
-            _logger.critical("%s: what is in it cannot be loaded: %s", partition.topic_partition, error)
+            _logger.critical("%s: cannot load the coordinator state: %s", partition.topic_partition, error)
             return self._back_off(index)
-        except Exception:  # a defect of its rules: it concerns this shard alone
-            _logger.critical("%s: what is in it cannot be loaded", partition.topic_partition, exc_info=True)
+        except Exception:  # A bug in the state machine affects only this shard.
+            _logger.critical("%s: cannot load the coordinator state", partition.topic_partition, exc_info=True)
             return self._back_off(index)
         if self._is_resigned:
             return ErrorCode.NOT_COORDINATOR
@@ -245,14 +247,14 @@ class Shards(Generic[AnyMachine]):
         return runner
 
     def _back_off(self, index: int) -> ErrorCode:
-        """A shard cannot be loaded: whoever asks for it in the next moment is told so without another look."""
+        """Record a failed load, and return the error for its requests."""
         self._not_loaded.add(index)
         self._timers.set((self, index), LOAD_RETRY_DELAY_MS, lambda: self._not_loaded.discard(index))
         self._schedule_background_load(index)
         return ErrorCode.COORDINATOR_NOT_AVAILABLE
 
     def _schedule_background_load(self, index: int) -> None:
-        """Has a shard loaded in a while, unless somebody asks for it before."""
+        """Reload a shard after a delay, unless a request loads it first."""
 
         def load() -> None:
             is_there = self._topics.by_name(self._topic) is not None and not self._is_resigned
@@ -261,10 +263,10 @@ class Shards(Generic[AnyMachine]):
 
         self._timers.set((_BACKGROUND_LOAD, self, index), BACKGROUND_LOAD_DELAY_MS, load)
 
-    # --- the end ------------------------------------------------------------------------------------------------
+    # --- stopping -----------------------------------------------------------------------------------------------
 
     def resign(self) -> None:
-        """This broker coordinates nothing any more: everybody who waits is sent away."""
+        """Stop all shards permanently and fail their waiters."""
         self._is_resigned = True
         for runner in self._runners.values():
             self._dismiss(runner)

@@ -1,4 +1,4 @@
-"""Keeps `transactions/transactions.json` up to date: a readable copy of what is committed of transactional ids."""
+"""Keeps `transactions/transactions.json` up to date: a readable copy of all committed transaction state."""
 
 import asyncio
 import logging
@@ -20,16 +20,16 @@ EXPORT_DIRECTORY: Final = "transactions"
 EXPORT_NAME: Final = "transactions.json"
 EXPORT_INTERVAL_MS: Final = 1_000
 _IDLE_FACTOR: Final = 20
-"""A copy of very many takes long, and competes with what it is a copy of: at most so small a part of the time."""
+"""The pause after an export is at least this many times its duration, so that large exports do not slow the broker."""
 
 
 class TransactionExport:
-    """Writes it off the event loop, to which everything else here belongs.
+    """Polls for changes on the event loop, and writes the file on a worker thread.
 
     Args:
         root: the data directory.
-        read: what is committed now.
-        mark: differs whenever something has been committed since.
+        read: returns the committed state.
+        mark: returns a value that changes whenever something is committed.
     """
 
     def __init__(
@@ -53,14 +53,14 @@ class TransactionExport:
         self._written: Hashable = mark()
         self._writing: asyncio.Future[None] | None = None
         self._took_ms = 0
-        """How long the last copy took to write."""
+        """The duration of the last export."""
 
     def start(self) -> None:
-        """Looks for changes from now on."""
+        """Start polling for changes."""
         self._timers.set(self, EXPORT_INTERVAL_MS, self._poll)
 
     async def close(self) -> None:
-        """Writes what has changed since the last time."""
+        """Stop polling, and write a final export if anything has changed."""
         self._timers.cancel(self)
         if self._writing is not None:
             await asyncio.wait([self._writing])
@@ -83,7 +83,7 @@ class TransactionExport:
 
     def _on_written(self, writing: asyncio.Future[None]) -> None:
         self._writing = None
-        if not writing.cancelled() and writing.exception() is not None:  # nothing depends on it
+        if not writing.cancelled() and writing.exception() is not None:  # Nothing reads the file, so logging is enough.
             _logger.error("%s could not be written: %s", EXPORT_NAME, writing.exception())
 
     def _write(self, transactions: Sequence[TransactionDescription], now_ms: int) -> None:

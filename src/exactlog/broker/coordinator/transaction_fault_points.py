@@ -1,30 +1,31 @@
-"""Named places between the steps of a transaction; `exactlog.testing.faults` arms them."""
+"""The fault points between the steps of a transaction. `exactlog.testing.faults` arms them."""
 
 from typing import Final
 
 from exactlog.storage.fault_points import FaultPoint
 
 ADD_BEFORE_DATA: Final = FaultPoint(
-    "txn.add.before_data", "a write has made its partitions part of a transaction, and has not appended anything yet"
+    "txn.add.before_data", "a write has added its partitions to a transaction, but has appended no data"
 )
 ADD_AFTER_DATA: Final = FaultPoint(
     "txn.add.after_data",
-    "a write and what makes its partitions part of a transaction are appended, nothing is committed",
+    "a write's data and the record that adds its partitions are appended, but not committed",
 )
 END_BEFORE_PREPARE: Final = FaultPoint(
-    "txn.end.before_prepare", "all that a transaction wrote is committed, its outcome is not decided yet"
+    "txn.end.before_prepare", "a transaction's data is committed or in the same group commit; no outcome is decided"
 )
 END_AFTER_PREPARE: Final = FaultPoint(
     "txn.end.after_prepare",
-    "the outcome of a transaction is decided, and committed unless its markers share its round; none is appended",
+    "the outcome is decided, and committed unless the markers share its group commit; no marker is appended",
 )
 MARKER_BEFORE: Final = FaultPoint("txn.marker.before", "a marker is about to be appended to a partition")
 MARKER_AFTER_SOME: Final = FaultPoint(
-    "txn.marker.after_some", "a marker is appended to a partition, and not yet to the next one; nothing is committed"
+    "txn.marker.after_some", "markers are appended to some of a transaction's partitions, but not committed"
 )
 MARKER_AFTER_ALL: Final = FaultPoint(
-    "txn.marker.after_all", "a marker is appended to every partition of a transaction, nothing is committed"
+    "txn.marker.after_all", "markers are appended to all of a transaction's partitions, but not committed"
 )
 END_BEFORE_COMPLETE: Final = FaultPoint(
-    "txn.end.before_complete", "the markers of a transaction are committed in all partitions, its end is not noted"
+    "txn.end.before_complete",
+    "all markers are committed or in the same group commit; the transaction is not marked complete",
 )

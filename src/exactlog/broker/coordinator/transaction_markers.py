@@ -1,8 +1,8 @@
-"""Writes the markers that end transactions into all their partitions, and goes on until they are there.
+"""Writes a transaction's markers to all of its partitions, and retries until they are committed.
 
-The markers of a transaction are appended in one turn, so they share a round: those of user partitions by the partition,
-those of `__consumer_offsets` by the shard of the groups, whose offsets count from then on. A partition that is gone, or
-that knows better (a newer epoch or coordinator), counts as done; what the disk refuses is tried again.
+The markers of one transaction are appended in one event loop callback, so they share a round. A marker for
+`__consumer_offsets` goes through the group shard, which then applies or discards the transaction's offsets. A partition
+counts as done if it was deleted or has seen a newer producer or coordinator epoch. Storage errors are retried.
 """
 
 import asyncio
@@ -41,30 +41,30 @@ from exactlog.storage.partition.waiters import until_settled
 _logger = logging.getLogger(__name__)
 
 RETRY_MS: Final = 1_000
-"""After which markers that could not be written are tried again: a disk that is full stays so for a while."""
+"""The delay before failed markers are retried. A full disk usually stays full for a while."""
 
 _DELETED: Final = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
 _FENCED: Final = frozenset({ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED})
 _NOT_READY: Final = frozenset({ErrorCode.LEADER_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
-"""The partition has to be opened first, or its shard to be loaded."""
+"""The errors that mean the partition must be opened or its shard loaded first."""
 
 _PREPARED: Final = {True: PREPARE_COMMIT, False: PREPARE_ABORT}
 
 _Target = PartitionLog | GroupRunner | ErrorCode
-"""Where markers for a partition go, or why they cannot."""
+"""The log that takes a partition's markers, or the reason why there is none."""
 
 _Key = tuple[str | tuple[TopicPartition, ...], ProducerIdentity, bool]
 
 
 class _Job(Struct, eq=False):
-    """The markers of one transaction on their way; what is not told here: `MarkerWriter.carry_out`.
+    """The markers of one transaction, while they are being written. See also `MarkerWriter.write_all`.
 
     Attributes:
-        key: what no two have in common. Of what nobody's transactional id lists, a partition at a time is aborted.
-        partitions: those that have no marker yet.
-        attempt: which try it is to write them; what an earlier one still comes to is nobody's.
-        missing: how many partitions it waits for, and one more while they are being appended.
-        failed: the partitions that could not take theirs in this try.
+        key: identifies the job. An orphan has no transactional id, so its key has its single partition instead.
+        partitions: the partitions that still need a marker.
+        attempt: the number of the current attempt. Results of earlier attempts are ignored.
+        missing: the number of outstanding partitions, plus one while appending so that the job cannot finish early.
+        failed: the partitions that failed in this attempt.
     """
 
     effect: WriteMarkers
@@ -83,13 +83,13 @@ class _Job(Struct, eq=False):
         return f"the {outcome} of transaction {self.effect.transactional_id or self.effect.producer_id}"
 
     async def wait_for_outcome(self) -> None:
-        """Waits until it is known what becomes of the round that the outcome is in."""
+        """Wait until the round that holds the outcome has succeeded or failed."""
         if self.in_round_of is not None:
             await until_settled(self.in_round_of.when_committed)
 
     @property
     def has_outcome(self) -> bool:
-        """Whether the outcome, whose round has ended, is committed."""
+        """Whether the outcome is committed. Valid only after its round has ended."""
         runner, effect = self.in_round_of, self.effect
         if runner is None:
             return True
@@ -100,7 +100,7 @@ class _Job(Struct, eq=False):
 
 
 class _Opening:
-    """A partition that is being opened and has transactions to end before anybody else comes by it."""
+    """A partition that is being opened and must have transactions ended before clients can use it."""
 
     __slots__ = ("changed", "partition", "refused")
 
@@ -108,11 +108,11 @@ class _Opening:
         self.partition = partition
         self.changed = asyncio.Event()
         self.refused: set[ProducerId] = set()
-        """Whose markers it takes not."""
+        """The producers whose markers the partition rejected."""
 
 
 class MarkerWriter:
-    """Writes markers into the partitions of one broker. It belongs to the event loop."""
+    """Writes markers to the partitions of one broker. Used only on the event loop."""
 
     def __init__(self, *, topics: TopicRegistry, groups: GroupCoordinator, timers: Timers, clock: Clock) -> None:
         self._topics = topics
@@ -127,7 +127,7 @@ class MarkerWriter:
     # --- one marker ---------------------------------------------------------------------------------------------
 
     async def make_ready(self, partitions: Sequence[TopicPartition]) -> None:
-        """Opens those of the partitions that are not open yet, as far as that goes."""
+        """Try to open the partitions, and to load the group shards among them."""
         closed = [key for key in partitions if self._find(key) is ErrorCode.LEADER_NOT_AVAILABLE]
         if closed:
             await open_partitions(self._topics, closed)
@@ -144,14 +144,14 @@ class MarkerWriter:
         transaction_version: int,
         then: Callable[[ErrorCode], None],
     ) -> None:
-        """Appends a marker to a partition that is open; tells once it is committed, or why it never will be."""
+        """Append one marker to an open partition. Call `then` with NONE when it is committed, or with the error."""
         target = self._find(topic_partition)
         log = self._append_to(target, marker, identity, transaction_version=transaction_version, refused=then)
         if log is not None:
             log.when_committed(then)
 
     def _find(self, topic_partition: TopicPartition) -> _Target:
-        """Where markers for a partition go; or why they cannot: not now (`_NOT_READY`), or never."""
+        """Return the log for a partition's markers, or an error. The errors in `_NOT_READY` are temporary."""
         if self._opening and (opening := self._opening.get(topic_partition)) is not None:
             return opening.partition
         topic, index = topic_partition
@@ -162,7 +162,7 @@ class MarkerWriter:
     def _find_shard(self, topic: str, index: int) -> GroupRunner | ErrorCode:
         found = self._topics.by_name(topic)
         if topic != CONSUMER_OFFSETS or found is None or not 0 <= index < found.partition_count:
-            return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # to the other only the coordinator of transactions writes
+            return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # `__transaction_state` never takes markers.
         runner = self._groups.find_index(index)
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if runner is None else runner
 
@@ -175,7 +175,7 @@ class MarkerWriter:
         transaction_version: int,
         refused: Callable[[ErrorCode], None],
     ) -> PartitionLog | GroupRunner | None:
-        """Appends a marker; gives where it is on its way, or tells once why it never will be there."""
+        """Append a marker and return its log. If it is rejected, return None and call `refused` once."""
         if not isinstance(target, PartitionLog):
             if isinstance(target, ErrorCode):
                 refused(target)
@@ -202,11 +202,12 @@ class MarkerWriter:
     async def end_while_opening(
         self, partition: PartitionLog, producer_id: ProducerId, is_ended: Callable[[], bool]
     ) -> None:
-        """Waits until a producer's marker has come to a partition that is being opened, and that nobody else comes by.
+        """Make a partition that is still being opened available for markers, and wait for the producer's marker.
+
+        The wait also ends if the partition rejects that marker or the writer stops.
 
         Args:
-            is_ended: looks whether a marker that was appended is the one that is waited for. One that the partition
-                refuses will never be.
+            is_ended: returns whether the expected marker has been appended.
         """
         opening = self._opening[partition.topic_partition] = _Opening(partition)
         try:
@@ -216,7 +217,7 @@ class MarkerWriter:
         finally:
             del self._opening[partition.topic_partition]
 
-    # --- all of a transaction -----------------------------------------------------------------------------------
+    # --- all markers of a transaction ---------------------------------------------------------------------------
 
     def write_all(
         self,
@@ -226,15 +227,16 @@ class MarkerWriter:
         in_round_of: ShardRunner[TransactionShard] | None = None,
         completes_on_append: bool = False,
     ) -> None:
-        """Writes all markers of an outcome, and calls `then` when they are committed.
+        """Write all markers of an outcome, and call `then` when they are committed.
 
-        What is on its way already is not begun again; whoever asked last is told.
+        If the same markers are already being written, only the callback is replaced.
 
         Args:
-            in_round_of: whose outcome goes into the next round with them. Those that cannot be in it come after it,
-                if the outcome is committed; else never. None: it is committed.
-            completes_on_append: calls `then` as soon as they are appended, if that can be now. For an outcome that goes
-                into the next round with them, where a round is whole or absent.
+            in_round_of: the shard whose outcome is in the round being gathered, or None if the outcome is committed.
+                Markers that miss this round are written later only if the outcome was committed. Otherwise a failed
+                round could be followed by markers for an outcome that was rolled back.
+            completes_on_append: call `then` as soon as all markers are appended to this round. The round must be
+                atomic.
         """
         identity = ProducerIdentity(effect.producer_id, effect.producer_epoch)
         key = (effect.transactional_id or effect.partitions, identity, effect.is_commit)
@@ -243,20 +245,21 @@ class MarkerWriter:
             if in_round_of is None and present.in_round_of is None:
                 present.then = then
                 return
-            present.attempt += 1  # its outcome was not committed, or its shard is gone: it would be given up
+            # Replace the old job. Its outcome was rolled back or its shard is gone, so it would be dropped.
+            present.attempt += 1
             self._timers.cancel((self, key))
         job = self._jobs[key] = _Job(effect, then, in_round_of, completes_on_append, identity, key, effect.partitions)
         self._try(job)
 
     def stop(self) -> None:
-        """Writes no further markers; the next start finds what is left to do."""
+        """Stop writing markers. The next startup finishes the prepared transactions."""
         self._is_stopped = True
         self._jobs.clear()
         for opening in self._opening.values():
             opening.changed.set()
 
     def _try(self, job: _Job) -> None:
-        """Appends markers, once their partitions are open; whatever breaks is tried again."""
+        """Append the markers once their partitions are open. Any failure leads to a retry."""
         job.missing = 1 + len(job.partitions)
         targets = list(map(self._find, job.partitions))
         if _NOT_READY.isdisjoint(targets):
@@ -269,7 +272,7 @@ class MarkerWriter:
             try:
                 await self.make_ready(job.partitions)
             except Exception:
-                _logger.exception("the partitions of %s cannot be opened", job)
+                _logger.exception("cannot open the partitions for %s", job)
             await job.wait_for_outcome()
             if self._is_due(job):
                 self._append_all(job, list(map(self._find, job.partitions)))
@@ -279,11 +282,11 @@ class MarkerWriter:
         task.add_done_callback(self._tasks.discard)
 
     def _is_due(self, job: _Job) -> bool:
-        """Whether its markers are still to be written; one whose outcome was not committed is given up here."""
+        """Return whether the markers must still be written. Drop the job if its outcome was not committed."""
         if self._is_stopped or self._jobs.get(job.key) is not job:
             return False
         if not job.has_outcome:
-            _logger.warning("%s was not committed: its markers are not written", job)
+            _logger.warning("%s was rolled back, so its markers are not written", job)
             del self._jobs[job.key]
             return False
         return True
@@ -304,12 +307,12 @@ class MarkerWriter:
                 if log is not None:
                     appended.append((log, on_done))
             MARKER_AFTER_ALL.reach()
-        except Exception:  # of what is appended by now nobody is told; a second marker does no harm
-            _logger.exception("the markers of %s could not be appended", job)
+        except Exception:  # Markers appended so far are not tracked. A duplicate marker is harmless.
+            _logger.exception("cannot append the markers for %s, will retry", job)
             self._retry_later(job, job.partitions)
             return
         if job.completes_on_append and not job.failed and job.missing == 1 + len(appended):
-            self._end(job)  # they are committed with the outcome: nobody need wait for them
+            self._end(job)  # They commit atomically with the outcome, so there is no need to wait.
             return
         for log, then in appended:
             log.when_committed(then)
@@ -318,11 +321,11 @@ class MarkerWriter:
             self._finish_attempt(job)
 
     def _on_marker_done(self, job: _Job, attempt: int, partition: TopicPartition, error: ErrorCode) -> None:
-        """A marker is committed, or never will be."""
+        """Record that one marker was committed or failed."""
         if attempt != job.attempt:
             return
         if error in _FENCED:
-            _logger.warning("%s takes no marker for %s: %s", partition, job, error.name)
+            _logger.warning("%s rejected the marker for %s as outdated: %s", partition, job, error.name)
         elif error is not NO_ERROR and error not in _DELETED:
             job.failed[partition] = error
         job.missing -= 1
@@ -330,7 +333,7 @@ class MarkerWriter:
             self._finish_attempt(job)
 
     def _finish_attempt(self, job: _Job) -> None:
-        """What came of all markers of this try is known."""
+        """End the job or schedule a retry, now that every marker of this attempt has a result."""
         if self._is_stopped:
             return
         failed = tuple(job.failed)
@@ -338,7 +341,9 @@ class MarkerWriter:
             self._end(job)
             return
         if job.attempt == 1:
-            _logger.error("%s takes no marker for %s yet: %s", failed[0], job, job.failed[failed[0]].name)
+            _logger.error(
+                "%s: cannot write the marker for %s, will retry: %s", failed[0], job, job.failed[failed[0]].name
+            )
         self._retry_later(job, failed)
 
     def _end(self, job: _Job) -> None:
@@ -346,8 +351,8 @@ class MarkerWriter:
             END_BEFORE_COMPLETE.reach()
             del self._jobs[job.key]
             job.then()
-        except Exception:  # what ended the wait must go on: it is a round of others as well
-            _logger.exception("the end of %s could not be noted", job)
+        except Exception:  # The caller is finishing a round that has other waiters.
+            _logger.exception("cannot complete %s", job)
             if job.key in self._jobs:
                 self._retry_later(job, job.partitions)
 

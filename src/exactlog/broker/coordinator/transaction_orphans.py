@@ -1,12 +1,11 @@
-"""Ends transactions that are open in a partition and that the coordinator does not know of there.
+"""Aborts orphans: transactions that are open in a partition which the coordinator does not list for them.
 
-A crash can leave the data of a transaction behind without the record that made its partition part of it. Its producer
-resends the data then. So before anybody comes by a partition that is opened, such a transaction is aborted with the
-next epoch, and the producer's entry moves there with it: the resend is fenced, never taken for a duplicate of what is
-aborted.
+A crash can keep a transaction's data but lose the record that added its partition. The producer then resends the data.
+So an orphan is aborted with the next epoch before its partition becomes available, and the producer's entry moves to
+that epoch. The resend is then fenced, instead of being acknowledged as a duplicate of aborted data.
 
-Where no shard that is loaded knows a producer, and one cannot be loaded, it is undecided whether its transaction has a
-coordinator. It stays open then, and its partition takes nothing of that producer, until a shard is loaded that tells.
+If no loaded shard knows the producer and some shard cannot be loaded, the transaction is *undecided*. It stays open,
+and the partition rejects that producer's writes, until a newly loaded shard resolves it.
 """
 
 import asyncio
@@ -44,22 +43,22 @@ _RETRY_S_MAX = 10.0
 
 
 class _Status(Enum):
-    """What becomes of a transaction that is open in a partition."""
+    """Whether a coordinator is responsible for a transaction that is open in a partition."""
 
     COORDINATED = auto()
-    """Its coordinator is going to end it there."""
+    """Its coordinator will write a marker to the partition."""
     ORPHANED = auto()
-    """Nobody is."""
+    """No coordinator will."""
     UNDECIDED = auto()
-    """The shard that would know cannot be loaded."""
+    """The shard that might know it cannot be loaded."""
 
 
 class Orphans:
-    """Finds and ends them in one broker. It belongs to the event loop.
+    """Finds and aborts the orphans of one broker. Used only on the event loop.
 
     Args:
-        load_each: loads the shards of the coordinator, as far as that goes.
-        block_producers: lets nothing of producers into a partition until `abort_blocked` has settled what they have open there.
+        load_each: loads as many coordinator shards as possible.
+        block_producers: rejects the producers' writes to the partitions until `abort_blocked` has resolved them.
     """
 
     def __init__(
@@ -83,18 +82,18 @@ class Orphans:
 
     @property
     def undecided_count(self) -> int:
-        """How many transactions are open in partitions, of which nobody can tell whether they have a coordinator."""
+        """The number of undecided transactions, counted once for each partition."""
         return len(self._undecided)
 
     def recheck(self) -> None:
-        """One more shard is loaded, or none ever will be: what is undecided may be decided."""
+        """Re-examine the undecided transactions, because a shard has loaded or the coordinator has stopped."""
         loaded, self._shard_loaded = self._shard_loaded, asyncio.Event()
         loaded.set()
 
     async def end_in(self, partition: PartitionLog) -> None:
-        """Ends those in a partition that is being opened, and waits until they are; what the disk refuses is repeated.
+        """Abort the orphans in a partition that is being opened, retrying on storage errors until they are gone.
 
-        With one of them left a resend would be taken for a duplicate, and the next transaction would take it up.
+        If one remained, a resend would be acknowledged as a duplicate and the next transaction would absorb the orphan.
         """
         key = partition.topic_partition
         if key.topic == TRANSACTION_STATE:
@@ -120,8 +119,8 @@ class Orphans:
     def _leave_undecided(self, partition: PartitionLog, producers: Sequence[ProducerEntry], shards: _Shards) -> None:
         missing = [f"{TRANSACTION_STATE}-{index} ({error.name})" for index, error in shards.missing.items()]
         _logger.warning(
-            "%s: %d open transactions stay undecided, readers of committed records wait at offset %d: the coordinator "
-            "cannot be asked, %s cannot be loaded",
+            "%s: %d open transactions are undecided and read_committed consumers are blocked at offset %d, because "
+            "the transaction coordinator cannot load %s",
             partition.topic_partition,
             len(producers),
             partition.last_stable_offset,
@@ -131,9 +130,9 @@ class Orphans:
         self._block_producers([(partition, producer.producer_id) for producer in producers])
 
     async def _end(self, partition: PartitionLog, producer: ProducerEntry, runners: Sequence[_Runner]) -> bool:
-        """Tries to end one of them; False: that will never be."""
+        """Try to abort one orphan. Return False if a retry cannot succeed."""
         if not partition.has_open_transaction(producer.producer_id, producer.producer_epoch):
-            return True  # meanwhile it was, by its coordinator
+            return True  # Its coordinator ended it in the meantime.
         _warn_of_abort(partition.topic_partition, producer)
         owner = _find_owner(runners, producer.producer_id)
         if owner is None or owner[1].producer_epoch != producer.producer_epoch:
@@ -142,9 +141,9 @@ class Orphans:
         return True
 
     async def abort_blocked(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
-        """Ends what producers have open in partitions, as far as nobody else is going to; `then` is told of each.
+        """Abort the blocked producers' orphans, and call `then` for each producer that can be unblocked.
 
-        What the disk refuses, or nobody can tell yet, is repeated until it is done, or this broker stops.
+        Storage errors and undecided transactions are retried until they are resolved or the broker stops.
         """
         left, delay_s = blocked, _RETRY_S
         while left:
@@ -166,11 +165,12 @@ class Orphans:
                 await shard_loaded.wait()
 
     async def _abort_blocked_in(self, partition: PartitionLog, producer_id: ProducerId, shards: _Shards) -> _Status:
-        """Tries to end it in one partition; gives what is to be said of it then, coordinated also where it is ended."""
+        """Try to abort one orphan and return the new status. COORDINATED also means that nothing is open any more."""
         key = partition.topic_partition
         await until_settled(partition.when_committed)
         producer = _open_transaction(partition, producer_id)
-        if producer is None or not (shards.runners or shards.missing):  # if at all, the next opening finds it
+        # If an orphan remains, the next opening finds it.
+        if producer is None or not (shards.runners or shards.missing):
             return _Status.COORDINATED
         status = _classify(shards, producer, key)
         if status is _Status.UNDECIDED:
@@ -194,7 +194,7 @@ class Orphans:
                 return shards
 
     def _append_marker(self, partition: PartitionLog, producer: ProducerEntry) -> bool:
-        """Nobody has this producer at this epoch any more; False: the partition will never take its marker."""
+        """Abort an orphan whose producer id and epoch no entry has. Return False if the marker is rejected."""
         outcome = partition.append_marker(
             TransactionMarker(is_commit=False, coordinator_epoch=self._coordinator_epoch),
             producer_id=producer.producer_id,
@@ -203,43 +203,41 @@ class Orphans:
             now_ms=self._clock.now_ms(),
         )
         if isinstance(outcome, AppendRefused):
-            _logger.error("%s: it cannot be aborted: %s", partition.topic_partition, outcome.message)
+            _logger.error("%s: cannot abort an orphaned transaction: %s", partition.topic_partition, outcome.message)
             return False
         return True
 
     async def _abort_with_entry(self, runner: _Runner, partition: PartitionLog, producer: ProducerEntry) -> None:
-        """The entry moves to the next epoch, and its marker is written here as in its other partitions."""
+        """Abort through the coordinator, which bumps the epoch and writes markers to all of the entry's partitions."""
 
         def is_ended() -> bool:
             return not partition.has_open_transaction(producer.producer_id, producer.producer_epoch)
 
         waiting = asyncio.ensure_future(self._markers.end_while_opening(partition, producer.producer_id, is_ended))
-        await asyncio.sleep(0)  # so that it waits before there is something to wait for
+        await asyncio.sleep(0)  # Let the task register the partition before the marker is written.
         error = await _request_abort(runner, producer, partition.topic_partition)
         if error is ErrorCode.NONE:
             await waiting
-        else:  # as while a new producer id is being fetched
+        else:  # For example, a new producer id is still being allocated.
             waiting.cancel()
-            _logger.error("%s: the coordinator cannot abort it yet: %s", partition.topic_partition, error.name)
+            _logger.error("%s: cannot abort an orphaned transaction yet: %s", partition.topic_partition, error.name)
 
 
 class _Waiter:
-    """Is told once what came of an abort."""
+    """Passes the result of an abort to a callback."""
 
     def __init__(self, on_result: Callable[[ErrorCode], None]) -> None:
         self._on_result = on_result
 
     def answer(self, outcome: Struct) -> None:
-        """It was decided."""
         self._on_result(outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def fail(self, error_code: ErrorCode) -> None:
-        """It was not."""
         self._on_result(error_code)
 
 
 def _classify(shards: _Shards, producer: ProducerEntry, partition: TopicPartition) -> _Status:
-    """What becomes of a transaction that is open in a partition; no two shards know the same producer."""
+    """Return the status of a transaction that is open in a partition. At most one shard knows a producer."""
     owner = _find_owner(shards.runners, producer.producer_id)
     if owner is None:
         return _Status.UNDECIDED if shards.missing else _Status.ORPHANED
@@ -247,7 +245,7 @@ def _classify(shards: _Shards, producer: ProducerEntry, partition: TopicPartitio
 
 
 def _open_transaction(partition: PartitionLog, producer_id: ProducerId) -> ProducerEntry | None:
-    """What a producer has open in a partition, by what is committed; None also where the partition has stopped."""
+    """Return the producer's committed entry if it has an open transaction and the partition is online."""
     producer = partition.committed.producers.get(producer_id)
     if producer is None or producer.txn_start_offset is None or partition.failure is not None:
         return None
@@ -256,7 +254,7 @@ def _open_transaction(partition: PartitionLog, producer_id: ProducerId) -> Produ
 
 def _warn_of_abort(partition: TopicPartition, producer: ProducerEntry) -> None:
     _logger.warning(
-        "%s: a transaction of producer %d since offset %d is not known to the coordinator; it is aborted",
+        "%s: aborting the transaction of producer %d at offset %d, because the coordinator has no record of it",
         partition,
         producer.producer_id,
         producer.txn_start_offset,
@@ -272,7 +270,7 @@ def _find_owner(runners: Sequence[_Runner], producer_id: ProducerId) -> tuple[_R
 
 
 async def _request_abort(runner: _Runner, producer: ProducerEntry, partition: TopicPartition) -> ErrorCode:
-    """Has the coordinator abort what a producer has open in a partition; what came of that, once it is committed."""
+    """Ask the coordinator to abort an orphan, and return the result once it is committed."""
     producer_id, producer_epoch = producer.producer_id, producer.producer_epoch
 
     def abort(on_result: Callable[[ErrorCode], None]) -> None:

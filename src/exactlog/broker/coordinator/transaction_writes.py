@@ -1,16 +1,16 @@
-"""Lets a transaction's writes into partitions that the coordinator knows to be part of it, in the order they came.
+"""Admits transactional writes to their partitions in arrival order, once the coordinator has registered the partition.
 
-The first write into a partition asks the coordinator, which makes the partition part of the transaction or knows it to
-be one already. While that is open, later writes of the same producer into the same partition queue behind it: none
-overtakes another. Once there is data of the transaction in the partition nobody need be asked; but while it is not
-committed that the partition is part of the transaction, whatever goes there waits for that.
+The first write to a partition asks the coordinator to add the partition to the transaction, or to verify that it was
+added. Until the coordinator responds, later writes of that producer to that partition are queued. Once the transaction
+is open in the partition, writes are appended directly. A write is acknowledged only after the registration is
+committed.
 
-Where the epoch stays the same over transactions, what comes while the one before is about to end cannot be told from
-what belongs to that: the coordinator is asked, or it has to come again.
+If the epoch does not change between transactions (protocol version 1), a write that arrives while a transaction is
+ending could belong to either transaction. It is passed to the coordinator or rejected with a retriable error.
 
-Where that never will be committed the data is aborted, and until it is the partition takes nothing of this producer:
-else a resend would be answered as if it were part of the transaction, which could commit without it. So too where
-nobody can tell yet whether what the producer has open there is part of a transaction.
+If the registration fails to commit, the data is aborted and the partition rejects the producer until then. Otherwise a
+resend would be acknowledged as a duplicate, and the transaction could commit without that data. A producer with an
+undecided transaction (see `transaction_orphans`) is blocked in the same way.
 """
 
 import logging
@@ -28,14 +28,14 @@ from exactlog.storage.partition.waiters import WaitFunction
 
 _logger = logging.getLogger(__name__)
 
-_FAILED: Final = "a write of a transaction failed"
+_FAILED: Final = "unexpected error in a transactional write"
 
 
 class Writer(Struct, frozen=True, kw_only=True, gc=False):
-    """Who writes.
+    """The producer of a transactional write.
 
     Attributes:
-        may_add: whether the write itself makes partitions part of the transaction (KIP-890); else they must be.
+        may_add: whether the write itself adds its partitions (KIP-890). Otherwise they must have been added already.
     """
 
     transactional_id: str
@@ -45,45 +45,44 @@ class Writer(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Write(Protocol):
-    """One write into a partition."""
+    """One write to one partition."""
 
     @property
     def partition(self) -> PartitionLog:
-        """Where it goes."""
+        """The partition to append to."""
 
     def go(self) -> None:
-        """Is called once to append it now; the coordinator knows that it is part of the transaction."""
+        """Append the write, now that its partition is part of the transaction. Called at most once."""
 
     def is_joined(self, error: ErrorCode) -> None:
-        """Is called once after `go`, when what makes it part of the transaction is committed, or never will be."""
+        """Handle the commit or failure of the partition's registration. Called once, after the append."""
 
     def refuse(self, error: ErrorCode) -> None:
-        """Is called instead of `go`, with the coordinator's error as the newest versions tell it."""
+        """Reject the write instead of appending it. The error is the one for the newest API versions."""
 
 
 BlockedProducer: TypeAlias = tuple[PartitionLog, ProducerId]
-"""A partition that takes nothing of a producer for now."""
+"""A partition and a producer whose writes it currently rejects."""
 
 
 AddCallback: TypeAlias = Callable[[ErrorCode, WaitFunction], None]
-"""Is told whether partitions are part of a transaction, and how to wait until what has been decided is committed."""
+"""Receives the result of adding or verifying partitions, and a function to wait for that result's commit."""
 
 
 class Coordinator(Protocol):
-    """What is asked of the coordinator."""
+    """What this module needs from the transaction coordinator."""
 
     def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: AddCallback) -> None:
-        """Makes partitions part of the transaction, or verifies that they are, and tells `then` once."""
+        """Add the partitions to the transaction or verify them, and call `then` once."""
 
     def is_ending(self, transactional_id: str) -> bool:
-        """Whether the id's transaction is about to end, so that what comes now is no part of it."""
+        """Return whether the id's transaction is ending, so that a new write cannot be part of it."""
 
     def abort_orphans(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
-        """Is told of data of which the coordinator may not know: it has lost the record of it, or cannot be asked.
+        """Abort data whose registration was lost or cannot be checked.
 
         Args:
-            then: called for each once nothing of it is left open that no transaction is going to end; never where all
-                stops.
+            then: called for each producer once it has no orphan in the partition. Not called if the broker stops first.
         """
 
 
@@ -91,19 +90,26 @@ _Key = tuple[TopicPartition, ProducerId]
 
 
 class TransactionWrites:
-    """The writes of transactions on their way into partitions. It belongs to the event loop."""
+    """Orders and admits transactional writes. Used only on the event loop."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._queues: dict[_Key, list[Callable[[], None]]] = {}
-        """What waits behind a write that the coordinator has been asked about."""
+        """The writes queued after one that is waiting for the coordinator.
+
+        A key is present for that whole wait. Otherwise a second batch could overtake the first and break the sequence.
+        """
         self._joining: dict[_Key, list[Write]] = {}
-        """What has gone, while it is not committed that its partition is part of the transaction."""
+        """The appended writes whose partition's registration is not committed yet.
+
+        Later writes join the list. If they were acknowledged earlier and the registration then failed, acknowledged
+        data would be aborted as an orphan.
+        """
         self._blocked: set[_Key] = set()
-        """Where there may be data that is part of no transaction, until that is settled."""
+        """The partitions and producers that may have an orphan."""
 
     def write(self, writer: Writer, writes: Sequence[Write]) -> None:
-        """Carries writes out: each now, or when the coordinator has answered, or never."""
+        """Append, queue or reject each write."""
         producer_id, may_add = writer.producer_id, writer.may_add
         requested: dict[_Key, Write] = {}
         partitions: list[TopicPartition] = []
@@ -128,7 +134,6 @@ class TransactionWrites:
             self._coordinator.add_for_write(writer, tuple(partitions), partial(self._on_add_result, writer, requested))
 
     def _append_to_open_transaction(self, writer: Writer, key: _Key, write: Write) -> None:
-        """The transaction is open in the partition."""
         if not writer.may_add and self._coordinator.is_ending(writer.transactional_id):
             write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
             return
@@ -140,10 +145,7 @@ class TransactionWrites:
             joining.append(write)
 
     def block_producers(self, blocked: Sequence[BlockedProducer]) -> None:
-        """Partitions may have data of producers that is part of no transaction: they take no more until it is settled.
-
-        What comes is refused, and may be tried again.
-        """
+        """Reject the producers' writes to these partitions with a retriable error until their orphans are resolved."""
         self._blocked.update([(partition.topic_partition, producer_id) for partition, producer_id in blocked])
         self._coordinator.abort_orphans(blocked, self._unblock)
 
@@ -158,7 +160,7 @@ class TransactionWrites:
             if error is NO_ERROR:
                 ADD_BEFORE_DATA.reach()
         except OSError as fault:
-            _logger.error("a write of a transaction is not appended: %s", fault)
+            _logger.error("cannot append a transactional write: %s", fault)
             error = ErrorCode.KAFKA_STORAGE_ERROR
         if error is NO_ERROR:
             joining = list(requested.values())
@@ -166,7 +168,7 @@ class TransactionWrites:
                 self._joining[key] = joining
                 try:
                     write.go()
-                except Exception:  # as `_safely`, which would be one call more for each write
+                except Exception:  # This inlines `_safely` to save a call for each write.
                     _logger.exception(_FAILED)
             try:
                 ADD_AFTER_DATA.reach()
@@ -184,7 +186,7 @@ class TransactionWrites:
         self, writer: Writer, requested: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode
     ) -> None:
         for key in requested:
-            # Else a later one has asked again, since what was there had not been stored.
+            # The list differs if the data was not stored and a later write has registered the partition again.
             if self._joining.get(key) is joining:
                 del self._joining[key]
         if error is not NO_ERROR:
@@ -199,5 +201,5 @@ class TransactionWrites:
 def _safely(work: Callable[[], None]) -> None:
     try:
         work()
-    except Exception:  # the others of the same answer, and those behind them, must go on
+    except Exception:  # The remaining and queued writes must still be handled.
         _logger.exception(_FAILED)

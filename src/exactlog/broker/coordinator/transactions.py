@@ -1,8 +1,8 @@
-"""The transaction coordinator of one broker: which shard a transactional id belongs to, and what happens in its name.
+"""The transaction coordinator of one broker: routes transactional ids to shards and executes their decisions.
 
-The topic `__transaction_state` is made when somebody first looks for a coordinator of transactions. Where there is one
-at the start its shards are loaded at once, in the background: outcomes that were decided are carried out, and what is
-open times out, whether or not anybody asks.
+The topic `__transaction_state` is created when a client first looks for a transaction coordinator. If it exists at
+startup, its shards are loaded immediately in the background. Prepared transactions are then completed and open ones
+time out, even if no client connects.
 """
 
 import asyncio
@@ -54,16 +54,16 @@ _logger = logging.getLogger(__name__)
 TransactionRunner = ShardRunner[TransactionShard]
 
 _EXPIRY: Final = "transactional-ids-expiry"
-_EXPIRY_CHECK_MS: Final = 3_600_000  # as Apache Kafka: the expiration itself is a week
+_EXPIRY_CHECK_MS: Final = 3_600_000  # The same as Apache Kafka. The expiration itself defaults to a week.
 
 
 class TransactionCoordinator(Shards[TransactionShard]):
-    """Hands every transactional id to its shard, and carries out what the shards decide. It belongs to the event loop.
+    """Connects the transaction shards to partitions, markers and timers. Used only on the event loop.
 
     Attributes:
-        is_enabled: whether this broker coordinates transactions at all (`transactions.enabled`).
-        markers: writes the ends of transactions.
-        writes: lets the data of transactions into partitions.
+        is_enabled: the value of `transactions.enabled`.
+        markers: writes transaction markers.
+        writes: admits transactional data to partitions.
     """
 
     def __init__(
@@ -121,9 +121,9 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     def _count(self, metrics: Registry) -> None:
         self._committed = metrics.counter("exactlog_transactions_committed_total", "Transactions committed.")
-        self._aborted = metrics.counter("exactlog_transactions_aborted_total", "Transactions aborted, by whomever.")
+        self._aborted = metrics.counter("exactlog_transactions_aborted_total", "Transactions aborted for any reason.")
         self._timed_out = metrics.counter(
-            "exactlog_transactions_timed_out_total", "Transactions aborted since they were open for too long."
+            "exactlog_transactions_timed_out_total", "Transactions aborted because they timed out."
         )
         metrics.gauge(
             "exactlog_transactions_open",
@@ -132,25 +132,25 @@ class TransactionCoordinator(Shards[TransactionShard]):
         )
         metrics.gauge(
             "exactlog_transactions_undecided",
-            "Transactions open in partitions whose coordinator cannot be asked, since a shard of it cannot be loaded.",
+            "Transactions that are open in a partition while their coordinator shard cannot be loaded.",
             read=lambda: self._orphans.undecided_count,
         )
         metrics.gauge(
             "exactlog_transactional_ids",
-            "Transactional ids that are remembered.",
+            "Transactional ids known to the coordinator.",
             read=lambda: sum(runner.machine.id_count for runner in self.runners()),
         )
 
     def descriptions(self) -> list[TransactionDescription]:
-        """All transactional ids of the shards that are loaded, as of what is committed."""
+        """Describe the committed state of every transactional id in the loaded shards."""
         return [found for runner in self.runners() for found in runner.machine.transactions()]
 
     def committed_offsets(self) -> tuple[int, ...]:
-        """How far the logs of the shards are committed: something else whenever something has changed."""
+        """Return the shards' high watermarks, which change whenever their committed state does."""
         return tuple(runner.partition.high_watermark for runner in self.runners())
 
     def start(self) -> None:
-        """Loads all that there is, in the background."""
+        """Start loading all shards in the background."""
         if self.is_enabled and self.partition_of("") is not None:
             self._spawn(self._load_eagerly())
 
@@ -158,7 +158,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         loaded = await self.load_each()
         for index, error in loaded.missing.items():
             _logger.error(
-                "%s-%d: transactions that were under way are not looked after yet: %s",
+                "%s-%d is not loaded, so its transactions cannot complete or time out yet: %s",
                 TRANSACTION_STATE,
                 index,
                 error.name,
@@ -169,18 +169,18 @@ class TransactionCoordinator(Shards[TransactionShard]):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # --- what is asked ------------------------------------------------------------------------------------------
+    # --- requests -----------------------------------------------------------------------------------------------
 
     async def load(self, key: str) -> TransactionRunner | ErrorCode:
-        """The shard of a transactional id, loaded; or why there is none now: as `Shards`, and where it is disabled."""
+        """Like `Shards.load`, but return COORDINATOR_NOT_AVAILABLE if transactions are disabled."""
         return await super().load(key) if self.is_enabled else ErrorCode.COORDINATOR_NOT_AVAILABLE
 
     def add_for_write(self, writer: Writer, partitions: tuple[TopicPartition, ...], then: AddCallback) -> None:
-        """Asks whether a write into partitions is part of the writer's transaction, or makes it so.
+        """Add partitions to the writer's transaction, or verify that they were added.
 
         Args:
-            then: called once, with NONE or the error, at once if that is possible: what it appends is in one round
-                with what makes it part of the transaction. Who answers a client waits for that to be committed as well.
+            then: called once with NONE or an error, if possible before the registration is committed. The data that it
+                appends then shares a round with the registration. It must wait for that commit before it responds.
         """
         request = AddPartitionsRequest(
             transactional_id=writer.transactional_id,
@@ -201,8 +201,8 @@ class TransactionCoordinator(Shards[TransactionShard]):
         loaded: TransactionRunner | ErrorCode
         try:
             loaded = await self.load(request.transactional_id)
-        except Exception:  # a write waits for it, and others of its producer behind that
-            _logger.exception("the coordinator of %s cannot be loaded", request.transactional_id)
+        except Exception:  # The waiting write and those queued after it need a result.
+            _logger.exception("cannot load the coordinator of transactional id %s", request.transactional_id)
             loaded = ErrorCode.COORDINATOR_NOT_AVAILABLE
         if isinstance(loaded, ErrorCode):
             then(loaded, _fail_immediately)
@@ -210,7 +210,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             _add(loaded, request, then)
 
     def is_ending(self, transactional_id: str) -> bool:
-        """Whether the id's transaction is about to end: what comes now is of the next one."""
+        """Return whether the id's transaction is ending, so that a new write belongs to the next one."""
         runner = self.find(transactional_id)
         return runner is not None and runner.machine.is_ending(transactional_id)
 
@@ -230,12 +230,12 @@ class TransactionCoordinator(Shards[TransactionShard]):
         return runner.machine.exceeded_limit(transactional_id, error, partition_count=partition_count)
 
     def abort_orphans(self, blocked: Sequence[BlockedProducer], then: Callable[[BlockedProducer], None]) -> None:
-        """What producers have open in partitions is aborted, as far as it is part of no transaction."""
-        if not self._is_resigned:  # else the next start finds what there is to abort
+        """Start aborting the blocked producers' orphans in the background."""
+        if not self._is_resigned:  # After resigning, the next startup finds the orphans.
             self._spawn(self._orphans.abort_blocked(blocked, then))
 
     def end(self, request: EndRequest, waiter: Waiter, *, runner: TransactionRunner) -> None:
-        """Ends a transaction of a shard, once all that was written in it is committed, and what came before is done."""
+        """End a transaction, after the earlier requests of its transactional id. See `end_txn_strategy`."""
         end = PendingEnd(self._end_strategy, runner, request, waiter)
         if request.transactional_id in runner.machine.ids_with_deferred_requests:
             end.queue()
@@ -243,7 +243,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             self._end_strategy.begin(end)
 
     def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[WaitFunction]:
-        """Where something is decided of a transaction and not yet committed."""
+        """Return one wait function for each log that holds uncommitted writes of the transaction."""
         entry = runner.machine.entry(request.transactional_id)
         uncommitted: list[WaitFunction] = []
         if not runner.machine.is_settled(request.transactional_id):
@@ -261,7 +261,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         return uncommitted
 
     def fence(self, transactional_id: str) -> ErrorCode:
-        """Fences whoever uses a transactional id, as if another had taken it over; or why that cannot be done."""
+        """Fence the producer of a transactional id, as if a new instance had started. Return NONE or the error."""
         runner = self.find(transactional_id)
         entry = None if runner is None else runner.machine.entry(transactional_id)
         if runner is None or entry is None:
@@ -271,27 +271,29 @@ class TransactionCoordinator(Shards[TransactionShard]):
         runner.decide(lambda shard, now_ms: shard.fence(transactional_id, now_ms=now_ms))
         return NO_ERROR
 
-    # --- what happens without being asked -----------------------------------------------------------------------
+    # --- effects and background work ----------------------------------------------------------------------------
 
     def write_markers(
         self, effect: Struct, *, in_round_of: TransactionRunner | None = None, completes_on_append: bool = False
     ) -> None:
         """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.carry_out`."""
         if not isinstance(effect, WriteMarkers):
-            raise InvariantError(f"nobody carries this out: {effect!r}")
+            raise InvariantError(f"no handler for effect {effect!r}")
         then = partial(self._complete, effect, in_round_of)
         self.markers.write_all(effect, then, in_round_of=in_round_of, completes_on_append=completes_on_append)
 
     def _complete(self, effect: WriteMarkers, runner: TransactionRunner | None) -> None:
-        """All markers are committed, or in the round that says so; a shard that is not loaded finds out at its load."""
+        """Complete a transaction whose markers are committed or in the same atomic round.
+
+        If its shard is not loaded, the next load writes the markers again and completes it.
+        """
         (self._committed if effect.is_commit else self._aborted).inc()
-        if runner is None or not runner.is_usable:  # it may have been loaded anew
+        if runner is None or not runner.is_usable:  # The shard may have been reloaded.
             runner = self.find(effect.transactional_id) if effect.transactional_id else None
         if runner is not None:
             runner.decide(lambda shard, now_ms: shard.markers_written(effect, now_ms=now_ms))
 
     def _on_shard_loaded(self, runner: TransactionRunner) -> None:
-        """A shard begins to work."""
         runner.partition.is_leading = True  # A round must write an outcome before the markers that depend on it.
         self._orphans.recheck()
 
@@ -303,9 +305,9 @@ class TransactionCoordinator(Shards[TransactionShard]):
         self._timers.set((_EXPIRY, runner), _EXPIRY_CHECK_MS, expire)
 
     def resign(self) -> None:
-        """This broker coordinates nothing any more: everybody who waits is sent away.
+        """Stop coordinating and fail all waiters.
 
-        What is decided stays so: data is on its way into partitions since it is part of a transaction.
+        Decided records are still appended, because data that depends on them may already be in the next round.
         """
         self.markers.stop()
         for runner in self.runners():
@@ -315,7 +317,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
 
 class _CountingShard(TransactionShard):
-    """A shard that counts the transactions it aborts since they have timed out."""
+    """A shard that counts the transactions that it aborts on timeout."""
 
     def __init__(
         self,
@@ -329,7 +331,6 @@ class _CountingShard(TransactionShard):
         self._timed_out_total = timed_out
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:
-        """A timer that was set has gone off."""
         decision = super().time_out(key, now_ms=now_ms)
         if isinstance(key, TimeoutCheck):
             self._timed_out_total.inc(len(decision.effects))
@@ -346,20 +347,18 @@ def _fail_immediately(callback: WaitCallback) -> None:
 
 
 class _OneWaiter(Struct, eq=False):
-    """Who waits for whether partitions are part of a transaction, and is told once."""
+    """Passes the result of adding partitions to a callback, at most once."""
 
     _then: AddCallback | None
     _when_committed: WaitFunction
 
     def answer(self, outcome: Struct) -> None:
-        """Tells the outcome."""
         error_code = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
         then, self._then = self._then, None
         if then is not None:
             then(error_code, self._when_committed)
 
     def fail(self, error_code: ErrorCode) -> None:
-        """Tells that there is none."""
         self.answer(ErrorAnswer(error_code))
 
 

@@ -1,4 +1,4 @@
-"""Tells those who wait for a coordinator: each of them, whatever becomes of the others."""
+"""Notifies a coordinator's waiters, so that an exception from one does not affect the others."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -9,11 +9,11 @@ from exactlog.core.model.error_code import ErrorCode
 
 _logger = logging.getLogger(__name__)
 
-NOTIFY_FAILED: Final = "somebody who waited for a coordinator could not be told"
+NOTIFY_FAILED: Final = "a callback that was waiting for a coordinator raised an unexpected error"
 
 
 def send_answers(answers: Iterable[Answer], *, asker: Waiter | None = None) -> None:
-    """Tells each waiter its outcome; what the asker itself raises is raised once all are told."""
+    """Give each waiter its result. An exception from `asker` is re-raised at the end, and others are logged."""
     own_error: Exception | None = None
     for answer in answers:
         try:
@@ -28,12 +28,12 @@ def send_answers(answers: Iterable[Answer], *, asker: Waiter | None = None) -> N
 
 
 def waiters_of(decision: Decision) -> list[Waiter]:
-    """Whom a decision tells something."""
+    """Return every waiter that a decision answers."""
     return [answer.waiter for answer in (*decision.answers, *decision.told_at_once)]
 
 
 def fail_waiters(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:
-    """Tells each waiter once that there is no outcome, and why."""
+    """Fail each distinct waiter once."""
     for waiter in dict.fromkeys(waiters):
         try:
             waiter.fail(error_code)
@@ -42,7 +42,7 @@ def fail_waiters(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NO
 
 
 def notify_all(callbacks: Iterable[Callable[[ErrorCode], None]], error_code: ErrorCode) -> None:
-    """Calls each of them, with what became of what they wait for."""
+    """Call each callback with the error code."""
     for callback in callbacks:
         try:
             callback(error_code)

@@ -1,12 +1,12 @@
-"""Who may write a Produce request's transactional batches, and what the coordinator's errors are called in its answer.
+"""Authorizes the transactional batches of a Produce request, and translates coordinator errors for its response.
 
-    the coordinator says           told from version 12 on   in 11                   up to 10
-    PRODUCER_FENCED                INVALID_PRODUCER_EPOCH    the same                the same
-    CONCURRENT_TRANSACTIONS        the same                  NOT_ENOUGH_REPLICAS     NOT_ENOUGH_REPLICAS
-    TRANSACTION_ABORTABLE          the same                  the same                INVALID_TXN_STATE
-    that it is not there           NOT_ENOUGH_REPLICAS       NOT_ENOUGH_REPLICAS     NOT_ENOUGH_REPLICAS
+    coordinator error          version 12 and later      version 11              version 10 and earlier
+    PRODUCER_FENCED            INVALID_PRODUCER_EPOCH    INVALID_PRODUCER_EPOCH  INVALID_PRODUCER_EPOCH
+    CONCURRENT_TRANSACTIONS    unchanged                 NOT_ENOUGH_REPLICAS     NOT_ENOUGH_REPLICAS
+    TRANSACTION_ABORTABLE      unchanged                 unchanged               INVALID_TXN_STATE
+    coordinator unavailable    NOT_ENOUGH_REPLICAS       NOT_ENOUGH_REPLICAS     NOT_ENOUGH_REPLICAS
 
-As Apache Kafka's ``ReplicaManager`` does it: NOT_ENOUGH_REPLICAS is what clients of any age just try again.
+This matches Apache Kafka's ``ReplicaManager``, which uses NOT_ENOUGH_REPLICAS because all clients retry it.
 """
 
 from typing import Final, TypeAlias
@@ -29,10 +29,10 @@ from exactlog.core.record.batch_format import (
 )
 
 ADDS_PARTITIONS_SINCE: Final = 12
-"""Where the feature `transaction.version` is 2: clients need not name their partitions beforehand (KIP-890)."""
+"""From this Produce version on, with `transaction.version` 2, a write adds its own partitions (KIP-890)."""
 ABORTABLE_SINCE: Final = 11
 EPOCHS_PER_TRANSACTION: Final = 2
-"""The level of `transaction.version` from which each transaction has an epoch of its own."""
+"""The `transaction.version` from which each transaction has its own epoch."""
 
 _COORDINATOR_UNAVAILABLE: Final = frozenset(
     {
@@ -45,16 +45,16 @@ _COORDINATOR_UNAVAILABLE: Final = frozenset(
 
 
 _FLAGS_POSITION: Final = ATTRIBUTES_POSITION + 1
-"""Of the lower byte of the attributes."""
+"""The position of the low byte of the batch attributes."""
 _WRITE: Final = Operation.WRITE
 _TRANSACTIONAL_ID: Final = ResourceType.TRANSACTIONAL_ID
 
 Producer: TypeAlias = tuple[int, int]
-"""Its id and its epoch, as they stand in a batch."""
+"""A producer id and epoch, as read from a batch header."""
 
 
 def transactional_producers(request: ProduceRequest) -> set[Producer]:
-    """The producers whose batches in a request say that they are part of a transaction."""
+    """Return the producers of the request's transactional batches."""
     producers: set[Producer] = set()
     for data in request.topic_data:
         for part in data.partition_data:
@@ -72,7 +72,7 @@ def transactional_producers(request: ProduceRequest) -> set[Producer]:
 def check_transactional_request(
     request: ProduceRequest, context: RequestContext, producers: set[Producer]
 ) -> ErrorCode | None:
-    """Why a request with transactional batches, of these producers, is refused as a whole."""
+    """Return the error that rejects the whole request, or None if its transactional batches are allowed."""
     transactional_id = request.transactional_id
     if transactional_id is None or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
@@ -82,21 +82,20 @@ def check_transactional_request(
 
 
 def writer_of(request: ProduceRequest, context: RequestContext, header: BatchHeader) -> Writer:
-    """Whose transaction it is."""
     if request.transactional_id is None:
-        raise InvariantError("a transactional batch without a transactional id was let pass")
+        raise InvariantError("a transactional batch without a transactional id passed validation")
     return Writer(
         transactional_id=request.transactional_id,
         producer_id=header.producer_id,
         producer_epoch=header.producer_epoch,
-        # Whether it names no partitions beforehand and begins anew with each transaction (KIP-890).
+        # With KIP-890, the client adds no partitions beforehand and restarts at sequence 0 in each transaction.
         may_add=context.api_version >= ADDS_PARTITIONS_SINCE
         and context.broker.config.transaction_version >= EPOCHS_PER_TRANSACTION,
     )
 
 
 def error_for_produce_version(error: ErrorCode, version: int) -> ErrorCode:
-    """The coordinator's error as the answer to a Produce of that version has it, and a text for who reads it."""
+    """Translate a coordinator error for a Produce response of this version."""
     translated = error
     if error is ErrorCode.PRODUCER_FENCED:
         translated = ErrorCode.INVALID_PRODUCER_EPOCH

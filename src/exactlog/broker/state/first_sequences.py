@@ -1,9 +1,9 @@
-"""Producers that a partition does not know yet: none of their batches overtakes another.
+"""Prevents a later batch from overtaking the first batch of a producer that a partition does not know yet.
 
-A partition that knows nothing of a producer takes whatever sequence it begins with. So the lowest one that has come is
-kept until a batch is committed: the first may be refused, and come again, when a later one could be let in, and a
-client takes the acknowledgement of the later one for both. Apache Kafka does so while it verifies a transaction
-(``VerificationStateEntry``, KAFKA-14920); here it also holds where the disk refuses, or the partition is not open.
+A partition accepts any sequence number from an unknown producer. If the first batch gets a retriable error and the
+second is stored, the client treats both as delivered and the first is lost. So the lowest sequence seen is remembered
+until a batch is committed, and higher ones are rejected. Apache Kafka does this while it verifies a transaction
+(``VerificationStateEntry``, KAFKA-14920). Here it also covers storage errors and partitions that are not open.
 """
 
 from collections.abc import Hashable
@@ -13,13 +13,13 @@ from exactlog.core.model.limits import FIRST_SEQUENCES_MAX
 
 
 class FirstSequences:
-    """The lowest first sequences, by partition and producer."""
+    """The lowest base sequence seen for each partition and producer."""
 
     def __init__(self) -> None:
         self._outstanding: dict[Hashable, tuple[ProducerEpoch, int]] = {}
 
     def note(self, key: Hashable, *, producer_epoch: ProducerEpoch, first_sequence: int) -> None:
-        """A batch has come; below 0 it has no sequence. Where there are too many, the oldest is forgotten."""
+        """Record a batch, unless it has no sequence (below 0). At capacity, evict the oldest entry."""
         if first_sequence < 0:
             return
         found = self._outstanding.get(key)
@@ -31,10 +31,10 @@ class FirstSequences:
         self._outstanding[key] = producer_epoch, first_sequence
 
     def lowest(self, key: Hashable) -> int | None:
-        """What a batch may begin with at most, where its producer is not known; None: anything."""
+        """Return the highest base sequence to accept from the unknown producer, or None for no limit."""
         found = self._outstanding.get(key)
         return None if found is None else found[1]
 
     def end(self, key: Hashable) -> None:
-        """The partition knows the producer for good, or nothing of it will come again."""
+        """Forget a key, because the producer now has committed state or will not retry."""
         self._outstanding.pop(key, None)

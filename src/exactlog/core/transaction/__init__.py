@@ -1,1 +1,1 @@
-"""The transaction coordinator as pure rules: transactional ids, their producers, and what becomes of a transaction."""
+"""The transaction coordinator as a pure state machine: transactional ids, their producers and their transactions."""

@@ -1,7 +1,7 @@
-"""Aborts that no producer asked for: of a transaction that timed out, was taken over, or has lost its beginning.
+"""Aborts that the coordinator initiates: after a timeout, a takeover by a new producer, or a lost registration.
 
-The epoch goes up, once (KAFKA-19367), and where that uses the epochs up a new producer id is taken (KAFKA-20090): what
-the producer still sends is refused, and the next one gets an epoch of its own.
+The epoch is bumped exactly once (KAFKA-19367). If that exhausts it, a new producer id is allocated (KAFKA-20090).
+Further requests of the old producer are rejected, and the next producer gets its own epoch.
 """
 
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId, TopicPartition
@@ -25,13 +25,14 @@ def abort(
     is_fenced_permanently: bool = True,
     partitions: tuple[TopicPartition, ...] | None = None,
 ) -> bool:
-    """Aborts a transaction against its producer; False: it needs a new producer id, and there is none now.
-
-    Where no transaction is open, the epoch goes up all the same.
+    """Abort a transaction and fence its producer. The epoch is bumped even if no transaction is open.
 
     Args:
-        is_fenced_permanently: whether the producer cannot go on by its id and epoch (below transaction version 2).
-        partitions: to write markers to; None: those of the transaction.
+        is_fenced_permanently: whether the producer cannot recover with its id and epoch. Applies below version 2.
+        partitions: where to write markers. None means the transaction's partitions.
+
+    Returns:
+        False if a new producer id is needed and none is available.
     """
     version = _version(entry, draft)
     needs_id = version >= EPOCH_PER_TRANSACTION_VERSION and entry.is_epoch_used_up
@@ -57,20 +58,21 @@ def abort(
 def abort_orphan(
     producer_id: ProducerId, producer_epoch: ProducerEpoch, partition: TopicPartition, draft: Draft
 ) -> bool:
-    """Aborts what is open in a partition, unless the transaction of this producer ends it.
+    """Abort a producer's open data in a partition, unless its transaction will write a marker there anyway.
 
-    A crash can leave data behind whose transaction never came to know of the partition. Its marker carries the next
-    epoch, and the entry moves there with it: so a resend is fenced, never taken for a duplicate of what was aborted.
-    What else belongs to the transaction is aborted with it.
+    A crash can keep data but lose the record that added its partition. The marker carries the next epoch, and the entry
+    moves to that epoch. A resend is then fenced instead of being acknowledged as a duplicate of aborted data. The rest
+    of the transaction is aborted too.
 
     Returns:
-        whether it is dealt with; False: a new producer id is needed, and there is none now.
+        False if a new producer id is needed and none is available.
     """
     entry = draft.head.by_producer_id(producer_id)
     if entry is not None and entry.ends(partition, producer_epoch):
         return True
     if entry is not None and entry.producer_epoch == producer_epoch and not _cannot_own_epoch(entry):
-        if entry.state.is_prepared:  # data of the next transaction: the markers are written, Complete was lost
+        # The data is from the next transaction: the markers were written, but Complete was lost.
+        if entry.state.is_prepared:
             entry = complete(entry, now_ms=draft.now_ms)
             draft.put(entry)
         partitions = tuple(sorted({*entry.partitions, partition}))
@@ -90,12 +92,15 @@ def abort_orphan(
 
 
 def _cannot_own_epoch(entry: TransactionEntry) -> bool:
-    """Whether its markers leave the epoch alone, or its producer id is about to go: nothing can be at its epoch."""
+    """Return whether no next transaction can use the entry's epoch.
+
+    That is so for a prepared entry whose markers do not bump the epoch, or whose producer id is about to be replaced.
+    """
     return entry.state.is_prepared and (not entry.has_epoch_per_transaction or entry.next_producer_id != NO_PRODUCER_ID)
 
 
 def _version(entry: TransactionEntry, draft: Draft) -> int:
-    """The version an abort goes by: the broker's; only in the second one can what is not open be aborted."""
+    """Return the protocol version for an abort: the broker's, or 2 if nothing is open, which only version 2 allows."""
     if entry.state is ONGOING:
         return draft.limits.transaction_version
     return EPOCH_PER_TRANSACTION_VERSION

@@ -1,6 +1,7 @@
-"""AddPartitionsToTxn, the implicit add of a Produce from version 12 on (KIP-890), and its verification.
+"""Adds partitions to a transaction or verifies them, for AddPartitionsToTxn and Produce (KIP-890).
 
-A transaction begins with its first partitions. While the markers of the one before are being written, a request waits.
+A transaction begins when its first partitions are added. A request waits while the previous transaction's markers are
+being written.
 """
 
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
@@ -12,7 +13,7 @@ from exactlog.core.transaction.states import ONGOING
 
 
 def add_partitions(request: AddPartitionsRequest, draft: Draft) -> ErrorCode | None:
-    """Decides whether the partitions are part of the transaction now; None: it has to wait for markers."""
+    """Add or verify the partitions, and return NONE or the error. Return None if the request must wait for markers."""
     if not request.transactional_id:
         return ErrorCode.INVALID_REQUEST
     entry = draft.entry(request.transactional_id)
@@ -37,17 +38,17 @@ def add_partitions(request: AddPartitionsRequest, draft: Draft) -> ErrorCode | N
 
 
 def _join(known: tuple[TopicPartition, ...], added: tuple[TopicPartition, ...]) -> tuple[TopicPartition, ...]:
-    """All of them, sorted, each once; nearly every transaction begins with one."""
+    """Return the sorted union. The common case, a first single partition, needs no sorting."""
     return tuple(sorted({*known, *added})) if known or len(added) > 1 else added
 
 
 def is_current_epoch(given: ProducerEpoch, current: ProducerEpoch) -> bool:
-    """Whether a client may act at the epoch it gives; the last one is for markers only."""
+    """Return whether a client may use this epoch. The maximum epoch is reserved for markers."""
     return given == current and given <= LAST_USABLE_EPOCH
 
 
 def _check_limits(entry: TransactionEntry, count: int, draft: Draft) -> ErrorCode:
-    """What to tell a transaction that would go beyond a bound; NONE where it does not."""
+    """Return the error if a transaction with `count` partitions would exceed a limit, and NONE otherwise."""
     head, limits = draft.head, draft.limits
     if count > limits.partitions_per_transaction_max:
         return ErrorCode.TRANSACTION_ABORTABLE

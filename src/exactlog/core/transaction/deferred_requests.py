@@ -1,6 +1,6 @@
-"""Requests that wait until the transaction before is over: its end decided, and its markers written.
+"""Requests that wait until the previous transaction is decided and its markers are written.
 
-They go on in the order in which they came: also an end that came behind one that waits.
+They resume in arrival order. An EndTxn that arrives after a waiting request waits too.
 """
 
 from collections.abc import Iterator
@@ -15,17 +15,15 @@ from exactlog.core.transaction.timer_keys import DeferralTimer
 
 
 class DeferredRequest(Struct, frozen=True):
-    """One of them."""
-
     request: AddPartitionsRequest | EndRequest
     waiter: Waiter
 
 
 class DeferredRequests:
-    """Those of all transactional ids, in the order in which they came. They are forgotten by a restart.
+    """The waiting requests of all transactional ids. They are not persisted.
 
     Attributes:
-        by_id: those of each transactional id that has any, by their numbers.
+        by_id: for each transactional id with waiting requests, those requests by arrival number.
     """
 
     def __init__(self) -> None:
@@ -33,7 +31,7 @@ class DeferredRequests:
         self._count = 0
 
     def defer(self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, draft: Draft) -> bool:
-        """Has a request wait; False: too many do already."""
+        """Queue a request and start its timeout. Return False if the queue of its transactional id is full."""
         of_id = self.by_id.setdefault(request.transactional_id, {})
         if len(of_id) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
             return False
@@ -43,7 +41,7 @@ class DeferredRequests:
         return True
 
     def pop(self, key: DeferralTimer) -> DeferredRequest | None:
-        """Lets the one go whose timer has gone off; None: it has gone before."""
+        """Remove and return the request with this timer key, or None if it has already left the queue."""
         of_id = self.by_id.get(key.transactional_id, {})
         deferred = of_id.pop(key.number, None)
         if not of_id:
@@ -51,7 +49,7 @@ class DeferredRequests:
         return deferred
 
     def pop_oldest(self, transactional_id: str, draft: Draft) -> DeferredRequest | None:
-        """Lets the one go that has waited longest for a transactional id; None: there is none."""
+        """Remove and return the oldest request of a transactional id, or None if it has none."""
         number = next(iter(self.by_id.get(transactional_id, ())), None)
         if number is None:
             return None
@@ -60,14 +58,14 @@ class DeferredRequests:
         return self.pop(key)
 
     def pop_all(self, transactional_id: str, draft: Draft) -> list[DeferredRequest]:
-        """Lets all go that wait for one transactional id, in order."""
+        """Remove and return all requests of a transactional id, in order."""
         of_id = self.by_id.pop(transactional_id, {})
         for number in of_id:
             draft.cancel_timer(DeferralTimer(transactional_id, number))
         return list(of_id.values())
 
     def transactional_ids(self) -> list[str]:
-        """For whose transaction to be over somebody waits."""
+        """Return the ids that have waiting requests."""
         return list(self.by_id)
 
     def __iter__(self) -> Iterator[DeferredRequest]:

@@ -1,4 +1,4 @@
-"""A decision while it is being made."""
+"""The builder of a transaction shard's `Decision`."""
 
 from collections.abc import Callable, Hashable
 
@@ -15,18 +15,18 @@ from exactlog.core.transaction.transaction_record import TransactionRecord
 from exactlog.core.transaction.transaction_table import DecidedTransactions
 
 NO_PRODUCER_ID_YET = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-"""What Kafka answers, and clients retry, while the next block of producer ids is being fetched."""
+"""The retriable error that Kafka returns while the next block of producer ids is being allocated."""
 
 
 class Draft(Struct, eq=False):
-    """Collects what is to be done. Rules that ask it for an entry see what it has decided already.
+    """Collects the records, responses, effects and timers of one decision.
 
     Attributes:
-        limits: what it must keep within.
-        head: what had been decided before.
-        coordinator_epoch: what markers carry.
-        new_producer_id: gives one that nobody had; None while there is none.
-        now_ms: when it is made.
+        limits: the limits to enforce.
+        head: the state after all earlier decisions.
+        coordinator_epoch: the epoch that markers carry.
+        new_producer_id: returns an unused producer id, or None if none is available yet.
+        now_ms: the time of the decision.
     """
 
     limits: TransactionLimits
@@ -34,7 +34,7 @@ class Draft(Struct, eq=False):
     coordinator_epoch: int
     new_producer_id: Callable[[], ProducerId | None]
     now_ms: int
-    # Tuples, for nearly every decision has none or one of each.
+    # Tuples are cheaper than lists here, because nearly every decision has at most one of each.
     _records: tuple[TransactionRecord, ...] = ()
     _answers: tuple[Answer, ...] = ()
     _told_at_once: tuple[Answer, ...] = ()
@@ -42,25 +42,25 @@ class Draft(Struct, eq=False):
     _timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
     def entry(self, transactional_id: str) -> TransactionEntry | None:
-        """An entry as this decision leaves it."""
+        """Return an entry, including the changes of this draft."""
         for record in reversed(self._records):
             if record.transactional_id == transactional_id:
                 return record.entry
         return self.head.get(transactional_id)
 
     def put(self, entry: TransactionEntry) -> None:
-        """Has an entry written; a prepared one also has its markers written."""
+        """Write an entry. For a prepared entry, also write its markers."""
         self._records += (TransactionRecord(entry.transactional_id, entry),)
         if entry.state.is_prepared:
             self.write_markers(entry)
 
     def remove(self, entry: TransactionEntry) -> None:
-        """Has a transactional id forgotten."""
+        """Write a tombstone for a transactional id."""
         check_transition(entry.state, DEAD)
         self._records += (TransactionRecord(entry.transactional_id, None),)
 
     def write_markers(self, entry: TransactionEntry) -> None:
-        """Has the markers of a prepared entry written."""
+        """Request the markers of a prepared entry."""
         self.effect(
             WriteMarkers(
                 transactional_id=entry.transactional_id,
@@ -74,11 +74,11 @@ class Draft(Struct, eq=False):
         )
 
     def effect(self, effect: WriteMarkers) -> None:
-        """Has something done elsewhere once this is committed."""
+        """Add an effect for the runner to execute."""
         self._effects += (effect,)
 
     def answer(self, waiter: Waiter, outcome: Struct, *, at_once: bool = False) -> None:
-        """Has somebody told; at once only where who is told waits for the commit itself."""
+        """Add a response. Set `at_once` only if the waiter itself waits for the commit before it responds."""
         answer = (Answer(waiter, outcome),)
         if at_once:
             self._told_at_once += answer
@@ -86,15 +86,13 @@ class Draft(Struct, eq=False):
             self._answers += answer
 
     def set_timer(self, key: Hashable, delay_ms: int) -> None:
-        """Has a timer go off so long from now; the last word about a key counts."""
+        """Set a timer, replacing any earlier change to the same key."""
         self._timers[key] = SetTimer(key, delay_ms)
 
     def cancel_timer(self, key: Hashable) -> None:
-        """Has a timer taken back."""
         self._timers[key] = CancelTimer(key)
 
     def decision(self) -> Decision:
-        """All of it."""
         return Decision(
             self._records,
             self._answers,

@@ -1,8 +1,8 @@
-"""EndTxn: commits or aborts, in both versions of the protocol, and what follows once the markers are written.
+"""The rules of EndTxn in both versions of the transaction protocol (KIP-98 and KIP-890).
 
-In version 1 the epoch stays, so that the request of one transaction cannot be told from that of the next (KAFKA-17754).
-In version 2 it goes up when the outcome is decided: a request at the epoch before is a retry, one at the present epoch
-is of the next transaction. The tables are those of KIP-98 and KIP-890.
+In version 1 the epoch does not change, so a request of one transaction cannot be distinguished from one of the next
+(KAFKA-17754). In version 2 the epoch is bumped when the outcome is decided. A request with the previous epoch is then a
+retry, and one with the current epoch belongs to the next transaction.
 """
 
 from exactlog.core.model.error_code import ErrorCode
@@ -26,7 +26,7 @@ _OTHER_PRODUCER = EndAnswer(error_code=ErrorCode.INVALID_PRODUCER_ID_MAPPING)
 
 
 def end_transaction(request: EndRequest, draft: Draft) -> EndAnswer:
-    """Decides the outcome of a transaction, or tells what was decided of it."""
+    """Decide the outcome of a transaction, or repeat the result for a retry."""
     if not request.transactional_id:
         return EndAnswer(error_code=ErrorCode.INVALID_REQUEST)
     entry = draft.entry(request.transactional_id)
@@ -65,7 +65,7 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
     if request.producer_id != producer_id or not is_current_epoch(request.producer_epoch, producer_epoch):
         return _FENCED
     if entry.state.is_prepared:
-        return _CONCURRENT  # KAFKA-18464: the next transaction has to wait for the markers of this one
+        return _CONCURRENT  # KAFKA-18464: the next transaction must wait for this one's markers.
     if request.is_commit and entry.state is not ONGOING:
         return _INVALID_STATE
     next_producer_id = draft.new_producer_id() if entry.is_epoch_used_up else NO_PRODUCER_ID
@@ -84,9 +84,9 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
 
 
 def _is_retry(request: EndRequest, entry: TransactionEntry, *, is_before_rotation: bool) -> bool:
-    """Whether the transaction it speaks of is the one that ended last.
+    """Return whether the request refers to the transaction that ended last.
 
-    Only an end that raised the epoch leaves such an epoch behind: below it is somebody who was fenced.
+    The previous epoch means a retry only if ending that transaction bumped the epoch. Otherwise the sender was fenced.
     """
     if not (entry.state.is_prepared or entry.state.is_complete) or not entry.has_epoch_per_transaction:
         return False
@@ -100,12 +100,12 @@ def _repeat(request: EndRequest, entry: TransactionEntry) -> EndAnswer:
         if entry.state.is_prepared:
             return _CONCURRENT
         return EndAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
-    # KAFKA-20785: where it was aborted the coordinator may have done that, because the transaction timed out.
+    # KAFKA-20785: a commit that finds an abort is fenced, because the coordinator may have aborted on timeout.
     return _FENCED if request.is_commit else _INVALID_STATE
 
 
 def _is_outcome(request: EndRequest, entry: TransactionEntry) -> bool:
-    """Whether what is asked for is what was decided last."""
+    """Return whether the requested outcome is the one that was decided last."""
     if request.is_commit:
         return entry.state in {PREPARE_COMMIT, COMPLETE_COMMIT}
     return entry.state in {PREPARE_ABORT, COMPLETE_ABORT}

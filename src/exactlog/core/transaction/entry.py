@@ -1,6 +1,6 @@
-"""What a coordinator knows of one transactional id, and every way in which that changes.
+"""The coordinator's entry for one transactional id, and all changes to it.
 
-An entry never changes: each function gives the next one, after the table of states has let it pass.
+Entries are immutable. Each function checks the state transition and returns a new entry.
 """
 
 from typing import Final
@@ -22,39 +22,39 @@ from exactlog.core.transaction.states import (
 )
 
 EPOCH_MAX: Final = ProducerEpoch(32_767)
-"""Only markers carry it, so that the last epoch of a producer can be fenced too."""
+"""Reserved for markers, so that a producer at the last usable epoch can still be fenced."""
 
 LAST_USABLE_EPOCH: Final = ProducerEpoch(EPOCH_MAX - 1)
-"""The highest epoch that a client ever gets; after it comes a new producer id at epoch 0."""
+"""The highest epoch that a client gets. After it, the client gets a new producer id at epoch 0."""
 
 FIRST_EPOCH: Final = ProducerEpoch(0)
 
 NO_TIME: Final = -1
 
 EPOCH_PER_TRANSACTION_VERSION: Final = 2
-"""From this transaction version on, every transaction has an epoch of its own (KIP-890)."""
+"""From this transaction version on, every transaction has its own epoch (KIP-890)."""
 
 
 class TransactionEntry(Struct, frozen=True, kw_only=True, gc=False):
-    """One transactional id; shared by head and committed. Times are in ms."""
+    """The state of one transactional id. The head and committed tables share entry objects."""
 
     transactional_id: str
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
     previous_producer_id: ProducerId = NO_PRODUCER_ID
-    """What the producer id was before the last change."""
+    """The producer id before the last change."""
     next_producer_id: ProducerId = NO_PRODUCER_ID
-    """What it becomes once the markers are written, where the epochs of the present one are used up."""
+    """The producer id to switch to after the markers are written, if the current one's epochs are exhausted."""
     last_producer_epoch: ProducerEpoch = NO_PRODUCER_EPOCH
-    """The epoch before the present one, where its owner may go on: a retry with it gets the same answer again."""
+    """The previous epoch, if its owner may continue. A retry with it gets the same response again."""
     timeout_ms: int
     state: TransactionState
     partitions: tuple[TopicPartition, ...] = ()
-    """Sorted, each once; none where no transaction is open or prepared."""
+    """Sorted and unique. Empty unless a transaction is ongoing or prepared."""
     start_time_ms: int = NO_TIME
     last_update_ms: int
     client_transaction_version: int = 0
-    """Of whoever last began or ended a transaction."""
+    """The protocol version with which a transaction was last begun or ended."""
 
     @property
     def is_epoch_used_up(self) -> bool:
@@ -63,20 +63,21 @@ class TransactionEntry(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def has_epoch_per_transaction(self) -> bool:
-        """Whether the epoch went up when the last transaction ended."""
+        """Whether ending the last transaction bumped the epoch."""
         return self.client_transaction_version >= EPOCH_PER_TRANSACTION_VERSION
 
     @property
     def next_identity(self) -> tuple[ProducerId, ProducerEpoch]:
-        """Who the producer is as soon as what is decided is complete."""
+        """The producer id and epoch that apply once a prepared transaction is complete."""
         if self.next_producer_id != NO_PRODUCER_ID:
             return self.next_producer_id, FIRST_EPOCH
         return self.producer_id, self.producer_epoch
 
     def ends(self, partition: TopicPartition, producer_epoch: ProducerEpoch) -> bool:
-        """Whether its markers end what its producer has open in a partition at this epoch.
+        """Return whether this entry's markers will end the data that the producer wrote to a partition at this epoch.
 
-        Data at the epoch that the markers carry is of the next transaction, which has begun since they are all written.
+        Data at a bumped marker epoch belongs to the next transaction, which can begin only after all markers are
+        written.
         """
         if partition not in self.partitions or not self.state.is_open:
             return False
@@ -86,12 +87,12 @@ class TransactionEntry(Struct, frozen=True, kw_only=True, gc=False):
 
 
 def create(transactional_id: str, *, producer_id: ProducerId, timeout_ms: int, now_ms: int) -> TransactionEntry:
-    """A transactional id that nobody has used yet, at epoch 0."""
+    """Return the entry of a new transactional id, at epoch 0."""
     return TransactionEntry(
         transactional_id=transactional_id,
         producer_id=producer_id,
         producer_epoch=FIRST_EPOCH,
-        previous_producer_id=producer_id,  # what Kafka writes
+        previous_producer_id=producer_id,  # Kafka writes the same value.
         timeout_ms=timeout_ms,
         state=EMPTY,
         last_update_ms=now_ms,
@@ -106,8 +107,8 @@ def initialise(
     timeout_ms: int,
     now_ms: int,
 ) -> TransactionEntry:
-    """The producer is to go on at this epoch."""
-    is_repeated = producer_epoch == entry.producer_epoch  # of a retry: what tells that it is one stays
+    """Return the entry after InitProducerId has granted this epoch."""
+    is_repeated = producer_epoch == entry.producer_epoch  # A retry keeps the fields that identify further retries.
     return replace(
         entry,
         state=check_transition(entry.state, EMPTY),
@@ -128,7 +129,7 @@ def rotate(
     timeout_ms: int,
     now_ms: int,
 ) -> TransactionEntry:
-    """The epochs are used up: the producer is to go on with a new id."""
+    """Return the entry with a new producer id, because the old one's epochs are exhausted."""
     return replace(
         entry,
         state=check_transition(entry.state, EMPTY),
@@ -145,7 +146,7 @@ def rotate(
 def add(
     entry: TransactionEntry, partitions: tuple[TopicPartition, ...], *, transaction_version: int, now_ms: int
 ) -> TransactionEntry:
-    """These partitions, sorted, are those of the transaction; the first ones begin it."""
+    """Return the entry of an ongoing transaction. `partitions` is its complete, sorted set of partitions."""
     return replace(
         entry,
         state=check_transition(entry.state, ONGOING),
@@ -158,7 +159,7 @@ def add(
 
 
 def fence(entry: TransactionEntry, *, last_producer_epoch: ProducerEpoch) -> TransactionEntry:
-    """The epoch goes up against the producer of an open transaction; `prepare` leaves it at that (KAFKA-19367)."""
+    """Bump the epoch to fence an ongoing transaction's producer. `prepare` does not bump it again (KAFKA-19367)."""
     return replace(
         entry,
         state=check_transition(entry.state, PREPARE_EPOCH_FENCE),
@@ -177,11 +178,11 @@ def prepare(
     partitions: tuple[TopicPartition, ...] | None = None,
     now_ms: int,
 ) -> TransactionEntry:
-    """The outcome is decided. Markers carry the epoch of the entry that comes out.
+    """Return the entry with a decided outcome. The markers carry its epoch.
 
     Args:
-        next_producer_id: to go on with, where the epochs of the present one are used up.
-        partitions: to write markers to; None: those of the transaction.
+        next_producer_id: the producer id to switch to, if the epochs are exhausted.
+        partitions: where to write markers. None means the transaction's partitions.
     """
     is_fenced = entry.state is PREPARE_EPOCH_FENCE
     bumps = transaction_version >= EPOCH_PER_TRANSACTION_VERSION and not is_fenced
@@ -201,7 +202,7 @@ def prepare(
 
 
 def complete(entry: TransactionEntry, *, now_ms: int) -> TransactionEntry:
-    """All markers are written."""
+    """Return the entry after all markers are written."""
     is_commit = entry.state is PREPARE_COMMIT
     producer_id, producer_epoch = entry.next_identity
     return replace(

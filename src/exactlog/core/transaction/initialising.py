@@ -1,7 +1,8 @@
-"""InitProducerId with a transactional id: which producer id and epoch its producer goes on with.
+"""The rules of InitProducerId with a transactional id.
 
-Who asks without an id and epoch takes the transactional id over: whoever had it before is fenced. Who gives the ones it
-has goes on with the next epoch (KIP-360), if nobody else has taken it over; asking again gives the same answer again.
+A request without a producer id and epoch takes over the transactional id and fences the previous producer. A request
+with the current id and epoch gets the next epoch (KIP-360), unless another producer has taken over. A retry gets the
+same response again.
 """
 
 from exactlog.core.model.error_code import ErrorCode
@@ -23,7 +24,7 @@ from exactlog.core.transaction.states import EMPTY, ONGOING
 
 
 def initialise_producer(request: InitRequest, draft: Draft) -> InitAnswer:
-    """Decides what the producer gets."""
+    """Decide the producer id and epoch to return."""
     if not 0 < len(request.transactional_id) <= TRANSACTIONAL_ID_LENGTH_MAX:
         return InitAnswer(error_code=ErrorCode.INVALID_REQUEST)
     if (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH):
@@ -44,7 +45,7 @@ def initialise_producer(request: InitRequest, draft: Draft) -> InitAnswer:
 
 
 def _timeout_ms(requested_ms: int, limits: TransactionLimits) -> int | None:
-    """The time-out that holds; None: what was asked for is refused."""
+    """Return the effective transaction timeout, or None if the requested one is rejected."""
     if not limits.clamps_timeout and not 0 < requested_ms <= limits.timeout_ms_max:
         return None
     return min(max(requested_ms, limits.timeout_ms_min), limits.timeout_ms_max)
@@ -63,14 +64,14 @@ def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitAnswer:
 
 
 def _owns_producer_id(request: InitRequest, entry: TransactionEntry) -> bool:
-    """Whether it has, had just before, or is about to get, the producer id that it gives."""
+    """Return whether the request's producer id is absent, current, about to be assigned, or just rotated out."""
     if request.producer_id in {NO_PRODUCER_ID, entry.producer_id, entry.next_producer_id}:
         return True
     return request.producer_id == entry.previous_producer_id and request.producer_epoch >= LAST_USABLE_EPOCH
 
 
 def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
-    """No transaction is open: the next epoch, or the next producer id."""
+    """Grant the next epoch, or a new producer id if the epochs are exhausted. No transaction may be open."""
     given = request.producer_epoch
     takes_over = given == NO_PRODUCER_EPOCH
     is_retry = not takes_over and given == entry.last_producer_epoch
@@ -106,7 +107,7 @@ def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, 
 
 
 def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
-    """It did not get the answer to what it asked before: the same one."""
+    """Repeat the previous response, which the client did not receive."""
     if entry.state is EMPTY and entry.timeout_ms == timeout_ms:
         return InitAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
     return _grant(

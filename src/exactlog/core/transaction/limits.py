@@ -1,4 +1,4 @@
-"""The bounds that a transaction coordinator holds transactional ids to, and its switches."""
+"""The limits and settings of a transaction coordinator."""
 
 from msgspec import Struct
 
@@ -10,40 +10,39 @@ from exactlog.core.model.limits import (
 
 
 class TransactionLimits(Struct, frozen=True, kw_only=True):
-    """Kafka's settings for transactions with Kafka's defaults, and those of the check for timed-out transactions."""
+    """Kafka's transaction settings with Kafka's defaults, and the settings of the timeout check."""
 
     transaction_version: int = 2
-    """The protocol of what the coordinator ends by itself (`transaction.version`); clients say theirs."""
+    """The protocol version of coordinator-initiated aborts (`transaction.version`). Clients choose their own."""
     timeout_ms_min: int = 1_000
-    """A shorter time-out is raised to it."""
+    """A shorter timeout is raised to this value."""
     timeout_ms_max: int = 900_000
-    """A longer time-out is refused, INVALID_TRANSACTION_TIMEOUT."""
+    """A longer timeout is rejected with INVALID_TRANSACTION_TIMEOUT."""
     clamps_timeout: bool = False
-    """Whether a time-out that would be refused is brought within the bounds instead (`timeout_policy=clamp`)."""
+    """Whether an out-of-range timeout is clamped instead of rejected (`timeout_policy=clamp`)."""
     check_interval_ms: int = 10_000
-    """How often transactions are checked for having timed out: one is aborted so much later at most."""
+    """The interval of the timeout check, and so the longest delay before a timed-out transaction is aborted."""
     write_abort_markers: bool = True
-    """Whether the check aborts what has timed out.
+    """Whether the timeout check aborts transactions.
 
-    There is no abort without markers: it would leave records of undecided fate behind. So without this switch a
-    transaction stays open past its time until its producer ends it, another one takes its transactional id over, or
-    somebody aborts it. Nothing becomes visible that was not committed; readers of committed records wait for it.
+    An abort always writes markers, because its records would otherwise stay undecided. If this is off, a timed-out
+    transaction stays open until its producer ends it, another producer takes over, or an operator aborts it. Its data
+    stays invisible, and read_committed consumers wait for it.
     """
     fence_on_timeout: bool = True
-    """Whether the producer of a transaction that timed out is fenced for good, as Kafka does it.
+    """Whether the producer of a timed-out transaction is fenced permanently, as in Kafka.
 
-    The epoch goes up in any case: else the producer, which does not know of the abort, could commit the rest of its
-    transaction without the beginning. Without this switch, and always from transaction version 2 on, it may go on with
-    InitProducerId by its id and epoch (KIP-360).
+    The epoch is bumped either way. Otherwise the producer, unaware of the abort, could commit the rest of its
+    transaction without the beginning. If this is off, and always from transaction version 2 on, the producer can
+    recover by calling InitProducerId with its id and epoch (KIP-360).
     """
     id_expiration_ms: int = 7 * 24 * 60 * 60 * 1_000
-    """A transactional id that has not been used for so long is forgotten; what it does then is answered
-    INVALID_PRODUCER_ID_MAPPING."""
+    """A transactional id that is idle for this long is deleted. Its requests then get INVALID_PRODUCER_ID_MAPPING."""
     partitions_per_transaction_max: int = 10_000
-    """More are refused, TRANSACTION_ABORTABLE: the transaction can only be aborted, or end without them."""
+    """Further partitions are rejected with TRANSACTION_ABORTABLE. The transaction can still end without them."""
     open_transactions_max: int = OPEN_TRANSACTIONS_MAX
-    """One more has to wait, CONCURRENT_TRANSACTIONS."""
+    """Further transactions get the retriable error CONCURRENT_TRANSACTIONS."""
     open_partitions_max: int = OPEN_TRANSACTION_PARTITIONS_MAX
-    """In all open transactions together; more have to wait, CONCURRENT_TRANSACTIONS."""
+    """The total for all open transactions. Further partitions get CONCURRENT_TRANSACTIONS."""
     transactional_ids_max: int = TRANSACTIONAL_IDS_MAX
-    """One more is refused, POLICY_VIOLATION."""
+    """Further transactional ids are rejected with POLICY_VIOLATION."""

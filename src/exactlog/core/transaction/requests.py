@@ -1,6 +1,6 @@
-"""What a transaction coordinator is asked, what it answers, and what it has done elsewhere.
+"""The requests, results and effects of a transaction coordinator.
 
-Error codes are those of the newest versions: handlers translate them for older ones.
+Error codes are those of the newest API versions. The handlers translate them for older versions.
 """
 
 from msgspec import Struct
@@ -10,17 +10,17 @@ from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerE
 
 
 class InitRequest(Struct, frozen=True, kw_only=True):
-    """Asks for the producer id and epoch of a transactional id (InitProducerId)."""
+    """Requests a producer id and epoch for a transactional id (InitProducerId)."""
 
     transactional_id: str
     timeout_ms: int
     producer_id: ProducerId = NO_PRODUCER_ID
-    """What the producer has and wants to go on with, at its next epoch (KIP-360); -1 where it has none."""
+    """The producer's current id if it wants the next epoch (KIP-360), or -1."""
     producer_epoch: ProducerEpoch = NO_PRODUCER_EPOCH
 
 
 class InitAnswer(Struct, frozen=True, kw_only=True):
-    """The producer id and epoch to write with; -1 and -1 beside an error."""
+    """The producer id and epoch to write with. Both are -1 on error."""
 
     error_code: ErrorCode = ErrorCode.NONE
     producer_id: ProducerId = NO_PRODUCER_ID
@@ -28,23 +28,23 @@ class InitAnswer(Struct, frozen=True, kw_only=True):
 
 
 class AddPartitionsRequest(Struct, frozen=True, kw_only=True, gc=False):
-    """Makes partitions part of a transaction; the first ones begin it (AddPartitionsToTxn, Produce from 12)."""
+    """Adds partitions to a transaction, beginning it if necessary (AddPartitionsToTxn; Produce from version 12)."""
 
     transactional_id: str
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
     partitions: tuple[TopicPartition, ...]
-    """Partitions that exist. Their topic names stay in memory: give the names that the registry holds."""
+    """Existing partitions. Pass the registry's own topic name objects, because they are kept in memory."""
     verify_only: bool = False
-    """Only tells whether all of them are part of it already."""
+    """Only check that all of the partitions are already in the transaction."""
     answers_before_commit: bool = False
-    """Whether the answer leaves before the record is committed; who is told waits for that itself."""
+    """Whether the result may be delivered before its record is committed. The waiter must then wait for the commit."""
     transaction_version: int = 2
-    """The transaction protocol that the client speaks: 2 where a Produce adds its partitions itself (KIP-890)."""
+    """The client's transaction protocol version: 2 if Produce adds its own partitions (KIP-890)."""
 
 
 class ErrorAnswer(Struct, frozen=True, gc=False):
-    """Whether it was done."""
+    """A result that has only an error code."""
 
     error_code: ErrorCode = ErrorCode.NONE
 
@@ -57,11 +57,11 @@ class EndRequest(Struct, frozen=True, kw_only=True, gc=False):
     producer_epoch: ProducerEpoch
     is_commit: bool
     transaction_version: int
-    """2 for EndTxn from version 5, where every transaction has an epoch of its own (KIP-890); 1 below."""
+    """2 from EndTxn version 5 on, where every transaction has its own epoch (KIP-890). Otherwise 1."""
 
 
 class EndAnswer(Struct, frozen=True, kw_only=True, gc=False):
-    """The producer id and epoch of the next transaction; -1 and -1 beside an error, and in version 1."""
+    """The producer id and epoch of the next transaction. Both are -1 on error and in protocol version 1."""
 
     error_code: ErrorCode = ErrorCode.NONE
     producer_id: ProducerId = NO_PRODUCER_ID
@@ -69,18 +69,18 @@ class EndAnswer(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class WriteMarkers(Struct, frozen=True, kw_only=True, gc=False):
-    """The effect of a decided outcome: its markers are to be written into all the partitions, if any.
+    """The effect of a decided outcome: write a marker to each of the partitions, of which there may be none.
 
-    It is handed out once when the outcome is committed, and once more after every load that finds it unfinished. Who
-    carries it out goes on until all markers are committed, and then calls `TransactionShard.markers_written`. A
-    partition that is gone counts as written.
+    It is emitted with the outcome, and again by every load that finds the transaction prepared. The executor retries
+    until all markers are committed, and then calls `TransactionShard.markers_written`. A deleted partition counts as
+    written.
     """
 
     transactional_id: str
-    """Empty where no transactional id owns what is aborted."""
+    """Empty for an orphan that belongs to no transactional id."""
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
-    """What the markers carry."""
+    """The epoch that the markers carry."""
     is_commit: bool
     coordinator_epoch: int
     partitions: tuple[TopicPartition, ...]
@@ -92,11 +92,11 @@ class TransactionDescription(Struct, frozen=True, kw_only=True):
 
     transactional_id: str
     state: str
-    """Kafka's name of it: `Ongoing`, ..."""
+    """Kafka's name of the state, such as `Ongoing`."""
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
     timeout_ms: int
     start_time_ms: int
-    """When the transaction began; -1 where there is none."""
+    """When the transaction began, or -1 if there is none."""
     last_update_ms: int
     partitions: tuple[TopicPartition, ...]

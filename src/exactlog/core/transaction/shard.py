@@ -1,9 +1,11 @@
-"""The transactional ids of one partition of `__transaction_state`: a coordinator as pure rules.
+"""The transaction coordinator for one partition of `__transaction_state`, as a pure state machine.
 
-A transaction is Ongoing from its first partition on; its outcome is decided by one record, Prepare; once that is
-committed its markers are written, and when they are, it is Complete. Whoever runs the shard replays the records of a
-decision before it asks for another one, and replays them as committed once they are; answers and effects leave then.
-Where a round fails, `reset` goes back to what is committed.
+A transaction is Ongoing from its first partition on. One Prepare record decides its outcome. Its markers are then
+written, and after that it is Complete.
+
+The runner must replay a decision's records onto the head state before it requests another decision, and onto the
+committed state once they are committed. It then sends the responses and executes the effects. If a group commit fails,
+it calls `reset`.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
@@ -41,14 +43,14 @@ _DONE: Final = ErrorAnswer()
 
 
 class TransactionShard:
-    """Decides about transactions by head, what was decided; shows them by committed, what a round made good.
+    """Decides on the head state, which includes uncommitted decisions, and describes the committed state.
 
     Args:
-        coordinator_epoch: what its markers carry; grows with every load.
-        new_producer_id: gives a producer id that nobody had before; None while there is none at hand.
+        coordinator_epoch: the epoch that markers carry. It increases with every broker startup.
+        new_producer_id: returns an unused producer id, or None if none is available yet.
 
     Attributes:
-        ids_with_deferred_requests: the ids for whose transaction to be over something waits: an end of it that comes is to `queue_end`.
+        ids_with_deferred_requests: a live view. An EndTxn for one of these ids must go through `queue_end`.
     """
 
     def __init__(
@@ -66,20 +68,24 @@ class TransactionShard:
         self._deferred = DeferredRequests()
         self.ids_with_deferred_requests: Collection[str] = self._deferred.by_id.keys()
         self._marking: dict[str, TransactionEntry] = {}
-        """Prepared entries, as head and committed have them, whose markers somebody writes or is to write."""
+        """The prepared entries whose markers have been requested, so that `reset` does not request them twice."""
         self._ending: dict[str, int] = {}
-        """How many ends of an id's transaction wait until they can be decided."""
+        """For each transactional id, the number of EndTxn requests that are announced but not decided.
 
-    # --- what producers ask -------------------------------------------------------------------------------------
+        While an id is here, its adds are deferred. Otherwise a pipelined write of the next transaction would be added
+        to the one that is ending.
+        """
+
+    # --- producer requests --------------------------------------------------------------------------------------
 
     def init_producer_id(self, request: InitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """InitProducerId: an `InitAnswer`."""
+        """Handle InitProducerId. The waiter gets an `InitAnswer`."""
         draft = self._draft(now_ms)
         draft.answer(waiter, initialise_producer(request, draft))
         return draft.decision()
 
     def add_partitions(self, request: AddPartitionsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """AddPartitionsToTxn and its like: an `ErrorAnswer`, now or when the transaction before is over."""
+        """Add or verify partitions. The waiter gets an `ErrorAnswer`, now or after the previous transaction ends."""
         draft = self._draft(now_ms)
         error = None if request.transactional_id in self._ending else add_partitions(request, draft)
         if error is None and not self._deferred.defer(request, waiter, draft):
@@ -89,10 +95,10 @@ class TransactionShard:
         return draft.decision()
 
     def end(self, request: EndRequest, waiter: Waiter, *, was_expected: bool = False, now_ms: int) -> Decision:
-        """EndTxn: an `EndAnswer`.
+        """Handle EndTxn. The waiter gets an `EndAnswer`.
 
-        Ask only once all that was added to the transaction, its data included, is committed; where that takes time, say
-        `expect_end` first.
+        Call it only when the transaction's partitions and data are committed or in the same atomic group commit. If
+        that means waiting, call `expect_end` first and pass `was_expected`.
         """
         draft = self._draft(now_ms)
         draft.answer(waiter, end_transaction(request, draft))
@@ -101,18 +107,22 @@ class TransactionShard:
         return draft.decision()
 
     def queue_end(self, request: EndRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """An end that comes behind what waits: an `ErrorAnswer`, NONE when it may be decided, and is expected."""
+        """Queue an EndTxn after the deferred requests of its id.
+
+        The waiter gets an `ErrorAnswer`. NONE means that the request may proceed and `expect_end` has been called for
+        it.
+        """
         draft = self._draft(now_ms)
         if not self._deferred.defer(request, waiter, draft):
             draft.answer(waiter, ErrorAnswer(ErrorCode.CONCURRENT_TRANSACTIONS))
         return draft.decision()
 
     def expect_end(self, transactional_id: str) -> None:
-        """An `end` comes as soon as it can be decided: what comes meanwhile for the id waits, and is not part of it."""
+        """Announce a call to `end`. Until then, new requests for the id are deferred to the next transaction."""
         self._ending[transactional_id] = self._ending.get(transactional_id, 0) + 1
 
     def is_ending(self, transactional_id: str) -> bool:
-        """Whether an end of the id's transaction is expected, or decided and its markers are not written."""
+        """Return whether the id's transaction has an announced EndTxn or is prepared."""
         entry = self._head.get(transactional_id)
         return transactional_id in self._ending or (entry is not None and entry.state.is_prepared)
 
@@ -127,7 +137,7 @@ class TransactionShard:
             self._resume_deferred(transactional_id, draft)
 
     def _resume_deferred(self, transactional_id: str, draft: Draft) -> None:
-        """Who waited until the transaction before was over goes on, up to the next end."""
+        """Resume the id's deferred requests in order, up to and including the next EndTxn."""
         while transactional_id not in self._ending:
             deferred = self._deferred.pop_oldest(transactional_id, draft)
             if deferred is None:
@@ -138,13 +148,13 @@ class TransactionShard:
                 return
             error = add_partitions(deferred.request, draft)
             if error is None:
-                raise InvariantError(f"transactional id {transactional_id}: over, and still prepared")
+                raise InvariantError(f"transactional id {transactional_id} has ended but is still prepared")
             self._answer(deferred.request, deferred.waiter, error, draft)
 
-    # --- what happens without being asked -----------------------------------------------------------------------
+    # --- effects, timers and administration ---------------------------------------------------------------------
 
     def markers_written(self, written: WriteMarkers, *, now_ms: int) -> Decision:
-        """All of these markers are committed: the transaction is complete, and who waited for it goes on."""
+        """Complete the transaction that these markers end, and resume its deferred requests."""
         transactional_id = written.transactional_id
         entry = self._head.get(transactional_id)
         if (
@@ -162,7 +172,7 @@ class TransactionShard:
         return draft.decision()
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:
-        """A timer that was set has gone off."""
+        """Handle an expired timer."""
         match key:
             case TimeoutCheck():
                 return self._abort_timed_out(now_ms)
@@ -175,10 +185,10 @@ class TransactionShard:
                     self._answer(deferred.request, deferred.waiter, ErrorCode.CONCURRENT_TRANSACTIONS, draft)
                 return draft.decision()
             case _:
-                raise InvariantError(f"no timer of a transaction coordinator: {key!r}")
+                raise InvariantError(f"unknown transaction coordinator timer: {key!r}")
 
     def expire_ids(self, *, now_ms: int) -> Decision:
-        """Forgets transactional ids that have not been used for long; very many one part after the other."""
+        """Delete idle transactional ids. A large number is split across several decisions."""
         draft = self._draft(now_ms)
         oldest_ms = now_ms - self._limits.id_expiration_ms
         expired = [
@@ -191,9 +201,9 @@ class TransactionShard:
         return draft.decision()
 
     def fence(self, transactional_id: str, waiter: Waiter | None = None, *, now_ms: int) -> Decision:
-        """Aborts the transaction of an id, if one is open, and fences its producer: an `ErrorAnswer` to who waits.
+        """Abort the id's open transaction, if any, and fence its producer. The waiter gets an `ErrorAnswer`.
 
-        An outcome that is decided stays: CONCURRENT_TRANSACTIONS.
+        A prepared transaction is left unchanged, and the result is CONCURRENT_TRANSACTIONS.
         """
         draft = self._draft(now_ms)
         entry = draft.entry(transactional_id)
@@ -216,9 +226,9 @@ class TransactionShard:
         *,
         now_ms: int,
     ) -> Decision:
-        """Aborts a transaction that is open in a partition and that no entry lists for it: an `ErrorAnswer`.
+        """Abort a transaction in a partition that no entry lists for it. The waiter gets an `ErrorAnswer`.
 
-        The shard to ask is the one that `find_by_producer` knows the producer in; where none does, any.
+        Call it on the shard whose `find_by_producer` knows the producer, or on any shard if none does.
         """
         draft = self._draft(now_ms)
         is_done = abort_orphan(producer_id, producer_epoch, partition, draft)
@@ -236,7 +246,7 @@ class TransactionShard:
         return draft.decision()
 
     def _timed_out(self, now_ms: int) -> list[TransactionEntry]:
-        """Transactions that have been open for longer than they may."""
+        """Return the ongoing transactions that have exceeded their timeout."""
         entries = (self._head.get(transactional_id) for transactional_id in self._head.open_ids)
         return [
             entry
@@ -244,14 +254,14 @@ class TransactionShard:
             if entry is not None and entry.state is ONGOING and entry.start_time_ms + entry.timeout_ms < now_ms
         ]
 
-    # --- what can be seen ---------------------------------------------------------------------------------------
+    # --- queries ------------------------------------------------------------------------------------------------
 
     def entry(self, transactional_id: str) -> TransactionEntry | None:
-        """A transactional id by head; None where there is none."""
+        """Return the head entry of a transactional id, or None."""
         return self._head.get(transactional_id)
 
     def is_settled(self, transactional_id: str) -> bool:
-        """Whether all that is decided of a transactional id is committed: head and committed share its entry then."""
+        """Return whether the id has no uncommitted decisions, in which case both states share its entry object."""
         return self._head.get(transactional_id) is self._committed.get(transactional_id)
 
     def exceeded_limit(self, transactional_id: str, error: ErrorCode, *, partition_count: int) -> str | None:
@@ -275,42 +285,42 @@ class TransactionShard:
         return None
 
     def find_by_producer(self, producer_id: ProducerId) -> TransactionEntry | None:
-        """The transactional id that has this producer id, by head; None where none has."""
+        """Return the head entry with this producer id, or None."""
         return self._head.by_producer_id(producer_id)
 
     def describe(self, transactional_id: str) -> TransactionDescription | None:
-        """A transactional id by committed; None where there is none."""
+        """Describe the committed state of a transactional id, or return None."""
         entry = self._committed.get(transactional_id)
         return None if entry is None else _describe(entry)
 
     def transactions(self) -> list[TransactionDescription]:
-        """All transactional ids by committed."""
+        """Describe the committed state of all transactional ids."""
         return [_describe(entry) for entry in self._committed.entries()]
 
     @property
     def id_count(self) -> int:
-        """How many transactional ids there are, by head."""
+        """The number of transactional ids in the head state."""
         return len(self._head)
 
     @property
     def open_count(self) -> int:
-        """How many transactions are open or prepared, by head."""
+        """The number of ongoing or prepared transactions in the head state."""
         return len(self._head.open_ids)
 
     # --- the log ------------------------------------------------------------------------------------------------
 
     def restore(self, key: bytes, value: bytes | None, *, producer_id: ProducerId | None = None) -> None:
-        """Takes in one record of the log while it is loaded: it is committed, so onto both.
+        """Apply a record to both states while the shard is loading.
 
         Raises:
-            DecodeError: the bytes are not such a record.
+            DecodeError: the bytes are not a valid record.
         """
         record = decode_record(key, value)
         self.replay(record, producer_id=producer_id)
         self.replay_committed(record, producer_id=producer_id)
 
     def replay(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes a decided record in, onto head."""
+        """Apply a decided record to the head state."""
         if producer_id is not None:
             raise _not_in_transactions(record, producer_id)
         self._head.replay(record)
@@ -318,34 +328,34 @@ class TransactionShard:
             self._marking[record.transactional_id] = record.entry
 
     def replay_committed(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
-        """Takes the same record in, onto committed."""
+        """Apply a committed record to the committed state."""
         if producer_id is not None:
             raise _not_in_transactions(record, producer_id)
         self._committed.replay(record)
 
     def restore_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Is not called: nobody has transactions in this log."""
+        """Raise `InvariantError`, because this log never contains transactions."""
         ending = "commit" if is_commit else "abort"
-        raise InvariantError(f"a transaction coordinator's log has the {ending} of producer {producer_id} in it")
+        raise InvariantError(f"unexpected {ending} marker of producer {producer_id} in the transaction log")
 
     def replay_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Is not called: nobody has transactions in this log."""
+        """Raise `InvariantError`, because this log never contains transactions."""
         self.restore_marker(producer_id, is_commit=is_commit)
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
-        """Is not called: nobody has transactions in this log."""
+        """Raise `InvariantError`, because this log never contains transactions."""
         self.restore_marker(producer_id, is_commit=is_commit)
 
     def live_records(self) -> Iterator[CoordinatorRecord]:
-        """Head's live values: written anew, they make everything before them superfluous."""
+        """Return the records that reproduce the head state. Rewriting them makes all earlier records obsolete."""
         return self._head.live_records()
 
     def pending_records(self) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
-        """None: nobody has transactions in this log."""
+        """Return nothing, because this log never contains transactions."""
         return ()
 
     def loaded(self, *, now_ms: int) -> Decision:
-        """All of the log has been restored: what is prepared is finished, what is open keeps the time it has left."""
+        """Resume after a load: finish the prepared transactions. Ongoing ones keep their original deadlines."""
         draft = self._draft(now_ms)
         self._marking.clear()
         self._write_missing_markers(draft)
@@ -353,10 +363,10 @@ class TransactionShard:
         return draft.decision()
 
     def reset(self, *, now_ms: int) -> Decision:
-        """What was decided and is not committed never happened. Who waits is sent to look for the coordinator again.
+        """Discard uncommitted decisions, and fail the deferred requests with NOT_COORDINATOR.
 
-        Markers that somebody writes are still being written; those of a transaction whose Complete is gone are written
-        once more.
+        Markers that are being written continue. If a transaction's Complete record was discarded, its markers are
+        requested again.
         """
         draft = self._draft(now_ms)
         for transactional_id in self._deferred.transactional_ids():
@@ -373,7 +383,7 @@ class TransactionShard:
         return draft.decision()
 
     def resign(self) -> list[Waiter]:
-        """The shard is given up: everybody who still waits for something."""
+        """Give up the shard, and return the waiters of all deferred requests."""
         waiting = [deferred.waiter for deferred in self._deferred]
         self._deferred.by_id.clear()
         return waiting
@@ -388,9 +398,11 @@ class TransactionShard:
     def _answer(
         self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, error: ErrorCode, draft: Draft
     ) -> None:
-        """At once where that is asked for, unless a crash could give what is written then to the transaction before.
+        """Respond to a request, before the commit if the request allows it and that is safe.
 
-        Its markers are written again where Complete is lost. In version 1 they have the epoch of the next one too.
+        It is unsafe in protocol version 1 while the previous transaction's Complete record is uncommitted. A crash
+        could lose that record and keep the new data. The old markers would then be written again with the same epoch,
+        and would commit or abort the new data as part of the old transaction.
         """
         before = self._committed.get(request.transactional_id)
         is_ambiguous = before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
@@ -402,7 +414,9 @@ class TransactionShard:
 
 
 def _not_in_transactions(record: CoordinatorRecord, producer_id: ProducerId) -> InvariantError:
-    return InvariantError(f"a record in a transaction of producer {producer_id}: {record!r}")
+    return InvariantError(
+        f"unexpected transactional record of producer {producer_id} in the transaction log: {record!r}"
+    )
 
 
 def _describe(entry: TransactionEntry) -> TransactionDescription:

@@ -1,7 +1,7 @@
-"""The states of a transactional id, and the one table of what may follow what.
+"""The states of a transactional id and their legal transitions.
 
-Numbers and names are Kafka's (`TransactionState`); the table is KIP-98's with what KIP-890 added: with transaction
-version 2 an id that has no transaction open may be aborted too, for the sake of the next epoch.
+The numbers and names are those of Kafka's `TransactionState`. The transitions are those of KIP-98, plus one from
+KIP-890: in transaction version 2, an id without an open transaction can be aborted in order to bump its epoch.
 """
 
 from collections.abc import Mapping
@@ -18,34 +18,34 @@ _COMPLETE: Final = frozenset({4, 5})
 
 
 class TransactionState(IntEnum):
-    """Where a transactional id stands; the number is what the log says."""
+    """The state of a transactional id. The number is the one stored in the log."""
 
     EMPTY = 0
     """There has been no transaction since the producer was initialised."""
     ONGOING = 1
     """A transaction is open."""
     PREPARE_COMMIT = 2
-    """It is decided to commit; its markers are being written."""
+    """The outcome is commit, and the markers are being written."""
     PREPARE_ABORT = 3
-    """It is decided to abort; its markers are being written."""
+    """The outcome is abort, and the markers are being written."""
     COMPLETE_COMMIT = 4
-    """The last transaction was committed, all its markers are written."""
+    """The last transaction was committed, and all of its markers are written."""
     COMPLETE_ABORT = 5
-    """The last transaction was aborted, all its markers are written."""
+    """The last transaction was aborted, and all of its markers are written."""
     DEAD = 6
-    """The id has expired and is no more; the log has no value for it, so nobody sees this state."""
+    """The id has expired. It is stored as a tombstone, so this state is never visible."""
     PREPARE_EPOCH_FENCE = 7
-    """The epoch of an open transaction has gone up, so that it can be aborted against its producer; never written."""
+    """The epoch was bumped so that the coordinator can abort the open transaction. This state is never stored."""
 
     is_prepared: bool
-    """Whether an outcome is decided whose markers are not all written."""
+    """Whether the outcome is decided but not all markers are written."""
     is_complete: bool
     """Whether the last transaction has ended."""
     is_open: bool
-    """Whether partitions wait for markers, now or later."""
+    """Whether the transaction is ongoing or prepared, so that its partitions still need markers."""
 
     def __new__(cls, number: int) -> Self:
-        """A member; what it is asked all the time is an attribute, which costs a fraction of a property."""
+        """Create a member. The flags are plain attributes because they are much faster to read than properties."""
         member = int.__new__(cls, number)
         member._value_ = number
         member.is_prepared = number in _PREPARED
@@ -55,11 +55,11 @@ class TransactionState(IntEnum):
 
     @cached_property
     def kafka_name(self) -> str:
-        """Kafka's spelling: `PrepareCommit`."""
+        """The name as Kafka spells it, such as `PrepareCommit`."""
         return "".join(word.capitalize() for word in self.name.split("_"))
 
 
-# Every transaction asks for these, and in Python 3.11 a member takes eight times as long by way of its class.
+# Every transaction uses these. In Python 3.11, looking up a member through its class is eight times slower.
 EMPTY: Final = TransactionState.EMPTY
 ONGOING: Final = TransactionState.ONGOING
 PREPARE_COMMIT: Final = TransactionState.PREPARE_COMMIT
@@ -81,15 +81,15 @@ TRANSITIONS: Final[Mapping[TransactionState, frozenset[TransactionState]]] = Map
         DEAD: frozenset(),
     }
 )
-"""What may follow a state. docs/transaction_states.md draws it."""
+"""The states that may follow each state. docs/internals.md has a diagram."""
 
 
 def check_transition(before: TransactionState, after: TransactionState) -> TransactionState:
-    """Lets a legal change pass; gives the state after it.
+    """Return `after` if the transition is legal.
 
     Raises:
-        InvariantError: it is not in the table.
+        InvariantError: the transition is not in the table.
     """
     if after not in TRANSITIONS[before]:
-        raise InvariantError(f"no transaction goes from {before.kafka_name} to {after.kafka_name}")
+        raise InvariantError(f"illegal transaction state transition from {before.kafka_name} to {after.kafka_name}")
     return after

@@ -4,16 +4,16 @@ from msgspec import Struct
 
 
 class TimeoutCheck(Struct, frozen=True):
-    """It is time to look for transactions that have timed out."""
+    """Triggers the check for timed-out transactions."""
 
 
 class ExpiryCheck(Struct, frozen=True):
-    """There are more transactional ids that have expired than fit into one turn."""
+    """Continues deleting expired transactional ids when one decision could not take them all."""
 
 
 class DeferralTimer(Struct, frozen=True):
-    """A request has waited for long enough for the markers of the transaction before."""
+    """Fails a deferred request that has waited too long for the previous transaction's markers."""
 
     transactional_id: str
     number: int
-    """Of the request."""
+    """The request's arrival number."""

@@ -1,4 +1,4 @@
-"""The records of a transaction coordinator's log, `__transaction_state`: key and value to what they say, and back."""
+"""Encodes and decodes the records of `__transaction_state`."""
 
 import struct
 from typing import Final, TypeAlias
@@ -20,17 +20,16 @@ _KEY_KIND: Final = struct.Struct(">h")
 
 
 class TransactionRecord(Struct, frozen=True, gc=False):
-    """Where a transactional id stands; None says that it is no more."""
+    """The new entry of a transactional id. None deletes the id."""
 
     transactional_id: str
     entry: TransactionEntry | None
 
     def encode_key(self) -> bytes:
-        """The record's key."""
         return encode_transaction_key(self.transactional_id)
 
     def encode_value(self) -> bytes | None:
-        """The record's value; None is a tombstone."""
+        """Return the encoded entry, or None for a tombstone."""
         return None if self.entry is None else encode_transaction_value(self.entry)
 
 
@@ -38,13 +37,13 @@ AnyTransactionRecord: TypeAlias = TransactionRecord | UnknownRecord
 
 
 def decode_record(key: bytes, value: bytes | None) -> AnyTransactionRecord:
-    """What a record of `__transaction_state` says.
+    """Decode a record of `__transaction_state`.
 
     Raises:
-        DecodeError: the bytes are cut short, or are not what their version says.
+        DecodeError: the bytes are truncated or do not match their version's schema.
     """
     if len(key) < _KEY_KIND.size:
-        raise DecodeError(f"the key of a transaction's record begins with its version; it has {len(key)} bytes")
+        raise DecodeError(f"a transaction log key of {len(key)} bytes is too short to hold its version")
     if _KEY_KIND.unpack_from(key)[0] != KEY_VERSION:
         return UnknownRecord(bytes(key), None if value is None else bytes(value))
     transactional_id = decode_transaction_key(key)

@@ -1,4 +1,4 @@
-"""Key and value of a transactional id, as records of `__transaction_state` (Kafka's own schemas).
+"""The key and value formats of `__transaction_state`, which are Kafka's own schemas.
 
     key, version 0                    value, versions 0 and 1
     type    field                     type    field                          versions
@@ -20,9 +20,9 @@
     string  topic
     array   partition_ids             int32
 
-Version 1 of the value is flexible (KIP-482); it is written from `transaction.version` 1 on, which is always. Tag 3 is
-of two-phase commit (KIP-939) and never set here. Tag 10000 is our own: Kafka forgets at a restart which epoch may be
-retried, and answers such a retry PRODUCER_FENCED. Unknown tags are passed over, as by every reader of these schemas.
+Version 1 of the value is flexible (KIP-482); exactlog always writes it. Tag 3 is
+for two-phase commit (KIP-939) and is never set. Tag 10000 is our own: after a restart, Kafka forgets which epoch may be
+retried and rejects the retry with PRODUCER_FENCED. Every reader of these schemas skips unknown tags.
 """
 
 import struct
@@ -47,8 +47,6 @@ _STATES: Final = frozenset(TransactionState) - {DEAD, PREPARE_EPOCH_FENCE}
 
 
 class TransactionLogKey(Message):
-    """Which transactional id."""
-
     versions = "0"
     flexible = "none"
 
@@ -63,8 +61,6 @@ class TransactionLogPartitions(Structure):
 
 
 class TransactionLogValue(Message):
-    """Where it stands."""
-
     versions = "0-1"
     flexible = "1+"
 
@@ -91,30 +87,31 @@ _INT16_TAG: Final = struct.Struct(">BBh")
 _LAST_EPOCH_TAG: Final = struct.Struct(">3sh")
 _LAST_EPOCH_PREFIX: Final = encode_uvarint(10_000) + b"\x02"
 _USUAL_END: Final = struct.Struct(">qqBBBqBBh3sh")
-"""Times, and the tags 0, 2 and 10000: nearly every value ends so."""
+"""The timestamps and tags 0, 2 and 10000, which is how nearly every value ends."""
 _KEYS_CACHED_MAX: Final = 4_096
 _SETS_CACHED_MAX: Final = 1_024
-_PARTITIONS_CACHED_MAX: Final = 16  # in one set: at most about 5 KB with the longest names, 5 MB in all
+# The largest cached set. With the longest names, a set takes about 5 KB and the cache 5 MB.
+_PARTITIONS_CACHED_MAX: Final = 16
 
 
 @lru_cache(maxsize=_KEYS_CACHED_MAX)
 def encode_transaction_key(transactional_id: str) -> bytes:
-    """The bytes of a key, as those of `TransactionLogKey`; kept, since it is written thrice in a transaction."""
+    """Encode a `TransactionLogKey`. The result is cached, because each transaction writes its key up to three times."""
     name = transactional_id.encode()
     return _KEY_HEAD.pack(KEY_VERSION, len(name)) + name
 
 
 def decode_transaction_key(key: bytes) -> str:
-    """The transactional id that stands behind the version of a key.
+    """Return the transactional id in a key.
 
     Raises:
-        DecodeError: the bytes are not such a key.
+        DecodeError: the bytes are not a valid key.
     """
     return decode(TransactionLogKey, KEY_VERSION, key, _VERSION.size).transactional_id
 
 
 def encode_transaction_value(entry: TransactionEntry) -> bytes:
-    """The bytes of a value, as those of `TransactionLogValue` in version 1; written out as well."""
+    """Encode a version 1 `TransactionLogValue`, without the generic codec for speed."""
     head = _VALUE_HEAD.pack(_VALUE_VERSION, entry.producer_id, entry.producer_epoch, entry.timeout_ms, entry.state)
     partitions = entry.partitions
     if entry.state is EMPTY:
@@ -135,7 +132,7 @@ def encode_transaction_value(entry: TransactionEntry) -> bytes:
 
 
 def _encode_end(entry: TransactionEntry) -> bytes:
-    """Times and tags, whichever there are."""
+    """Encode the timestamps and any combination of tags."""
     tags, tag_count = b"", 0
     if entry.previous_producer_id != NO_PRODUCER_ID:
         tags += _INT64_TAG.pack(0, 8, entry.previous_producer_id)
@@ -163,26 +160,26 @@ def _encode_set(partitions: tuple[TopicPartition, ...]) -> bytes:
 
 
 _encode_small_set = lru_cache(maxsize=_SETS_CACHED_MAX)(_encode_set)
-"""Transactions of one program nearly always have the same partitions."""
+"""A cached encoder, because an application's transactions nearly always use the same partitions."""
 
 
 def decode_transaction_value(transactional_id: str, value: bytes) -> TransactionEntry:
-    """What a value says, of any version.
+    """Decode a value of any version.
 
     Raises:
-        DecodeError: the bytes are not such a value.
+        DecodeError: the bytes are not a valid value.
     """
     if len(value) < _VERSION.size:
-        raise DecodeError(f"the value of a transactional id begins with its version; it has {len(value)} bytes")
+        raise DecodeError(f"a transaction log value of {len(value)} bytes is too short to hold its version")
     decoded = decode(TransactionLogValue, _VERSION.unpack_from(value)[0], value, _VERSION.size)
     if decoded.transaction_status not in _STATES:
-        raise DecodeError(f"transactional id {transactional_id}: no such state: {decoded.transaction_status}")
+        raise DecodeError(f"transactional id {transactional_id}: unknown state {decoded.transaction_status}")
     state = TransactionState(decoded.transaction_status)
     partitions = {
         TopicPartition(of_topic.topic, partition)
         for of_topic in decoded.transaction_partitions or ()
         for partition in of_topic.partition_ids
-        if state.is_open  # in any other state they say nothing, whoever has written them
+        if state.is_open  # In other states the partition list is meaningless, whichever broker wrote it.
     }
     return TransactionEntry(
         transactional_id=transactional_id,

@@ -1,4 +1,4 @@
-"""What the log says of transactional ids: the newest record of every key. There are two of it, head and committed."""
+"""The latest record of each key in the transaction log. A shard has two such tables: head and committed."""
 
 from collections.abc import Callable, Iterator, KeysView, ValuesView
 
@@ -10,10 +10,10 @@ from exactlog.core.transaction.transaction_record import AnyTransactionRecord, T
 
 
 class TransactionTable:
-    """Entries by transactional id. The entries never change; two tables share them.
+    """Entries by transactional id. Entries are immutable, so the two tables can share them.
 
     Attributes:
-        get: the entry of an id; None where there is none. Asked so often that it is the dictionary's own.
+        get: returns the entry of an id, or None. It is the dictionary's own method, for speed.
     """
 
     def __init__(self) -> None:
@@ -25,14 +25,13 @@ class TransactionTable:
         return len(self._entries)
 
     def entries(self) -> ValuesView[TransactionEntry]:
-        """All of them."""
         return self._entries.values()
 
     def replay(self, record: CoordinatorRecord) -> None:
-        """Takes a record in.
+        """Apply a record.
 
         Raises:
-            InvariantError: it is a record of another coordinator.
+            InvariantError: the record belongs to another kind of coordinator.
         """
         if not isinstance(record, TransactionRecord):
             self._replay_unknown(record)
@@ -43,13 +42,13 @@ class TransactionTable:
 
     def _replay_unknown(self, record: CoordinatorRecord) -> None:
         if not isinstance(record, UnknownRecord):
-            raise InvariantError(f"no record of a transaction coordinator: {record!r}")
+            raise InvariantError(f"not a transaction coordinator record: {record!r}")
         self._unknown.pop(record.key, None)
         if record.value is not None:
             self._unknown[record.key] = record.value
 
     def live_records(self) -> Iterator[AnyTransactionRecord]:
-        """One record for each key that has a value: replayed, they give this table."""
+        """Yield one record for each key that has a value. Replaying them rebuilds this table."""
         for transactional_id, entry in self._entries.items():
             yield TransactionRecord(transactional_id, entry)
         for key, value in self._unknown.items():
@@ -57,11 +56,11 @@ class TransactionTable:
 
 
 class DecidedTransactions(TransactionTable):
-    """Head: it also finds entries by producer id, and those of open transactions.
+    """The head table, with extra indexes by producer id and of open transactions.
 
     Attributes:
-        open_ids: those that have a transaction open or prepared.
-        open_partitions: how many partitions all open transactions have together.
+        open_ids: the ids whose transaction is ongoing or prepared.
+        open_partitions: the total number of partitions in those transactions.
     """
 
     def __init__(self) -> None:
@@ -72,12 +71,11 @@ class DecidedTransactions(TransactionTable):
         self.open_partitions = 0
 
     def by_producer_id(self, producer_id: ProducerId) -> TransactionEntry | None:
-        """The entry that has this producer id now; None where there is none."""
+        """Return the entry that currently has this producer id, or None."""
         transactional_id = self._by_producer_id.get(producer_id)
         return None if transactional_id is None else self._entries.get(transactional_id)
 
     def replay(self, record: CoordinatorRecord) -> None:
-        """See `TransactionTable`."""
         if not isinstance(record, TransactionRecord):
             self._replay_unknown(record)
             return
@@ -98,7 +96,7 @@ class DecidedTransactions(TransactionTable):
     def _change_producer(
         self, transactional_id: str, before: TransactionEntry | None, entry: TransactionEntry | None
     ) -> None:
-        """It is a new id, or one that goes, or one with a new producer."""
+        """Apply a record that creates an id, deletes it, or changes its producer id."""
         if before is not None:
             self._by_producer_id.pop(before.producer_id, None)
             self._open.pop(transactional_id, None)

@@ -1,4 +1,4 @@
-"""The readable export of all transactional ids: `transactions/transactions.json`. Nothing ever reads it back.
+"""The format of `transactions/transactions.json`, an export for operators. The broker never reads it.
 
     {
       "written_ms": 1760000000000,
@@ -16,7 +16,7 @@
       ]
     }
 
-Transactional ids are sorted. States are spelled as Kafka does; `start_time_ms` is null before the first transaction.
+Transactional ids are sorted. States use Kafka's names. `start_time_ms` is null before the first transaction.
 """
 
 from collections.abc import Iterable
@@ -49,7 +49,7 @@ class _Export(msgspec.Struct, frozen=True):
 
 
 def encode_export(descriptions: Iterable[TransactionDescription], *, now_ms: int) -> bytes:
-    """The whole document, indented."""
+    """Return the export as indented JSON."""
     document = _Export(
         written_ms=now_ms,
         transactions=tuple(

@@ -1,11 +1,11 @@
-"""The files of the commit journal, written to by one thread: rounds one behind the other, each synced before the next.
+"""Appends rounds to the commit journal, which is the broker's write-ahead log.
 
-A file that has grown long enough is followed by another one. It goes as soon as all that is in it stands in its
-place, synced; the directory of the journal is then synced before the next file goes, so that none in between can be
-missing.
+One thread writes the rounds in order and syncs each before the next. The commit journal is a sequence of numbered
+files. A file is deleted when all of its contents are durable in the partitions' own files. The directory is synced
+after each deletion, so a crash never leaves a gap in the sequence.
 
-Zeros stand where the next rounds go. A sync of bytes that only replace others leaves the file system's own journal
-alone, which would take what it has to say of all other files along, and the bytes of those that have grown.
+The space for the next rounds is filled with zeros in advance. Syncing an overwrite changes no file system metadata.
+Syncing an append would commit the file system's own journal, including the metadata and new data of unrelated files.
 """
 
 import secrets
@@ -31,20 +31,21 @@ from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 
 PREPARED_BYTES_MIN: Final = 16 * 1024
 PREPARED_BYTES_MAX: Final = 1024 * 1024
-"""So many zeros are written at once: as many as there are bytes in the file, within these bounds."""
+"""Preallocation doubles the file's size, by at least the minimum and at most the maximum."""
 
 
 class CommitJournal:
-    """Appends rounds to a data directory's journal.
+    """The writer of a data directory's commit journal.
 
     Args:
-        number: of the next file.
-        sequence: of the next round.
+        number: the number of the next file.
+        sequence: the sequence number of the next round.
     """
 
     def __init__(self, filesystem: Filesystem, root: str, *, number: int, sequence: int) -> None:
         self._filesystem = filesystem
-        self._tree = filesystem.open_tree(root)  # before the first write, so that it is told of every one that fails
+        # Opened before the first write, so that its sync reports every write-back error since then.
+        self._tree = filesystem.open_tree(root)
         self._directory = f"{root}/{JOURNAL_DIRECTORY}"
         self._number = number
         self._sequence = sequence
@@ -55,15 +56,15 @@ class CommitJournal:
 
     @property
     def size_bytes(self) -> int:
-        """How long the present file is, without the zeros for what comes; 0 where there is none."""
+        """The size of the current file without its preallocated zeros, or 0 if there is no current file."""
         return self._size_bytes
 
     def append(self, journaled: JournaledRound, content: list[Buffer]) -> None:
-        """Makes a round durable.
+        """Write and sync one round.
 
         Raises:
-            SyncFailedError: whether it is durable is not known.
-            OSError: it was not written, and nothing of it is left.
+            SyncFailedError: it is unknown whether the round is durable.
+            OSError: the round was not written, and no part of it remains.
         """
         if self._file is None:
             self._begin_file()
@@ -86,7 +87,7 @@ class CommitJournal:
         self._sequence += 1
 
     def end_file(self) -> int | None:
-        """What comes next goes to another file; the number of the one that has ended, None where nothing was in it."""
+        """Close the current file to new rounds. Return its number, or None if there is no current file."""
         if self._file is None:
             return None
         ended, self._number = self._number, self._number + 1
@@ -94,10 +95,10 @@ class CommitJournal:
         return ended
 
     def sync_all(self) -> None:
-        """Makes everything durable that is in the data directory.
+        """Sync everything in the data directory.
 
         Raises:
-            SyncFailedError: what is durable is not known.
+            SyncFailedError: it is unknown what is durable.
         """
         try:
             self._tree.sync_all()
@@ -105,10 +106,10 @@ class CommitJournal:
             raise SyncFailedError(*error.args) from error
 
     def remove_file(self, number: int) -> None:
-        """Lets a file go whose rounds all stand in their places; those before it must have gone.
+        """Delete a file whose contents are durable in the partitions. All earlier files must be deleted already.
 
         Raises:
-            SyncFailedError: whether it is gone is not known.
+            SyncFailedError: it is unknown whether the deletion is durable.
         """
         self._filesystem.remove(f"{self._directory}/{print_journal_name(number)}")
         sync_names(self._filesystem, self._directory)
@@ -120,7 +121,7 @@ class CommitJournal:
         try:
             file.write_at((encode_file_header(header),), 0)
         except OSError:
-            self._number += 1  # should this file stay, its name is taken; nobody misses it
+            self._number += 1  # Skip the number in case the removal fails. Replay ignores a file without rounds.
             self._filesystem.remove(path)
             raise
         JOURNAL_AFTER_CREATE.reach()
@@ -129,10 +130,10 @@ class CommitJournal:
         self._file, self._salt, self._size_bytes, self._prepared_end = file, header.salt, HEADER_BYTES, HEADER_BYTES
 
     def _prepare(self, file: File, end: int) -> None:
-        """Writes the zeros behind a record, which are synced with it. A full disk has no room for them, and needs none.
+        """Preallocate zeros after a record, to be synced with it. On a full disk, continue without them.
 
         Raises:
-            SyncFailedError: what stands there is not known.
+            SyncFailedError: a failed preallocation could not be truncated.
         """
         size = min(max(end, PREPARED_BYTES_MIN), PREPARED_BYTES_MAX)
         try:

@@ -1,8 +1,8 @@
-"""What has to stay of files of the commit journal that go: the rounds of partitions that stand still.
+"""Reads the data of stalled partitions from a commit journal file, so that it can be carried over to a newer file.
 
-A partition that has stopped, or could not be opened, gets no delta versions; until a start can give it some, the
-journal alone says what of it is committed. All that a file holds of such partitions is written into the present one
-once more, as it is, and the file goes: so one partition never keeps the journal of all the others.
+A stalled partition is offline or cannot publish delta versions. Until it recovers, only the commit journal records what
+it has committed. Its entries are copied unchanged to the current file before the old file is deleted. One stalled
+partition therefore never prevents the cleanup for the others.
 """
 
 from collections.abc import Iterator, Mapping
@@ -21,16 +21,16 @@ from exactlog.storage.engines.commit_journal_reader import read_rounds
 from exactlog.storage.fs.filesystem import Buffer, Filesystem
 
 CARRYOVER_RECORD_BYTES = 1024 * 1024
-"""About so much goes into one record: each is synced, and delays the rounds behind it."""
+"""The approximate size of one carried-over record. Each is synced, and delays the rounds queued after it."""
 
 
 class Carryover(Struct, frozen=True):
-    """A round to be written once more.
+    """One record to append to the current file.
 
     Attributes:
-        round: what it says.
-        content: its bytes and documents.
-        last_sequence: of the last round of the file that was looked at for it.
+        round: the description of its partitions.
+        content: their data and commit files.
+        last_sequence: the sequence number of the last source round that was examined for this record.
     """
 
     round: JournaledRound
@@ -39,13 +39,13 @@ class Carryover(Struct, frozen=True):
 
 
 def read_carryover(filesystem: Filesystem, root: str, number: int, kept: Mapping[str, int]) -> Iterator[Carryover]:
-    """What a file that has ended holds of partitions; in order, in a few rounds.
+    """Yield the entries of some partitions from an ended file, in order, merged into a few records.
 
     Args:
-        kept: the partitions, by the names of their directories, and up to which sequence they need nothing more.
+        kept: for each partition directory name, the last sequence number that is already carried over.
 
     Raises:
-        OSError, DecodeError, DamageError: the file cannot be read any more.
+        OSError, DecodeError, DamageError: the file cannot be read.
     """
     file = filesystem.open(f"{root}/{JOURNAL_DIRECTORY}/{print_journal_name(number)}", read_only=True)
     header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)

@@ -1,13 +1,16 @@
-"""The durability engine over a commit journal ("level 2"): one sync for a round, whatever it touches.
+"""The default durability engine: one commit journal sync for each round, however many partitions it touches.
 
-The bytes of a round are written to their segments and its documents aside, none of it synced. Then one record of the
-journal takes all of it, and is synced: the round is committed, of all partitions or of none. Documents get their names
-after that. What a power cut takes of it, the next start puts back from the journal (`journal_redo`), byte for byte.
+A round has three steps:
 
-Long runs of bytes would be written twice: they are synced in their segment instead, and the journal says which they
-are. From time to time all that a file of the journal holds is synced in its place, and the file goes.
+1. Write the data to its segments, and the commit files under temporary names. Nothing is synced.
+2. Append one record with all of it to the commit journal, and sync. This commits the round, atomically.
+3. Give the commit files their final names.
 
-A round that need not be durable, or only syncs what others have written, is carried out on the plain files.
+After a power cut, startup restores the missing data from the commit journal (`commit_journal_replay`). A large write is
+not copied into the commit journal: its segment is synced directly, and the record holds only its position and CRC. The
+cleaner periodically syncs the partition files that a commit journal file covers, and deletes that file.
+
+Writes that need not be durable, and writes that only sync, are passed to the files engine.
 """
 
 import time
@@ -51,23 +54,23 @@ from exactlog.storage.fs.filesystem import Buffer, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
 DIRECT_BYTES_MIN = 64 * 1024
-"""From here on, to sync the segment as well costs less than to write the bytes twice."""
+"""From this size on, an extra sync of the segment is cheaper than writing the data twice."""
 
 JOURNAL_FILE_BYTES = 64 * 1024 * 1024
-"""A file of that length is followed by another one: a start reads so much, and a little more."""
+"""The size at which a new file is started. It roughly bounds how much a startup has to replay."""
 
 SYNCED_ONE_BY_ONE_MAX = 32
-"""Of files; more of them are made durable with one flush of all that the file system has."""
+"""Above this number of files, one sync of the whole file system replaces the individual syncs."""
 
 
 class TouchedFiles(Struct):
-    """What the rounds of one file of the journal have touched.
+    """The files that must be synced before one commit journal file can be deleted.
 
     Attributes:
-        number: of the file; None while it is being written to.
-        segments: the paths of segments.
-        documents: the paths of delta commits.
-        directories: those with new names in them.
+        number: the number of the commit journal file, or None while it is the current one.
+        segments: the paths of the segments that its rounds wrote to.
+        commit_files: the paths of the commit files that its rounds published.
+        directories: the directories that have new entries.
     """
 
     number: int | None = None
@@ -77,7 +80,7 @@ class TouchedFiles(Struct):
 
 
 class JournalEngine:
-    """Carries rounds out through a journal."""
+    """Commits rounds through the commit journal."""
 
     is_atomic_across_partitions = True
 
@@ -88,13 +91,17 @@ class JournalEngine:
         self._files = RoundFiles(filesystem, open_files)
         self._plain = FilesEngine(filesystem, open_files)
         self._touched = TouchedFiles()
-        self._carried_bytes = 0  # in the present file, of earlier ones
+        self._carried_bytes = 0  # Bytes in the current file that were carried over from earlier files.
         self._unsynced_names: set[str] = set()
-        """The directories in which a segment may have a name that is not durable."""
+        """Directories that may hold a segment whose directory entry is not durable.
+
+        A directly synced write must sync these too. Replay can recreate a segment only from data that is in the commit
+        journal, so a power cut would otherwise lose the segment together with the acknowledged write.
+        """
         self._sync_seconds: list[float] = []
 
     def close(self) -> None:
-        """Waits for the threads to end."""
+        """Wait for the worker threads to exit."""
         self._plain.close()
 
     def take_sync_seconds(self) -> list[float]:
@@ -103,12 +110,12 @@ class JournalEngine:
 
     @property
     def is_file_full(self) -> bool:
-        """Whether the present file of the journal is as long as it should be."""
+        """Whether the current commit journal file has reached its target size, not counting carried-over data."""
         return self._journal.size_bytes - self._carried_bytes >= JOURNAL_FILE_BYTES
 
     @property
     def is_file_empty(self) -> bool:
-        """Whether no round has gone to the present file, but for what was kept of earlier files."""
+        """Whether the current file holds no round other than carried-over ones."""
         return self._journal.size_bytes - self._carried_bytes <= HEADER_BYTES
 
     def commit(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
@@ -123,7 +130,8 @@ class JournalEngine:
             return self._commit(writes, has_commit_files=False) if has_bytes else self._plain.commit(writes)
         if has_retries:
             return self._commit_with_retries(writes)
-        # Before it is in the journal: what is there is put in place by the next start, whoever has the name.
+        # Check before the record is written. Replay would restore our commit file even if another writer owns the
+        # version.
         foreign_versions = [self._find_foreign_version(write) for write in writes]
         if not any(foreign_versions):
             return self._commit(writes, has_commit_files=True)
@@ -134,22 +142,22 @@ class JournalEngine:
             None,
         )
         if missing is not None:
-            reason = f"what belongs to it cannot be stored: {missing.reason}"
+            reason = f"another partition of the same group commit has a version conflict: {missing.reason}"
             outcomes = iter([StorageRefused(f"{write.name}: {reason}", 0) for write in accepted])
         else:
             outcomes = iter(self._commit(accepted, has_commit_files=True))
         return [next(outcomes) if foreign is None else foreign for foreign in foreign_versions]
 
     def _commit_with_retries(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
-        """Without writing into the journal once more what it has already: it would grow as long as a disk refuses."""
+        """Publish retried commit files directly. Logging them again would grow the commit journal with every retry."""
         retries = iter(self._plain.commit([write for write in writes if write.is_publish_retry]))
         others = iter(self.commit([write for write in writes if not write.is_publish_retry]))
         return [next(retries if write.is_publish_retry else others) for write in writes]
 
-    # --- letting files of the journal go --------------------------------------------------------------------------
+    # --- deleting commit journal files ----------------------------------------------------------------------------
 
     def end_file(self) -> TouchedFiles | None:
-        """Ends the present file; what its rounds have touched, None where there was no round. Between two rounds."""
+        """End the current file and return the files that it covers, or None if it has no round. Call between rounds."""
         number = self._journal.end_file()
         if number is None:
             return None
@@ -159,24 +167,24 @@ class JournalEngine:
         return touched
 
     def keep(self, journaled: JournaledRound, content: list[Buffer]) -> None:
-        """Writes once more what a file holds of partitions that stand still, before it goes; between two rounds.
+        """Append carried-over data of stalled partitions to the current file. Call between rounds.
 
         Raises:
-            SyncFailedError: whether it is durable is not known.
-            OSError: it was not written, and nothing of it is left.
+            SyncFailedError: it is unknown whether the record is durable.
+            OSError: the record was not written, and no part of it remains.
         """
         size_before = max(self._journal.size_bytes, HEADER_BYTES)
         self._journal.append(journaled, content)
         self._carried_bytes += self._journal.size_bytes - size_before
 
     def settle(self, touched: TouchedFiles) -> None:
-        """Syncs all that a file of the journal holds in its place, and lets the file go.
+        """Sync the files that an ended commit journal file covers, then delete it. Rounds may run concurrently.
 
-        Beside later rounds; all bytes of the file must be named by delta commits, or have been kept (`keep`), and the
-        files before it be gone.
+        All data in the file must be covered by published versions or carried over with `keep`, and all earlier files
+        must be deleted.
 
         Raises:
-            SyncFailedError: what is durable is not known.
+            SyncFailedError: it is unknown what is durable.
         """
         JOURNAL_BEFORE_SETTLE_SYNC.reach()
         if len(touched.segments) + len(touched.commit_files) > SYNCED_ONE_BY_ONE_MAX:
@@ -195,7 +203,7 @@ class JournalEngine:
         for directory in touched.directories:
             try:
                 self._filesystem.sync_directory(directory)
-            except FileNotFoundError:  # its topic was deleted
+            except FileNotFoundError:  # The file or its topic was deleted, and the code that did so made that durable.
                 continue
             except OSError as error:
                 raise SyncFailedError(*error.args) from error
@@ -203,17 +211,17 @@ class JournalEngine:
     def _sync(self, path: str, *, is_commit_file: bool) -> None:
         try:
             file = self._filesystem.open(path)
-        except FileNotFoundError:  # removed, packed, or its topic was deleted: by who has seen to it
+        except FileNotFoundError:  # The file or its topic was deleted, and the code that did so made that durable.
             return
         if is_commit_file:
             sync_file(file)
         else:
             sync_data(file)
 
-    # --- a round --------------------------------------------------------------------------------------------------
+    # --- one round ------------------------------------------------------------------------------------------------
 
     def _find_foreign_version(self, write: PartitionWrite) -> ForeignVersion | None:
-        """The document of a stranger that has the name of one of these."""
+        """Return the conflict if another writer has published one of the versions of this write."""
         for group in write.groups:
             commit = group.commit
             if commit is not None and self._filesystem.exists(f"{delta_log_of(write)}/{commit.name}"):
@@ -245,11 +253,11 @@ class JournalEngine:
         ]
 
     def _write(self, write: PartitionWrite) -> StorageRefused | None:
-        """Writes bytes and documents, not durably; why they were refused, where the rest of the round goes on alone.
+        """Write data and temporary commit files without syncing. Return an outcome if only this write failed.
 
         Raises:
-            OSError: they were refused, and the rest must be too.
-            SyncFailedError: what is there is not known.
+            OSError: a tied write failed, so the whole round must fail.
+            SyncFailedError: the state of the files is unknown.
         """
         try:
             self._files.write_bytes(write)
@@ -263,15 +271,15 @@ class JournalEngine:
             try:
                 self._files.roll_back(write, write.groups)
             except OSError as second:
-                raise SyncFailedError(f"cutting off a refused write failed: {second} (after {error})") from second
+                raise SyncFailedError(f"cannot roll back a failed write: {second} (after {error})") from second
             return StorageRefused(f"{write.name}: {error}", 0)
         return None
 
     def _describe(self, writes: Sequence[PartitionWrite]) -> tuple[list[JournaledPartition], list[Buffer]]:
-        """What goes into the journal; long runs of bytes are synced where they stand.
+        """Build the commit journal record of a round, and sync the segments of its large writes directly.
 
         Raises:
-            SyncFailedError: whether such bytes are durable is not known.
+            SyncFailedError: it is unknown whether a large write is durable.
         """
         partitions: list[JournaledPartition] = []
         content: list[Buffer] = []
@@ -282,7 +290,7 @@ class JournalEngine:
             commit_files: list[Buffer] = []
             for group in write.groups:
                 for segment in group.segments:
-                    if not segment.buffers:  # only to be synced
+                    if not segment.buffers:  # A sync-only write has no data.
                         continue
                     touched.segments[segment.path] = None
                     if segment.is_new:
@@ -303,10 +311,9 @@ class JournalEngine:
         return partitions, content
 
     def _sync_direct_segments(self, write: PartitionWrite, direct: Collection[str]) -> None:
-        """Syncs the segments that get a long run of bytes."""
         for path in direct:
             self._sync_segment(path)
-        if write.directory in self._unsynced_names:  # also of a segment that an earlier round made
+        if write.directory in self._unsynced_names:  # An earlier round may have created the segment.
             sync_names(self._filesystem, write.directory)
             self._unsynced_names.remove(write.directory)
 
@@ -335,12 +342,12 @@ class JournalEngine:
                     return foreign
             except SyncFailedError as error:
                 return SyncFailed(f"{write.name}, version {commit.version}: {error}")
-            except OSError as error:  # it is committed, and nobody can see it: the next start would put it in place
+            except OSError as error:  # The version is committed but not visible yet. Replay would publish it.
                 return self._defer_publication(write, position, error)
         return Stored()
 
     def _defer_publication(self, write: PartitionWrite, position: int, error: OSError) -> WriteOutcome:
-        """The documents from a group on stay without a name, and nothing is left aside."""
+        """Remove the temporary commit files from group `position` on, and report that they must be retried."""
         commits = [group.commit for group in write.groups[position:] if group.commit is not None]
         try:
             for commit in commits:
@@ -350,13 +357,13 @@ class JournalEngine:
         return PublishFailed(f"{write.name}, version {commits[0].version}: {error}", position)
 
     def _fail_round(self, writes: Sequence[PartitionWrite], error: OSError) -> list[WriteOutcome]:
-        """None of the round is there: it is one."""
+        """Roll back every write of the round."""
         try:
             for write in writes:
                 self._files.roll_back(write, write.groups)
         except OSError as second:
             return [
-                SyncFailed(f"{write.name}: cutting off a refused round failed: {second} (after {error})")
+                SyncFailed(f"{write.name}: cannot roll back a failed group commit: {second} (after {error})")
                 for write in writes
             ]
         return [StorageRefused(f"{write.name}: {error}", 0) for write in writes]
@@ -371,7 +378,7 @@ def _has_bytes(write: PartitionWrite) -> bool:
 
 
 def _find_direct_segments(write: PartitionWrite) -> Collection[str]:
-    """The paths of the segments that get a long run of bytes."""
+    """Return the paths of the segments that get a write of at least `DIRECT_BYTES_MIN`."""
     segments = [segment for group in write.groups for segment in group.segments]
     return {segment.path for segment in segments if segment.size_bytes >= DIRECT_BYTES_MIN}
 

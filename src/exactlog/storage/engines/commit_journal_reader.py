@@ -1,4 +1,4 @@
-"""Reading a file of the commit journal, a part of it at a time: files are long, and memory is to stay small."""
+"""Reads a commit journal file through a small window, to bound memory use."""
 
 from collections.abc import Iterator
 
@@ -6,28 +6,28 @@ from exactlog.core.deltalog.commit_journal_format import FileHeader, FoundRound,
 from exactlog.storage.fs.filesystem import File
 
 WINDOW_BYTES = 1024 * 1024
-"""How much is read at once; longer records are read whole."""
+"""The size of one read. A larger record is read whole."""
 
 
 def read_rounds(file: File, size_bytes: int, header: FileHeader) -> Iterator[FoundRound]:
-    """The rounds of a file, as far as it was so long.
+    """Yield the rounds in the first `size_bytes` of a file.
 
     Raises:
-        DamageError: a record is damaged, and later ones are whole: no crash does that.
-        OSError: it could not be read.
+        DamageError: a corrupt record is followed by intact ones, which a crash cannot cause.
+        OSError: the file could not be read.
     """
     return scan_rounds(_Window(file).read, size_bytes, header)
 
 
 def count_torn_bytes(file: File, end: int, size_bytes: int) -> int:
-    """How many bytes of no whole round stand behind the last one; zeros at the end were prepared for what was to come.
+    """Count the bytes of a torn write after the last complete round, ignoring preallocated zeros.
 
     Args:
-        end: where the last whole round ends.
-        size_bytes: of the file.
+        end: the position after the last complete round.
+        size_bytes: the size of the file.
 
     Raises:
-        OSError: it could not be read.
+        OSError: the file could not be read.
     """
     torn = 0
     for position in range(end, size_bytes, WINDOW_BYTES):
@@ -38,7 +38,7 @@ def count_torn_bytes(file: File, end: int, size_bytes: int) -> int:
 
 
 class _Window:
-    """The part of a file that was read last."""
+    """Caches the most recently read part of a file."""
 
     def __init__(self, file: File) -> None:
         self._file = file
@@ -46,7 +46,6 @@ class _Window:
         self._view = memoryview(b"")
 
     def read(self, size: int, position: int) -> memoryview:
-        """So many bytes from a position on."""
         start = position - self._start
         if start < 0 or start + size > len(self._view):
             self._view, self._start, start = memoryview(self._read(size, position)), position, 0
@@ -54,4 +53,5 @@ class _Window:
 
     def _read(self, size: int, position: int) -> bytes:
         found = self._file.read_at(max(size, WINDOW_BYTES), position)
-        return found if len(found) >= size else found + bytes(size - len(found))  # the file was cut off meanwhile
+        # Pad with zeros if the file was truncated in the meantime.
+        return found if len(found) >= size else found + bytes(size - len(found))

@@ -1,11 +1,11 @@
-"""What a start does with the commit journal: puts everything back in its place that a crash may have taken.
+"""Replays the commit journal at startup, restoring the data and commit files that a crash may have lost.
 
-Bytes go to their segments and documents get their names, as the rounds had fixed them; then all of it is synced. Done
-once more, after a crash in the middle or by the start after that, it changes nothing. What a partition has removed,
-packed or vacuumed meanwhile stays away, and so does what belongs to a topic that is gone.
+Data is rewritten to its segments and commit files are published, byte for byte as the rounds recorded them. Then
+everything is synced. Replay is idempotent, so a crash during or after it is harmless. It does not restore files that
+were removed, packed or vacuumed in the meantime, or data of deleted topics.
 
-Bytes that no document names yet are committed all the same: where they end is handed on, and the opening of the
-partition makes a version of them. Until every such partition has been opened the files of the journal stay.
+Data that no commit file covers yet is still committed. Replay reports where that data ends, and opening the partition
+publishes a version for it. The commit journal files must be kept until every such partition has been opened.
 """
 
 import logging
@@ -41,11 +41,11 @@ _logger = logging.getLogger(__name__)
 
 
 class JournaledTail(Struct):
-    """What the journal says of one partition.
+    """The result of replay for one partition.
 
     Attributes:
-        ends: where the journaled bytes of each segment end, by the segment's name.
-        damage: why the partition cannot be opened; None where it can.
+        ends: for each segment name, the position where its committed data in the commit journal ends.
+        damage: the corruption that prevents opening the partition, or None.
     """
 
     ends: dict[str, int] = field(default_factory=dict)
@@ -53,13 +53,13 @@ class JournaledTail(Struct):
 
 
 class RedoneJournal(Struct):
-    """A journal whose rounds are in place.
+    """The result of replaying a commit journal.
 
     Attributes:
-        tails: by the name of the partition's directory; a partition that has been opened is taken out.
-        files: the numbers of the files that were read, in order.
-        next_number: of the file that comes next.
-        next_sequence: of the round that comes next.
+        tails: the result for each partition directory name. A partition is removed when it has been opened.
+        files: the numbers of the replayed files, in order.
+        next_number: the number of the next file.
+        next_sequence: the sequence number of the next round.
     """
 
     tails: dict[str, JournaledTail] = field(default_factory=dict)
@@ -69,10 +69,10 @@ class RedoneJournal(Struct):
 
 
 def redo_journal(filesystem: Filesystem, root: str) -> RedoneJournal:
-    """Puts back what the journal of a data directory holds; one that has none is fine.
+    """Replay the commit journal of a data directory, if it has one.
 
     Raises:
-        DamageError: rounds that were acknowledged cannot be read any more.
+        DamageError: acknowledged rounds can no longer be read.
         OSError: a file could not be read or written.
     """
     replay = _Replay(filesystem, root)
@@ -83,23 +83,23 @@ def redo_journal(filesystem: Filesystem, root: str) -> RedoneJournal:
 
 
 def remove_redone(filesystem: Filesystem, root: str, journal: RedoneJournal) -> None:
-    """Lets the files go whose rounds are in place, and whose partitions have been opened since, or are kept; blocks.
+    """Delete the replayed files. Each of their partitions must have been opened or carried over. This blocks.
 
     Raises:
-        SyncFailedError: whether they are gone is not known.
+        SyncFailedError: it is unknown whether a deletion is durable.
     """
     directory = f"{root}/{JOURNAL_DIRECTORY}"
-    while journal.files:  # in order: none in between may be missing
+    while journal.files:  # Oldest first, so that a crash leaves no gap.
         filesystem.remove(f"{directory}/{print_journal_name(journal.files[0])}")
         del journal.files[0]
         sync_names(filesystem, directory)
 
 
 class _ReplayTarget:
-    """A partition directory that rounds have written to.
+    """A partition directory that the replayed rounds write to.
 
     Attributes:
-        segments, documents: the paths of those that the journal has, as far as they are not durable for certain.
+        segments, commit_files: the paths that replay has written and must sync.
     """
 
     def __init__(self, directory: str, tail: JournaledTail, delta_log: DeltaLogFiles) -> None:
@@ -110,7 +110,7 @@ class _ReplayTarget:
         self.commit_files: dict[str, None] = {}
 
     def has_removed(self, segment: str) -> bool:
-        """Whether a segment that is not there has been removed: no file goes before checkpoints say so."""
+        """Return whether a missing segment was removed on purpose. A checkpoint always records that first."""
         parsed, checkpoint = parse_segment_file_name(segment), self._checkpoint
         if parsed is None or checkpoint is None or parsed.base >= checkpoint.next_offset:
             return False
@@ -122,7 +122,7 @@ class _ReplayTarget:
 
     @property
     def first_version(self) -> int:
-        """The oldest version that is left: what is older was vacuumed, for the creation is synced before any round."""
+        """The oldest remaining version. Older ones were vacuumed, not lost, because version 0 is synced at creation."""
         oldest_run = [run.first_version for run in self.delta_log.versions.runs[:1]]
         return min([*oldest_run, *self.delta_log.checkpoint_versions[-1:]])
 
@@ -134,12 +134,12 @@ class _Replay:
         self._root = root
         self._targets: dict[tuple[str, str], _ReplayTarget | None] = {}
         self._expected_sequence: int | None = None
-        """Of the round that comes next; None before the first file that says so."""
+        """The sequence number of the next round, or None before the first file header is read."""
 
     # --- reading --------------------------------------------------------------------------------------------------
 
     def read(self) -> Iterator[FoundRound]:
-        """The rounds of all files, in order."""
+        """Yield the rounds of all files, in order."""
         directory = f"{self._root}/{JOURNAL_DIRECTORY}"
         if not self._filesystem.exists(directory):
             return
@@ -162,12 +162,13 @@ class _Replay:
             header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)
         except DecodeError as error:
             if size > HEADER_BYTES:
-                raise DamageError(str(error), hint="restore the file from a copy") from error
-            return  # its header is synced before the first round goes to it: there was none
+                raise DamageError(str(error), hint="restore the file from a backup") from error
+            return  # The header is synced before the first round is written, so the file has no rounds.
         if header.first_sequence != self._expected_sequence and self._expected_sequence is not None:
             raise DamageError(
-                f"it begins with round {header.first_sequence}, and round {self._expected_sequence} is missing",
-                hint="restore the files of the journal from a copy: rounds that were acknowledged are missing",
+                f"it starts at group commit {header.first_sequence}, so group commit {self._expected_sequence} is "
+                "missing",
+                hint="acknowledged writes are missing; restore the commit journal files from a backup",
             )
         self._expected_sequence = header.first_sequence
         start, end, last = 0, HEADER_BYTES, None
@@ -184,23 +185,23 @@ class _Replay:
             yield last
         torn = count_torn_bytes(file, end, size)
         if torn:
-            _logger.warning("%s: %d bytes of no whole round are left out: a crash tore them", path, torn)
+            _logger.warning("%s: ignoring %d bytes of a write that was torn by a crash", path, torn)
 
     def _resync_last_round(self, path: str, last: bytes, start: int) -> None:
-        """Makes the last round durable: its process may have been killed before its sync.
+        """Make the last round durable, because the previous process may have been killed before syncing it.
 
-        That comes before anything of it is put back, which else could be found in part, and nothing to complete it by;
-        and others follow it. It is written once more: should its sync have failed, it counts as synced, and is not on
-        the disk.
+        This must happen before the round is applied or followed by new ones. Otherwise a power cut could leave part of
+        the round in the partitions and no record from which to complete it. The bytes are rewritten first, because
+        after a failed sync the kernel treats the pages as clean although they are not on disk.
         """
         file = self._filesystem.open(path)
         file.write_at((last,), start)
         sync_file(file)
 
-    # --- putting back ---------------------------------------------------------------------------------------------
+    # --- applying -------------------------------------------------------------------------------------------------
 
     def apply(self, found: FoundRound) -> None:
-        """Puts one round back, as far as what it belongs to is still there."""
+        """Restore one round in those of its partitions that still exist."""
         for partition, content in found.parts():
             target = self._target_of(partition)
             if target is not None:
@@ -215,7 +216,7 @@ class _Replay:
             content = content[commit.size :]
 
     def _target_of(self, partition: JournaledPartition) -> _ReplayTarget | None:
-        """Where the bytes of a partition go; None where its topic is gone."""
+        """Return the directory to restore a partition's data in, or None if its topic was deleted."""
         key = partition.directory, partition.topic_id
         if key not in self._targets:
             self._targets[key] = self._find_target(*key)
@@ -231,19 +232,19 @@ class _Replay:
         tail = self.journal.tails.setdefault(name, JournaledTail())
         if owner is None:
             tail.damage = (
-                f"neither version 0 nor a checkpoint of {directory} tells whose it is: what the commit journal has of "
-                "it is not put back"
+                f"cannot replay the commit journal into {directory}: its topic id is unknown, because neither "
+                "version 0 nor a checkpoint can be read"
             )
             return None
         return _ReplayTarget(directory, tail, DeltaLogFiles(self._filesystem, directory))
 
     def _restore_bytes(self, target: _ReplayTarget, piece: JournaledBytes, stored: memoryview | None) -> None:
         path, end = f"{target.directory}/{piece.segment}", piece.position + piece.size
-        # What was kept of an earlier file may stand behind what is newer: committed bytes stay committed.
+        # Carried-over data can come after newer data, so the committed end must never move back.
         target.tail.ends[piece.segment] = max(end, target.tail.ends.get(piece.segment, 0))
         try:
             file = self._filesystem.open(path)
-        except FileNotFoundError:  # its records were removed, and its file too; should it not be so, the opening tells
+        except FileNotFoundError:  # Usually retention deleted it. If it is missing by mistake, recovery reports that.
             if stored is None or not piece.is_new or target.has_removed(piece.segment):
                 return
             file = self._filesystem.open(path, create=True)
@@ -251,7 +252,7 @@ class _Replay:
             file.write_at((stored,), piece.position)
             target.segments[path] = None
         elif crc32c.crc32c(file.read_at(piece.size, piece.position)) != piece.crc:
-            target.tail.damage = f"{path}, bytes {piece.position} to {end}: they are not what the journal says"
+            target.tail.damage = f"{path}, bytes {piece.position} to {end}: the CRC does not match the commit journal"
 
     def _restore_commit_file(self, target: _ReplayTarget, version: DeltaVersion, document: bytes) -> None:
         delta_log = target.delta_log
@@ -261,10 +262,10 @@ class _Replay:
             present = self._filesystem.read_file(path)
             if present != document:
                 if _is_intact(present, path):
-                    target.tail.damage = f"{path} is not what the journal says of version {version}"
+                    target.tail.damage = f"{path} differs from version {version} in the commit journal"
                     return
                 replace(self._filesystem, delta_log.directory, name, document, durable=False)
-            else:  # the same once more: should a sync of it have failed, it counts as synced unless it is written
+            else:  # Rewrite the same bytes: after a failed sync, only dirty pages are synced again.
                 self._filesystem.open(path).write_at((document,), 0)
             target.commit_files[path] = None
         elif version not in delta_log.versions and version > target.first_version and path not in target.commit_files:
@@ -272,10 +273,10 @@ class _Replay:
             target.commit_files[path] = None
 
     def sync(self) -> None:
-        """Makes all of it durable.
+        """Sync everything that was restored.
 
         Raises:
-            SyncFailedError: whether it is durable is not known.
+            SyncFailedError: it is unknown whether the restored data is durable.
         """
         JOURNAL_BEFORE_REDO_SYNC.reach()
         for target in self._targets.values():
@@ -290,7 +291,7 @@ class _Replay:
 
 
 def _is_intact(document: bytes, path: str) -> bool:
-    """Whether a document is one: a power cut leaves it empty, or a part of it."""
+    """Return whether a commit file can be decoded. A power cut can leave it empty or partial."""
     try:
         decode_commit(document, path_hint=path)
     except DamageError:

@@ -1,16 +1,15 @@
-"""The durability engine on plain files ("level 1").
+"""The durability engine that syncs each partition's own files (`commit.engine=files`).
 
-For each partition, in this order: write the bytes, sync them (and the directory, when a segment is new), then for each
-delta commit write its document aside, sync it, link it to its name and sync the directory. A crash between any two
-steps leaves either bytes that no document names, which recovery cuts off, or a published version; never half of one.
+For each partition it writes the data and syncs it, and also syncs the directory if a segment is new. Then it writes
+each commit file under a temporary name, syncs it, links it to its final name, and syncs the directory. A crash between
+any two steps leaves either a published version or data without a commit file, which recovery truncates.
 
-A round that is not durable and yet publishes what it writes (appends on terms in `interval` and `none`) writes its
-documents aside first, then the bytes, then gives the documents their names: there recovery adopts bytes without a name,
-and the document aside tells it whose they are.
+An unsynced round that also publishes (a conditional append in flush mode `interval` or `none`) writes the temporary
+commit files before the data. In those modes recovery adopts data that has no commit file, and it needs the temporary
+file to restore the append's ids.
 
-Partitions are independent of each other. In a round that is synced they are worked on side by side: file systems merge
-syncs that run in parallel. In one that is not they are written one after the other, in their order; what is tied is not
-written where a leading part before it could not be.
+A synced round writes its partitions in parallel, because file systems merge concurrent syncs. An unsynced round writes
+them in order, and skips the tied writes if a leading write fails.
 """
 
 import time
@@ -34,11 +33,11 @@ from exactlog.storage.fs.atomic_write import SyncFailedError, publish_aside, wri
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
-_THREADS = 8  # parallel syncs beyond this no longer merge into fewer device flushes
+_THREADS = 8  # More parallel syncs than this do not merge into fewer device flushes.
 
 
 class FilesEngine:
-    """Carries rounds out with writes, syncs and links."""
+    """Commits rounds with writes, syncs and hard links. A round is not atomic across partitions."""
 
     is_atomic_across_partitions = False
 
@@ -50,7 +49,7 @@ class FilesEngine:
         self._sync_seconds: list[float] = []
 
     def close(self) -> None:
-        """Waits for the threads to end."""
+        """Wait for the worker threads to exit."""
         self._threads.shutdown()
 
     def take_sync_seconds(self) -> list[float]:
@@ -67,9 +66,7 @@ class FilesEngine:
         failed_leader: PartitionWrite | None = None
         for write in writes:
             if failed_leader is not None and write.is_tied and not write.is_leading:
-                outcomes.append(
-                    StorageRefused(f"{write.name}: {failed_leader.name}, on which it rests, was not stored", 0)
-                )
+                outcomes.append(StorageRefused(f"{write.name}: skipped because {failed_leader.name} failed", 0))
                 continue
             outcome = self._commit_partition(write)
             if write.is_leading and not isinstance(outcome, Stored):
@@ -107,7 +104,7 @@ class FilesEngine:
             except FileNotFoundError:
                 if any(segment.buffers for segment in segments):
                     raise
-                continue  # written an interval ago, and removed since: no file goes before that is durable
+                continue  # Retention deleted it since it was written, and that removal is already durable.
             began = time.perf_counter()
             file.sync_data()
             self._sync_seconds.append(time.perf_counter() - began)
@@ -136,5 +133,5 @@ class FilesEngine:
         try:
             self._files.roll_back(write, write.groups[groups_stored:])
         except OSError as second:
-            return SyncFailed(f"{write.name}: cutting off a refused write failed: {second} (after {error})")
+            return SyncFailed(f"{write.name}: cannot roll back a failed write: {second} (after {error})")
         return StorageRefused(f"{write.name}: {error}", groups_stored)

@@ -1,13 +1,11 @@
-"""The durability port: what a round is, and how it can end.
+"""The interface of a durability engine: the contents of a round and its possible outcomes.
 
-A *round* is what is made durable together: for every partition that has something waiting, the bytes to put into its
-segments and the delta commits to publish. Version numbers, positions and the exact bytes of every document are fixed
-before the round starts. One round is in flight at a time; what arrives meanwhile forms the next one, so the slower the
-disk, the bigger the rounds.
+A *round* is one group commit. For every partition with pending writes it carries the bytes to append to segments and
+the commit files to publish. Version numbers, file positions and the contents of commit files are fixed before the round
+starts. One round is in flight at a time and later writes form the next one, so a slower disk gives larger rounds.
 
-An engine carries a round out, blocking, on a thread of its own. Within one partition the order is always: bytes of
-segments, then their sync, then the documents in order of version. An engine says whether it is atomic across
-partitions; the one on plain files is not.
+Engine calls block. Within a partition, data becomes durable before the commit files that refer to it, and commit files
+are published in version order. An engine declares whether a round is atomic across partitions.
 """
 
 from collections.abc import Sequence
@@ -31,26 +29,25 @@ class RoundGuarantee(Enum):
 
 
 class SegmentWrite(Struct, frozen=True, gc=False):
-    """Bytes for one segment, contiguous from `position` on, which is where the segment ends so far."""
+    """Contiguous bytes to append to one segment. `position` is the current end of the segment."""
 
     path: str
     position: int
     buffers: list[Buffer]
     is_new: bool
-    """Whether the segment is created by this write: its directory is synced too, before any document names it."""
+    """Whether this write creates the segment. Its directory is then synced before any commit file refers to it."""
 
     @property
     def size_bytes(self) -> int:
-        """How many bytes it brings."""
         return sum(map(len, self.buffers))
 
     def follows(self, other: "SegmentWrite") -> bool:
-        """Whether its bytes stand right behind those of another one."""
+        """Return whether these bytes start exactly where those of `other` end."""
         return self.path == other.path and self.position == other.position + other.size_bytes
 
 
 class CommitWrite(Struct, frozen=True, gc=False):
-    """One delta commit, ready to be published."""
+    """The commit file of one delta version, ready to be published."""
 
     version: int
     name: str
@@ -59,9 +56,9 @@ class CommitWrite(Struct, frozen=True, gc=False):
 
 
 class GroupWrite(Struct, frozen=True, gc=False):
-    """What becomes visible together: bytes, and the delta commit that makes them count.
+    """Data and the commit file that makes it visible.
 
-    In flush modes `interval` and `none` bytes and commits travel in different rounds; then one of the two is missing.
+    When the publisher writes the versions, data and commit files travel separately and one of the two is empty.
     """
 
     segments: Sequence[SegmentWrite]
@@ -69,40 +66,45 @@ class GroupWrite(Struct, frozen=True, gc=False):
 
 
 class PartitionWrite(Struct, frozen=True, kw_only=True, gc=False):
-    """What one partition brings to a round: its groups, oldest first; all of them have a delta commit, or none has."""
+    """One partition's part of a round. Groups are ordered oldest first, and either all or none have a commit file."""
 
     name: str
     directory: str
     groups: Sequence[GroupWrite]
     size_bytes: int
     durable: bool
-    """Whether bytes and documents are synced (flush mode `commit`), or only handed to the operating system."""
+    """Whether to sync the data and commit files (flush mode `commit`), or only write them to the page cache."""
     topic_id: str = ""
-    """Of the topic that the partition belongs to: a journal must tell it from a later one of the same name."""
+    """Lets commit journal replay distinguish the topic from a later one with the same name."""
     is_tied: bool = False
-    """Whether an engine that is atomic across partitions must not store the rest of the round without this part:
-    transaction markers, and what coordinators keep, count together. Refused alone, any other part is its producers'."""
+    """Whether this write holds transaction markers or coordinator state, which must be consistent across partitions.
+
+    If a tied write fails, an atomic engine fails the whole round. Otherwise a commit could be acknowledged with one of
+    its markers missing. The failure of any other write affects only its own producers.
+    """
     is_leading: bool = False
-    """Whether what is tied counts only with this part, which stands before it in the round: where parts are written one
-    after the other, nothing that is tied is written without it. What decides how transactions end is such a part."""
+    """Whether the tied writes of the round depend on this one, as markers depend on a transaction's outcome.
+
+    Leading writes come first. An engine that writes partitions in order skips the other tied writes if a leading one
+    fails. Otherwise readers could see a commit marker for a transaction that the coordinator later aborts.
+    """
     is_publish_retry: bool = False
-    """Whether its documents are durable already and have no names (`PublishFailed`): they are to get them, durably."""
+    """Whether the commit files are already durable after a `PublishFailed`, and only need to be published durably."""
 
     @property
     def has_commit_files(self) -> bool:
-        """Whether it brings delta commits."""
         return self.groups[0].commit is not None
 
 
 class Stored(Struct, frozen=True):
-    """All of it is in place."""
+    """The whole write succeeded."""
 
 
 class StorageRefused(Struct, frozen=True):
-    """The operating system refused a write: a full disk, above all.
+    """The operating system rejected a write, usually because the disk is full.
 
-    The first `groups_stored` groups are in place, the others are not: their bytes are cut off again. Nothing earlier is
-    touched; reads go on.
+    The first `groups_stored` groups are stored. The data of the others has been truncated. Earlier data is unchanged
+    and stays readable.
     """
 
     reason: str
@@ -110,10 +112,10 @@ class StorageRefused(Struct, frozen=True):
 
 
 class PublishFailed(Struct, frozen=True):
-    """All of it is durable, and a document could not get its name: there is no room for that, above all.
+    """The whole write is durable, but a commit file could not get its final name, usually because the disk is full.
 
-    The first `groups_stored` groups are in place. The documents of the others are fixed: they are to be handed out
-    again, as they are, until they get their names.
+    The first `groups_stored` groups are published. The commit files of the others must be retried unchanged, because
+    commit journal replay would restore exactly those bytes after a crash.
     """
 
     reason: str
@@ -121,7 +123,7 @@ class PublishFailed(Struct, frozen=True):
 
 
 class ForeignVersion(Struct, frozen=True):
-    """Somebody else's document has the name of our version: the partition stops, naming both."""
+    """Another writer has already published this version number. The partition goes offline."""
 
     version: int
     our_txn_id: str
@@ -129,16 +131,16 @@ class ForeignVersion(Struct, frozen=True):
     reason: str
 
     def describe(self, partition: str) -> str:
-        """What has happened to the partition, and what to do."""
+        """Return the error message for the operator."""
         return (
             f"{partition}: delta version {self.version} was already published by {self.their_txn_id!r} when "
-            f"{self.our_txn_id!r} wanted it ({self.reason}). Somebody else writes into this directory: the partition "
-            "stops. Find the other writer, then start the broker again."
+            f"{self.our_txn_id!r} tried to publish it ({self.reason}). Another process writes to this directory, so "
+            "the partition is offline. Stop the other writer, then restart the broker."
         )
 
 
 class SyncFailed(Struct, frozen=True):
-    """A sync failed: what is on disk is unknown from here on. Final for the whole broker; never tried again."""
+    """A sync failed, so the contents of the disk are unknown. The broker stops, and the sync is never retried."""
 
     reason: str
 
@@ -147,14 +149,14 @@ WriteOutcome = Stored | StorageRefused | PublishFailed | ForeignVersion | SyncFa
 
 
 class DurabilityEngine(Protocol):
-    """Carries out rounds."""
+    """Writes rounds."""
 
     @property
     def is_atomic_across_partitions(self) -> bool:
-        """Whether after a crash a round is in place for all of its partitions or for none."""
+        """Whether a crash leaves a round in all of its partitions or in none."""
 
     def take_sync_seconds(self) -> list[float]:
-        """How long each sync of record bytes, or of a journal, took since it was asked last, in seconds."""
+        """Return the duration of each segment or commit journal sync since the previous call."""
 
     def commit(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
-        """Carries out one round; blocking. One outcome per partition, in order."""
+        """Write one round, blocking until it is done. Return one outcome for each write, in order."""

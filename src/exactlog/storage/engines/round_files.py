@@ -1,4 +1,4 @@
-"""What an engine does with the files of a partition: bytes into segments, documents under their names, and back."""
+"""File operations that both engines use: write a partition's data, roll it back, and detect a foreign commit file."""
 
 from collections.abc import Sequence
 
@@ -13,24 +13,24 @@ from exactlog.storage.fs.open_files import OpenFiles
 
 
 class RoundFiles:
-    """The files that rounds write to; blocking."""
+    """Blocking operations on the files that rounds write to."""
 
     def __init__(self, filesystem: Filesystem, open_files: OpenFiles) -> None:
         self._filesystem = filesystem
         self._open_files = open_files
 
     def write_bytes(self, write: PartitionWrite) -> None:
-        """Writes the bytes of all groups: one system call for each run of contiguous bytes.
+        """Write the data of all groups, with one system call for each contiguous range.
 
         Raises:
-            OSError: they were not written, or not all of them.
+            OSError: some or all of the data was not written.
         """
         ROUND_BEFORE_WRITE.reach()
         first = last = None
         buffers: list[Buffer] = []
         for group in write.groups:
             for segment in group.segments:
-                if not segment.buffers:  # only to be synced
+                if not segment.buffers:  # A sync-only write has no data.
                     continue
                 if last is not None and segment.follows(last):
                     buffers = buffers + segment.buffers
@@ -46,10 +46,10 @@ class RoundFiles:
         ROUND_AFTER_SEGMENT_WRITE.reach()
 
     def roll_back(self, write: PartitionWrite, groups: Sequence[GroupWrite]) -> None:
-        """Cuts the bytes of groups off again, and removes their documents that have no name yet.
+        """Truncate the data of the groups, and delete their temporary commit files.
 
         Raises:
-            OSError: something of it may still be there.
+            OSError: some of the data may remain.
         """
         self._cut_off(groups)
         for group in groups:
@@ -57,7 +57,7 @@ class RoundFiles:
                 remove_aside(self._filesystem, delta_log_of(write), group.commit.name)
 
     def check_existing_commit(self, write: PartitionWrite, commit: CommitWrite) -> ForeignVersion | None:
-        """The name of a document is taken: by our own earlier success (None), or by a stranger."""
+        """Inspect a commit file that already exists. Return None if an earlier attempt of ours published it."""
         path = f"{delta_log_of(write)}/{commit.name}"
         try:
             existing = decode_commit(self._filesystem.read_file(path), path_hint=path).commit
@@ -83,5 +83,5 @@ class RoundFiles:
 
 
 def delta_log_of(write: PartitionWrite) -> str:
-    """Where the documents of a partition go."""
+    """Return the directory of the partition's commit files."""
     return f"{write.directory}/{DELTA_LOG_DIRECTORY}"

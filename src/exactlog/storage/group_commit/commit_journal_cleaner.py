@@ -1,8 +1,8 @@
-"""Lets files of the commit journal go, one after the other, beside what goes on.
+"""Deletes commit journal files in the background, oldest first.
 
-A file ends when it is long enough, or old enough: so a start never has much to put back, however little is written.
-Then all that its rounds committed gets its delta versions, all of it is synced in its place, and the file goes. What it
-holds of partitions that stand still is kept in the next file (`journal_remainder`).
+The current file is ended when it reaches a size or age limit, which keeps replay at startup short. The cleaner then
+waits until the file's data has delta versions, syncs the partition files, and deletes it. Data of stalled partitions is
+first copied to the current file (`commit_journal_carryover`).
 """
 
 import asyncio
@@ -26,12 +26,12 @@ FILE_AGE_MS_MAX = 30_000
 
 
 class JournalUpkeep:
-    """Belongs to the event loop; `look` is to be called again and again.
+    """The commit journal cleaner. Used only on the event loop, which must call `look` periodically.
 
     Args:
         root: the data directory.
-        unopened: the directories, by name, of partitions that the journal speaks of and that are not open.
-        on_sync_failed: called with the reason where a sync has failed: nothing can be promised any more.
+        unopened: returns the directory names of partitions that have replayed data but are not open.
+        on_sync_failed: called with the reason when a sync fails. Durability can no longer be guaranteed after that.
     """
 
     def __init__(
@@ -56,16 +56,20 @@ class JournalUpkeep:
         self._on_sync_failed = on_sync_failed
         self._ended: deque[TouchedFiles] = deque()
         self._carried: dict[int, dict[str, int]] = {}
-        """By the number of a file that is to go: up to which of its rounds each partition has been kept."""
+        """For each ended file and partition, the last sequence number that has been carried over."""
         self._began_ms: int | None = None
         self._running: asyncio.Task[None] | None = None
         self._is_finishing = False
-        """No look begins anything beside that: of two at once, only one learns which partitions stand still."""
+        """Set at shutdown, so that `look` starts no second cleanup concurrently with `finish`.
+
+        `published` reports a stalled partition to only one of two concurrent callers. The other would delete the file
+        without carrying that partition's data over, and so lose its only copy.
+        """
         self._has_failed = False
-        """A failed sync is final: it is not tried again."""
+        """Set after a failed sync, which must never be retried."""
 
     def look(self) -> None:
-        """Ends the present file if it is time, and lets those go that have ended."""
+        """End the current file if it is due, and start deleting the ended files."""
         if self._is_finishing or (self._running is not None and not self._running.done()):
             return
         is_due = self._is_due()
@@ -82,7 +86,7 @@ class JournalUpkeep:
         return self._engine.is_file_full or now_ms - self._began_ms >= FILE_AGE_MS_MAX
 
     async def finish(self) -> None:
-        """Lets all files go: what was written stands in its place. No round may be on its way."""
+        """Delete all files at shutdown, after syncing their data in the partitions. No round may be in flight."""
         self._is_finishing = True
         if self._running is not None:
             await asyncio.wait([self._running])
@@ -98,8 +102,8 @@ class JournalUpkeep:
         except SyncFailedError as error:
             self._has_failed = True
             self._on_sync_failed(f"the commit journal: {error}")
-        except (OSError, DecodeError, DamageError) as error:  # it is tried again, and nothing is lost
-            _logger.error("a file of the commit journal cannot go yet: %s", error)
+        except (OSError, DecodeError, DamageError) as error:  # Nothing is lost, and the next `look` retries.
+            _logger.error("cannot delete a commit journal file, will retry: %s", error)
 
     async def _end_file(self) -> None:
         ended = await self._rounds.between_rounds(self._engine.end_file)
@@ -111,7 +115,7 @@ class JournalUpkeep:
         loop = asyncio.get_running_loop()
         while self._ended:
             stalled = await self._rounds.published()
-            if stalled is None:  # the next start makes versions of what has none
+            if stalled is None:  # The broker is stopping. The next startup publishes the missing versions.
                 return
             part = self._ended[0]
             assert part.number is not None
@@ -122,13 +126,11 @@ class JournalUpkeep:
             self._carried.pop(part.number, None)
 
     async def keep(self, number: int, directories: Collection[str]) -> None:
-        """Writes once more what a file holds of partitions, by the names of their directories, before it goes.
-
-        What was written when it was called before is not written again.
+        """Copy the data of some partitions from file `number` to the current file, skipping what was already copied.
 
         Raises:
-            SyncFailedError: whether it is durable is not known.
-            OSError, DecodeError, DamageError: it could not be read or written, or not all of it.
+            SyncFailedError: it is unknown whether the copy is durable.
+            OSError, DecodeError, DamageError: some or all of the data could not be read or written.
         """
         if not directories:
             return

@@ -333,7 +333,7 @@ class RoundCommitter:
                 partitions.append(partition)
                 writes.append(write)
         if without_write and not self._publishes_in_round:
-            self._publisher.add(without_write)  # They may have a table change, which needs a version but no data.
+            self._publisher.add(without_write)  # A table change needs a version but has no data.
         return partitions, writes
 
     def _finish_round(

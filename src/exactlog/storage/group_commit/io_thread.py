@@ -1,7 +1,7 @@
-"""The thread on which rounds are carried out, one after the other.
+"""The thread that runs blocking engine calls, one at a time.
 
-A `ThreadPoolExecutor` of one thread would do; what it adds to each piece of work, a future above all, costs a small
-round more than its writes do.
+A single-threaded `ThreadPoolExecutor` would work, but its overhead for each task (mostly the future) exceeds the cost
+of a small round's writes.
 """
 
 import logging
@@ -12,11 +12,11 @@ from threading import Thread
 _logger = logging.getLogger(__name__)
 
 Work = Callable[[], None]
-"""Must not raise: nobody would be told."""
+"""A task. It must not raise, because no caller receives the exception."""
 
 
 class IoThread:
-    """Takes work until it is stopped; begins with the first piece."""
+    """Runs tasks in submission order. The thread starts with the first task."""
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[Work | None] = SimpleQueue()
@@ -24,21 +24,21 @@ class IoThread:
         self._is_stopped = False
 
     def submit(self, work: Work) -> None:
-        """Has it done behind all that was submitted before.
+        """Queue a task.
 
         Raises:
-            RuntimeError: it has stopped.
+            RuntimeError: the thread has been stopped.
         """
         if self._is_stopped:
-            raise RuntimeError("the thread of the rounds has stopped")
+            raise RuntimeError("the group commit I/O thread has stopped")
         if self._thread is None:
-            # A daemon: a process whose broker was not stopped must be able to end all the same, as after a kill.
+            # A daemon thread lets the process exit even if its broker was never stopped. That exit acts like a kill.
             self._thread = Thread(target=self._run, name="exactlog-round", daemon=True)
             self._thread.start()
         self._queue.put(work)
 
     def stop(self) -> None:
-        """Waits until all that was submitted is done."""
+        """Wait for all queued tasks to finish, and end the thread."""
         self._is_stopped = True
         if self._thread is not None:
             self._queue.put(None)
@@ -49,5 +49,5 @@ class IoThread:
         while (work := self._queue.get()) is not None:
             try:
                 work()
-            except BaseException:  # what comes behind it may be somebody else's
-                _logger.critical("work between rounds or in one has ended with nobody told", exc_info=True)
+            except BaseException:  # Later tasks must still run.
+                _logger.critical("a task on the group commit I/O thread raised an unexpected error", exc_info=True)

@@ -1,29 +1,28 @@
-"""When the loop has read all that is there to read for now: the moment to start a round that is synced.
+"""Delays a synced round until the current burst of requests has been read.
 
-Requests come in bursts: the answers of one round have many clients send their next requests at once. A round that
-starts as soon as it can takes the first few of them along, and the rest wait for another one, with another sync and
-another write to each of the same partitions. Turns of the loop in which nothing more comes tell that a burst is over.
+Requests arrive in bursts, because the responses of one round make many clients send their next request at the same
+time. A round that started immediately would include only the first few. The rest would need another sync and another
+write to the same partitions. A burst is over when several event loop iterations in a row bring no new append.
 """
 
 import asyncio
 from collections.abc import Callable
 
 BURST_S_MAX = 0.005
-"""A round starts then, though more is coming: who is in it already must not wait for ever."""
+"""The longest delay. It bounds the latency of the first request when new ones keep arriving."""
 
 QUIET_TURNS = 3
-"""Of the loop, one after the other, end a burst; a bare one takes 1 to 2 µs."""
+"""The number of consecutive idle loop iterations that end a burst. An idle iteration takes 1 to 2 µs."""
 
 
 class Linger:
-    """Waits for turns of the loop in which no connection brings something for a round.
+    """Waits for event loop iterations in which no connection appends anything.
 
     Args:
-        loop: whose turns.
-        then: called at that moment, in a turn of its own.
+        then: called at the end of the wait, from its own loop callback.
 
     Attributes:
-        has_appended: set by whoever has something for the next round.
+        has_appended: set by the commit scheduler when it gets work for the next round.
     """
 
     __slots__ = ("_deadline", "_is_reading", "_loop", "_on_quiet", "_reads", "_seen", "_turns_left", "has_appended")
@@ -34,26 +33,26 @@ class Linger:
         self.has_appended = False
         self._is_reading = False
         self._reads = 0
-        """How many reads from sockets have brought something, ever."""
+        """The total number of socket reads that appended something."""
         self._seen = 0
         self._turns_left = 0
         self._deadline = 0.0
 
     def begin_read(self) -> None:
-        """What is appended from here on came in one read from a socket."""
+        """Mark the start of a socket read."""
         self._is_reading, self.has_appended = True, False
 
     def end_read(self) -> None:
-        """That read has been handled."""
+        """Mark the end of a socket read."""
         self._is_reading = False
         self._reads += self.has_appended
 
     def wait(self) -> None:
-        """Waits from here on; who appends alone waits for no more than the next turn."""
+        """Start waiting. A lone client waits for only one loop iteration."""
         self._wait(turns=1, seen=self._reads + self._is_reading)
 
     def wait_after_burst(self) -> None:
-        """The same, when answers are about to leave: what they bring about is part of the burst."""
+        """Start waiting just after a round has ended. The requests that its responses trigger are part of the burst."""
         self._wait(turns=QUIET_TURNS, seen=self._reads)
 
     def _wait(self, *, turns: int, seen: int) -> None:
@@ -65,7 +64,8 @@ class Linger:
             self._turns_left, self._seen = QUIET_TURNS, self._reads
         else:
             self._turns_left -= 1
-        if self._turns_left > 0 and self._loop.time() < self._deadline:  # two waits may count the same turns
+        # Overlapping waits share the counter, so it can go below zero.
+        if self._turns_left > 0 and self._loop.time() < self._deadline:
             self._loop.call_soon(self._check)
         else:
             self._on_quiet()

@@ -1,4 +1,4 @@
-"""What is counted of rounds."""
+"""The metrics of rounds (group commits) and publications."""
 
 from collections.abc import Iterable, Sequence
 
@@ -10,26 +10,24 @@ _SYNC_SECONDS_BOUNDS = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5,
 
 
 class RoundMetrics:
-    """The counters and histograms of rounds and of what they publish."""
-
     def __init__(self, metrics: Registry) -> None:
-        self._rounds = metrics.counter("exactlog_rounds_total", "Rounds carried out, whatever came of them.")
+        self._rounds = metrics.counter("exactlog_rounds_total", "Group commits, including failed ones.")
         self._refused_rounds = metrics.counter(
-            "exactlog_rounds_refused_total", "Rounds that the disk refused to some partition: it is full, above all."
+            "exactlog_rounds_refused_total", "Group commits in which a write failed, usually on a full disk."
         )
-        self._round_bytes = metrics.counter("exactlog_round_bytes_total", "Bytes of records written by rounds.")
+        self._round_bytes = metrics.counter("exactlog_round_bytes_total", "Record bytes written by group commits.")
         self._round_sizes = metrics.histogram(
-            "exactlog_round_size_bytes", "Bytes of records that a round wrote.", bounds=_ROUND_SIZE_BOUNDS
+            "exactlog_round_size_bytes", "Record bytes in one group commit.", bounds=_ROUND_SIZE_BOUNDS
         )
         self._sync_times = metrics.histogram(
             "exactlog_fsync_seconds",
-            "How long a sync of record bytes took, or one of the commit journal.",
+            "Duration of one sync of a segment or of the commit journal.",
             bounds=_SYNC_SECONDS_BOUNDS,
         )
         self._versions = metrics.counter("exactlog_delta_commits_total", "Delta commits published.")
 
     def count_round(self, writes: Sequence[PartitionWrite], outcomes: Sequence[WriteOutcome]) -> None:
-        """A round has ended."""
+        """Record a finished round."""
         size_bytes = versions = refused = 0
         for write, outcome in zip(writes, outcomes, strict=True):
             size_bytes += write.size_bytes
@@ -46,11 +44,11 @@ class RoundMetrics:
             self._refused_rounds.inc()
 
     def count_versions(self, write: PartitionWrite, outcome: WriteOutcome) -> None:
-        """A publication has ended for a partition."""
+        """Record a finished publication of one partition."""
         self._versions.inc(_versions_stored(write, outcome))
 
     def observe_syncs(self, seconds: Iterable[float]) -> None:
-        """Syncs took so long."""
+        """Record the durations of syncs."""
         for each in seconds:
             self._sync_times.observe(each)
 

@@ -1,4 +1,4 @@
-"""The segment that appends go to next, as decided: bytes may still wait for their round."""
+"""The segment that receives new batches, and the rule for rolling it."""
 
 import sys
 
@@ -11,10 +11,10 @@ from exactlog.storage.settings import LogSettings
 
 
 class ActiveSegment:
-    """A segment, and how far it is filled by what is decided.
+    """A segment and its size including pending writes.
 
     Attributes:
-        position: where the next batch goes.
+        position: the file position of the next batch.
     """
 
     __slots__ = (
@@ -35,20 +35,20 @@ class ActiveSegment:
         self.apply(settings)
 
     def apply(self, settings: LogSettings) -> None:
-        """Works under other settings of its topic from the next batch on."""
+        """Apply new topic settings from the next batch on."""
         self._end_max = min(settings.segment_bytes, POSITION_MAX)
         self._segment_ms = settings.segment_ms
-        self._timestamp_max: int | None = None  # of a batch that may still go here; None: to be found out
+        self._timestamp_max: int | None = None  # The latest timestamp that fits. Computed on first use.
 
     def begin(self, header: BatchHeader) -> None:
-        """This is its first batch."""
+        """Record the segment's first batch."""
         self._first_timestamp = header.max_timestamp
 
     def has_room_for(self, header: BatchHeader) -> bool:
-        """Whether a batch may still go here: by `segment.bytes`, by its offset, and by the age of the first batch.
+        """Return whether a batch fits within `segment.bytes`, `segment.ms` and the index's offset range.
 
-        The first batch always may. As in Kafka, `segment.ms` compares the batches' own timestamps: a segment rolls when
-        a batch comes that is so much younger than its first one. Without timestamps it does not.
+        The first batch always fits. As in Kafka, `segment.ms` compares the batch's timestamp with that of the segment's
+        first batch, not with the clock. If the first batch has no timestamp, the segment never rolls by time.
         """
         if not self.position:
             return True
@@ -67,9 +67,9 @@ class ActiveSegment:
         return sys.maxsize if self._first_timestamp < 0 else self._first_timestamp + self._segment_ms
 
     def _read_first_timestamp(self) -> int:
-        """Of the first batch, which an earlier life has written."""
+        """Read the first batch's timestamp from disk, for a segment that existed before this object."""
         try:
             _, first = next(self.segment.headers_from(0))
-        except DamageError:  # it is in nobody's way here: who reads it is told
+        except DamageError:  # The corruption does not affect appends, and readers will report it.
             return NO_TIMESTAMP
         return first.max_timestamp

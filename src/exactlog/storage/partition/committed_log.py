@@ -1,8 +1,8 @@
-"""The committed side of a partition: what a finished round made good, which is all that anybody reads.
+"""The committed state of a partition, which is all that readers see.
 
-Segments and producers move when a round has committed a group; the table moves when a version is published. A segment's
-index is completed once the next segment has begun, a checkpoint is written when one is due, files of removed segments
-go when two checkpoints can do without them: all of that in the background.
+Segments and producer state advance when a round commits a write group. The table advances when a version is published.
+This module also starts three kinds of background work: finishing a segment's indexes once the next segment begins,
+writing checkpoints, and deleting the files of removed segments once two checkpoints no longer need them.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,19 +34,19 @@ from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 
 class OpenedLog(Struct, frozen=True):
-    """What a partition log starts from."""
+    """The recovered state from which a partition log starts."""
 
     table: TableState
     producers: ProducerStates
     segments: list[Segment]
-    """In order of base offset, the last one active; empty before the first record."""
+    """Ordered by base offset, with the active segment last. Empty before the first record."""
     opened_ms: int
     removed_names: Sequence[str] = ()
-    """Segments that are not in the table any more, and whose files are still there."""
+    """Segments that are no longer in the table but whose files still exist."""
 
 
 class ClosedVersion(Struct, frozen=True):
-    """A delta version on its way to be published; `checkpoint` where it had to be prepared already."""
+    """A delta version whose commit file is encoded. `checkpoint` is set if it had to be prepared in advance."""
 
     pending: PendingVersion
     write: CommitWrite
@@ -55,29 +55,28 @@ class ClosedVersion(Struct, frozen=True):
 
 
 class InFlightGroups(Struct, frozen=True, gc=False):
-    """One group write of a round: groups to commit, and the version to publish with them, if any."""
+    """Write groups that a round is committing, and the version that it publishes with them, if any."""
 
     groups: Sequence[WriteGroup]
     version: ClosedVersion | None
 
     def group_write(self) -> GroupWrite:
-        """What the round must write for it."""
         segments = [group.segment_write() for group in self.groups]
         return GroupWrite(segments, None if self.version is None else self.version.write)
 
 
 class CommittedLog:
-    """What is committed of one partition.
+    """The committed data and state of one partition.
 
     Attributes:
         table: the table as of the newest published version.
-        producers: what the committed batches made of their producers.
-        segments: in order of base offset, the last one active; empty before the first record.
-        end_offset: the high watermark: the end of what is committed.
-        last_stable_offset: below it every transaction is decided, at most the high watermark; never goes back.
-        size_bytes: how many bytes have been committed since it was opened; only grows.
-        unpublished_bytes: how many of them no published version names.
-        has_aborted_transactions: whether there is, or was, any.
+        producers: the producer state after all committed batches.
+        segments: ordered by base offset, with the active segment last. Empty before the first record.
+        end_offset: the high watermark.
+        last_stable_offset: no transaction is open below it. It never decreases or exceeds the high watermark.
+        size_bytes: the bytes committed since the partition was opened. It never decreases.
+        unpublished_bytes: the committed bytes that no published version covers.
+        has_aborted_transactions: whether the partition has, or has had, an aborted transaction.
     """
 
     def __init__(
@@ -103,7 +102,7 @@ class CommittedLog:
     # --- reading ------------------------------------------------------------------------------------------------
 
     def read(self, offset: int, *, end_offset: int, bytes_max: int, at_least_one_batch: bool) -> Buffer:
-        """Whole batches from the one that holds `offset` on; see `read_batches`."""
+        """Read whole batches, starting with the one that contains `offset`. See `read_batches`."""
         return read_batches(
             self.segments,
             offset,
@@ -113,15 +112,15 @@ class CommittedLog:
         )
 
     def end_of_batches(self, offset: int, content: Buffer) -> int:
-        """The offset behind the batches that `read` has just given from an offset on."""
+        """Return the offset after the batches that `read` just returned for `offset`."""
         return end_of_batches(self.segments, offset, content)
 
     def bytes_between(self, start_offset: int, end_offset: int) -> int:
-        """How many bytes the batches between two offsets take; see `bytes_between`."""
+        """Return the size of the batches between two offsets."""
         return bytes_between(self.segments, start_offset, end_offset)
 
     def find_by_time(self, timestamp_ms: int, *, end_offset: int) -> FoundRecord | None:
-        """The first record from the log start to below `end_offset` that is not older than a time."""
+        """Find the first record below `end_offset` whose timestamp is at least `timestamp_ms`."""
         return find_by_time(
             self.segments,
             timestamp_ms,
@@ -130,40 +129,40 @@ class CommittedLog:
         )
 
     def find_latest_in_time(self, *, end_offset: int) -> FoundRecord | None:
-        """The record from the log start to below `end_offset` with the greatest timestamp."""
+        """Find the record below `end_offset` with the largest timestamp."""
         return find_latest_in_time(
             self.segments, start_offset=self.table.log_start_offset, end_offset=min(end_offset, self.end_offset)
         )
 
     def aborted_transactions(self, start_offset: Offset, end_offset: Offset) -> tuple[AbortedTransaction, ...]:
-        """The committed abort markers' transactions that reach into a range of offsets, by first offset.
+        """Return the aborted transactions that overlap an offset range, ordered by first offset.
 
         Args:
-            start_offset: the first offset of the range; a transaction may have begun before it.
-            end_offset: its exclusive end; at most the last stable offset, else some may be missing.
+            start_offset: the start of the range. A transaction may have begun before it.
+            end_offset: the exclusive end. Above the last stable offset, the result may be incomplete.
 
         Raises:
-            DamageError, OSError: the index of aborted transactions can neither be read nor made anew.
+            DamageError, OSError: the index of aborted transactions can be neither read nor rebuilt.
         """
         return find_aborted(self.segments, start_offset, end_offset)
 
     def watch(self, callback: Callable[[], None]) -> None:
-        """Calls back each time the end or the last stable offset moves, or the partition fails, until `unwatch`."""
+        """Call back whenever the high watermark or last stable offset moves, or the partition fails."""
         self._watchers[callback] = None
 
     def unwatch(self, callback: Callable[[], None]) -> None:
-        """Ends a `watch`; one that was not there is fine."""
+        """Remove a watcher, if it is registered."""
         self._watchers.pop(callback, None)
 
     def notify(self) -> None:
-        """Calls back who watches."""
+        """Call all watchers."""
         for callback in list(self._watchers):
             callback()
 
-    # --- moving -------------------------------------------------------------------------------------------------
+    # --- advancing ----------------------------------------------------------------------------------------------
 
     def commit(self, group: WriteGroup) -> None:
-        """Takes in the batches of a group that a round has carried out."""
+        """Apply a write group that a round has stored."""
         if group.is_new_segment:
             self._begin_segment(group.segment)
         group.segment.on_appended(group.headers, group.position)
@@ -179,11 +178,15 @@ class CommittedLog:
         self.unpublished_bytes += size
 
     def _move_stable_end(self) -> None:
-        """A transaction that began among removed records holds up nobody who reads what is left."""
+        """Update the last stable offset. It is at least the log start, even if a transaction began before that."""
         self.last_stable_offset = Offset(max(self._stable_end_offset, self.table.log_start_offset))
 
     def publish(self, version: ClosedVersion, *, now_ms: int, is_in_round: bool) -> None:
-        """Takes a version into the table; one that is not published by a round brings its checkpoint, if any, along."""
+        """Apply a published version to the table, and write a checkpoint if one is due.
+
+        A version that was published outside a round brings its own prepared checkpoint, because the producer state and
+        segments may have advanced since then.
+        """
         self.table.replay(version.decoded)
         self.unpublished_bytes -= sum([group.size for group in version.pending.groups])
         stable_before = self.last_stable_offset
@@ -195,7 +198,7 @@ class CommittedLog:
             self._removed.add(
                 RemovedSegments(self.table.version, now_ms, [segment.name for segment in self.segments[:count]])
             )
-            self.segments = self.segments[count:]  # another list: a reader may be at the old one
+            self.segments = self.segments[count:]  # Build a new list, because a reader may be using the old one.
         if change is not None and change.rewritten:
             self._rewrite(change.rewritten, now_ms=now_ms)
         prepared = self.prepare_checkpoint(version, now_ms=now_ms) if is_in_round else version.checkpoint
@@ -211,17 +214,17 @@ class CommittedLog:
         self.segments = sorted([*kept, *(each.added for each in rewritten)], key=_base_offset)
 
     def prepare_checkpoint(self, version: ClosedVersion, *, now_ms: int) -> PreparedCheckpoint | None:
-        """What a checkpoint of a version would say; None when none is wanted, or producers and segments are past it."""
+        """Capture the state for a version's checkpoint. Return None if none is due or later data is committed."""
         commit = version.decoded.commit
         if commit.end_offset != self.end_offset or not self._checkpointer.is_wanted(commit.version, now_ms=now_ms):
             return None
         return self._checkpointer.prepare(self.producers, self.segments)
 
     def make_up_for_checkpoint(self, due: DeltaVersion, *, now_ms: int) -> bool:
-        """Writes a checkpoint, of the newest version, where the one due at a version was left out.
+        """Write a checkpoint of the newest version if the one due at version `due` was skipped.
 
-        Only while all that is committed is published. True when it has been written by the time this returns, which is
-        so where background work is carried out at once.
+        Call it only when all committed data is published. Return True if the checkpoint is durable on return, which is
+        the case when background work runs inline.
         """
         if self._checkpointer.is_running or any(version >= due for version in self._checkpointer.durable_versions):
             return False
@@ -233,18 +236,18 @@ class CommittedLog:
         self._checkpointer.write(self.table, prepared, now_ms=now_ms)
 
     def checkpoint_age_ms(self, *, now_ms: int) -> int:
-        """How old the newest checkpoint is; 0 where nothing was committed behind it."""
+        """Return the age of the newest checkpoint, or 0 if it covers the newest version."""
         newest, durable = self._checkpointer.last_written_ms, self._checkpointer.durable_versions
         if newest is None or durable[-1:] == (self.table.version,):
             return 0
         return now_ms - newest
 
     def active_segment(self) -> Segment:
-        """The segment that the next batch goes to, if it fits."""
+        """Return the last segment, or a new empty one if there is none."""
         return self.segments[-1] if self.segments else self._files.new(self._directory, base_offset=self.end_offset)
 
     def _begin_segment(self, segment: Segment) -> None:
-        """The first bytes of a segment are committed; the one before it will not grow any more."""
+        """Add a segment whose first data is committed, and seal the previous one."""
         if self.segments:
             self._seal(self.segments[-1])
         self.segments.append(segment)
@@ -257,7 +260,7 @@ class CommittedLog:
                 new_rows.write(self._files.filesystem)
             return True
 
-        def then(is_written: bool | None) -> None:  # noqa: FBT001  the shape of a continuation
+        def then(is_written: bool | None) -> None:  # noqa: FBT001  the signature of a continuation
             if is_written:
                 segment.drop_memory()
 
@@ -267,14 +270,14 @@ class CommittedLog:
 
     @property
     def has_removed_files(self) -> bool:
-        """Whether files of removed segments are still there."""
+        """Whether files of removed segments still exist."""
         return bool(self._removed)
 
     def sweep_removed(self, *, now_ms: int, delay_ms: int, is_idle: bool) -> bool:
-        """Lets files of removed segments go that have waited so long, once two checkpoints can do without them.
+        """Delete the files of removed segments once `delay_ms` has passed and two checkpoints no longer need them.
 
-        With `is_quiet` (all that is committed is published) a checkpoint is made for it where one lacks. To be called
-        again and again; true when it takes another version to get on.
+        Call it periodically. If `is_idle` is set (all committed data is published), it writes a missing checkpoint. It
+        returns True if the next checkpoint needs a new version first.
         """
         version = self._removed.due(now_ms=now_ms, delay_ms=delay_ms)
         if version is None:

@@ -1,18 +1,20 @@
-"""One partition: an append-only log of record batches whose delta log says which bytes count.
+"""One partition: an append-only log of record batches, whose delta log records which bytes are valid.
 
-Three cursors run one behind the other. *Head* is what has been decided: offsets are given, bytes wait or are on their
-way. *Committed* is what a finished round made good: only that is read, and only then is anything answered (on a single
-node it is the high watermark). *Published* is the newest delta version with a name. On plain files in flush mode
-`commit` a round commits and publishes at once; else (a journal; `interval`, `none`) versions follow within a moment.
+The log has three positions, each at or after the next:
 
-Producer state exists twice, at head and at committed, changed by the same `replay`. Appends are judged by head, so that
-a batch in flight is recognised when it is sent again; its answer waits for committed all the same. When a round fails,
-everything after it fails and head goes back to committed.
+- *Pending* (the head): offsets are assigned, but the data is waiting for a round (a group commit) or is in flight.
+- *Committed*: a round has stored the data. Only committed data is read or acknowledged. This is the high watermark.
+- *Published*: a commit file covers the data. The files engine in flush mode `commit` publishes within the round.
+  Otherwise the publisher does so shortly afterwards.
 
-Appends on terms (an expected version, ids of the writer's own) and a moved log start live in the delta log alone: they
-are answered when their version is published, by the next round.
+Producer state exists twice, pending and committed. Appends are validated against the pending state, so a retry of an
+in-flight batch is recognised as a duplicate. Its response still waits for the commit. When a round fails, every later
+pending write fails too, and the pending state is reset to the committed state.
 
-All methods belong to the event loop's thread; only what `take_*` hands out travels to another.
+Conditional appends and moves of the log start are recorded only in the delta log. They are acknowledged when their
+version is published, and the next round does that.
+
+All methods run on the event loop. Only the values that the `take_*` methods return are passed to another thread.
 """
 
 import asyncio
@@ -71,16 +73,15 @@ DELETED: Final = "the topic was deleted"
 """The `failure` of a partition whose topic was deleted. It needs no more delta versions."""
 
 HIGH_WATERMARK = -1
-"""Instead of an offset to remove up to: all that is committed."""
+"""The argument of `move_log_start` that removes all committed records."""
 
 
 class PartitionLog:
     """A partition that is open for appends.
 
     Attributes:
-        failure: why the partition has stopped; None while it works.
-        committed: what finished rounds made good; readers ask it.
-        is_leading: see `PartitionWrite`.
+        failure: why the partition is offline, or None while it works.
+        committed: the committed state, which readers use.
     """
 
     def __init__(
@@ -112,6 +113,10 @@ class PartitionLog:
         self._conflicts = conflicts
         self._versions = PendingVersions(opened.table.version)
         self._in_flight: list[InFlightGroups] = []
+        """The groups of the running round. `take_write` returns nothing until `complete_write` has emptied this.
+
+        A failed round truncates its data, so a second round in flight would write at positions that no longer exist.
+        """
         self._publication = Publication(self.committed, settings)
         self._always_publishes_in_round = settings.publishes_in_round
         self.is_always_tied = False
@@ -122,22 +127,29 @@ class PartitionLog:
         self._syncs_on_interval = settings.flush_mode is FlushMode.INTERVAL
         self._unsynced = _UnsyncedSegments(self._name, directory)
         self._waiting = WaiterQueue()
+        """Callbacks by end offset. Each is called exactly once, after its offset is committed or on a reset."""
         self._waiting_for_version = WaiterQueue()
+        """Callbacks by version number. While any wait, rounds publish their own versions.
+
+        Such a round must not start during a publication (`waits_for_publication`). Its version could otherwise be
+        published before the preceding one.
+        """
         self._reset_pending()
 
     def _reset_pending(self) -> None:
-        """Head stands where committed does."""
+        """Reset the pending state to the committed state."""
         self._publication.rewind()
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
         self._head = PendingLog(
             self.committed, self._versions, self.settings, files=self._files, directory=self.directory
         )
         self._changes = PendingChanges(self.table, [version.pending for version in self._publication.versions])
-        if self._changes.segments_leaving == len(self.segments):  # a removal that is being published is not undone
+        # The running publication removes every segment. Appends must not go to one of them.
+        if self._changes.segments_leaving == len(self.segments):
             self._head.begin_segment(self.committed.end_offset)
-        self._has_markers = False  # among what waits for a round
+        self._has_markers = False  # Whether the pending writes include a transaction marker.
 
-    # --- what readers see ---------------------------------------------------------------------------------------
+    # --- state for readers --------------------------------------------------------------------------------------
 
     @property
     def table(self) -> TableState:
@@ -146,7 +158,7 @@ class PartitionLog:
 
     @property
     def segments(self) -> list[Segment]:
-        """The committed segments, in order of base offset."""
+        """The committed segments, ordered by base offset."""
         return self.committed.segments
 
     @property
@@ -156,12 +168,12 @@ class PartitionLog:
 
     @property
     def high_watermark(self) -> Offset:
-        """The end of what is committed: the first offset that cannot be read yet."""
+        """The offset after the last committed record."""
         return self.committed.end_offset
 
     @property
     def last_stable_offset(self) -> Offset:
-        """The first offset a read_committed reader may not see: all below it is decided."""
+        """The first offset that a read_committed consumer must not see. No transaction is open below it."""
         return self.committed.last_stable_offset
 
     @property
@@ -181,10 +193,11 @@ class PartitionLog:
         is_verified: bool = False,
         first_sequence_max: int | None = None,
     ) -> Appended | AppendRefused:
-        """Gives a validated batch its offsets, or the answer an earlier try got, or says why not.
+        """Assign offsets to a validated batch, return the original offsets of a duplicate, or reject the batch.
 
-        `batch` must be writable and stay untouched by others afterwards. Whatever the outcome, it may be told only once
-        `when_committed` calls back. The rules, and what the last three arguments say: `ProducerStates.decide`.
+        `batch` must be writable, and the caller must not modify it afterwards. Do not report any result, including a
+        rejection, until `when_committed` calls back, because it may depend on pending writes that fail. See
+        `ProducerStates.decide` for the rules and the last three arguments.
         """
         if self.failure is not None:
             return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
@@ -217,10 +230,10 @@ class PartitionLog:
         transaction_version: int,
         now_ms: int,
     ) -> Appended | AppendRefused:
-        """Ends the producer's transaction here, as its coordinator has decided, or says why not.
+        """Append a marker that ends the producer's transaction, or reject it.
 
-        As with `append` the outcome may be told only once `when_committed` calls back. The rules, and what the
-        arguments say: `ProducerStates.judge_marker`.
+        As with `append`, do not report the result until `when_committed` calls back. See `ProducerStates.judge_marker`
+        for the rules and arguments.
         """
         if self.failure is not None:
             return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
@@ -238,25 +251,26 @@ class PartitionLog:
         return appended
 
     def has_open_transaction(self, producer_id: ProducerId, producer_epoch: ProducerEpoch) -> bool:
-        """Whether a transaction of the producer at that epoch is open here, by what is decided."""
+        """Return whether the producer has a transaction open at this epoch, including pending writes."""
         return self._head.producers.has_open_transaction(producer_id, producer_epoch)
 
     def open_transactions(self) -> list[ProducerEntry]:
-        """The producers whose transactions are open here, by what is decided; the oldest transaction first."""
+        """Return the producers with an open transaction, including pending writes, oldest transaction first."""
         return self._head.producers.open_transactions()
 
     def append_on_terms(
         self, header: BatchHeader, batch: memoryview, terms: AppendTerms, *, now_ms: int
     ) -> Committed | Conflicted | Superseded | PayloadDiffers | AppendRefused:
-        """As `append`, of a batch without a producer id, if the terms hold; told only once `when_published` calls back.
+        """Append a batch without a producer id if its conditions hold (a conditional append).
 
-        Who comes again with the id or the sequence of an earlier append gets the first result.
+        A retry with the id or sequence of an earlier append gets the original result. Do not report the result until
+        `when_published` calls back.
         """
         refusal = self.failure or self._publication.unpublished_reason
         if refusal is not None:
             return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, refusal)
         if header.has_producer_id:
-            return AppendRefused(ErrorCode.INVALID_REQUEST, "an append on terms cannot be an idempotent producer's")
+            return AppendRefused(ErrorCode.INVALID_REQUEST, "a conditional append cannot have a producer id")
         versions = self._versions
         verdict = self._ids.judge(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
         match verdict:
@@ -266,7 +280,7 @@ class PartitionLog:
                 return AppendRefused(ErrorCode.INVALID_REQUEST, message)
             case Conflicted():
                 self._conflicts.inc()
-                self._versions.close()  # so that the actual version can be expected next
+                self._versions.close()  # Close it, so that a retry can expect the reported version.
                 self._head.open_group = None
                 return verdict
             case _:
@@ -281,21 +295,22 @@ class PartitionLog:
         return committed
 
     def when_committed(self, callback: WaitCallback) -> None:
-        """Calls back when all that is decided by now is committed, or has failed; at once when it already is."""
+        """Call back when all currently pending writes are committed or have failed, immediately if there are none."""
         if self._head.offset == self.committed.end_offset:
             callback(NO_ERROR)
         else:
             self._waiting.add(self._head.offset, callback)
 
     def is_settled(self, producer_id: ProducerId) -> bool:
-        """Whether all that is decided of a producer is committed: whatever changes an entry replaces it."""
+        """Return whether the producer has no pending writes. Entries are immutable, so identity is enough."""
         return self._head.producers.get(producer_id) is self.committed.producers.get(producer_id)
 
     def when_published(self, callback: WaitCallback) -> None:
-        """Calls back when all that is decided by now is published, or has failed; at once when it already is."""
+        """Call back when all current writes and changes are published or have failed, immediately if none remain."""
         if self._versions.newest == self.table.version:
             callback(NO_ERROR)
-        elif self.failure or self._publication.unpublished_reason:  # it might be for long, and rounds would wait too
+        # The stall may be long, and a waiter would also block all rounds.
+        elif self.failure or self._publication.unpublished_reason:
             callback(ErrorCode.KAFKA_STORAGE_ERROR)
         else:
             self._waiting_for_version.add(self._versions.newest, callback)
@@ -304,9 +319,10 @@ class PartitionLog:
     # --- removing -----------------------------------------------------------------------------------------------
 
     def move_log_start(self, offset: int) -> ErrorCode:
-        """Takes all records below an offset away, for good; -1 is the high watermark (DeleteRecords, KIP-107).
+        """Permanently remove the records below an offset (DeleteRecords, KIP-107). -1 means the high watermark.
 
-        Nothing happens where they are gone. Told by `when_published`: OFFSET_OUT_OF_RANGE above the high watermark.
+        Do nothing if they are already removed, and return OFFSET_OUT_OF_RANGE for an offset above the high watermark.
+        Use `when_published` to wait for the removal.
         """
         if self.failure is not None or self._publication.unpublished_reason is not None:
             return ErrorCode.KAFKA_STORAGE_ERROR
@@ -320,24 +336,25 @@ class PartitionLog:
         return NO_ERROR
 
     def apply_retention(self, retention: Retention, *, now_ms: int) -> bool:
-        """Takes whole segments away that are too old or too much; gives whether it publishes a version for that."""
+        """Remove whole segments that exceed the retention limits. Return whether that creates a version."""
         start = find_retained_start(self.segments[self._changes.segments_leaving :], retention, now_ms=now_ms)
         return start is not None and self.move_log_start(start) is NO_ERROR
 
     def sweep_removed(self, *, now_ms: int) -> bool:
-        """Lets files of removed segments go when they may (`CommittedLog.sweep_removed`); as `apply_retention`."""
+        """Delete the files of removed segments once that is safe. Return whether that creates a version."""
         if self.failure is not None or not self.committed.has_removed_files:
             return False
         settings, is_idle = self.settings, not (self._versions or self._publication.versions or self._is_busy)
         if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=settings.file_delete_delay_ms, is_idle=is_idle):
             return False
-        self.change(TableChange(metadata=self._changes.metadata))  # says anew what the table is
+        # An otherwise empty version allows another checkpoint.
+        self.change(TableChange(metadata=self._changes.metadata))
         return True
 
     def apply(self, settings: LogSettings) -> None:
-        """Works under other settings of its topic from the next append on; a version says so where they were set on it.
+        """Apply new topic settings from the next append on, and record changed overrides in a new version.
 
-        Those of the node stay.
+        The node settings must be unchanged.
         """
         self.settings = settings
         self._head.apply(settings)
@@ -347,7 +364,7 @@ class PartitionLog:
             self.change(TableChange(metadata=settings.record_in(before)))
 
     def _segments_below(self, offset: int) -> list[Segment]:
-        """The segments with nothing but records below an offset; the active one only where nothing is under way."""
+        """Return the segments that lie entirely below an offset. The active one counts only if no write is pending."""
         segments = self.segments[self._changes.segments_leaving :]
         if segments and offset == self.committed.end_offset == self._head.offset:
             self._head.begin_segment(offset)
@@ -355,7 +372,7 @@ class PartitionLog:
         return [segment for segment in segments[:-1] if segment.next_offset <= offset]
 
     def change(self, change: TableChange) -> None:
-        """Changes the table by a version of its own, behind all that is decided; told by `when_published`."""
+        """Queue a table change as its own version, after all pending writes. Use `when_published` to wait for it."""
         self._versions.change(change)
         self._changes.decide(change)
         self._head.open_group = None
@@ -365,16 +382,16 @@ class PartitionLog:
 
     @property
     def _publishes_in_round(self) -> bool:
-        """Whether the next round publishes what it commits: where rounds always do, else when somebody waits for it."""
+        """Whether the next round also publishes, because rounds always do or because a caller waits for a version."""
         return self._always_publishes_in_round or bool(self._waiting_for_version)
 
     @property
     def waits_for_publication(self) -> bool:
-        """Whether no round may start: it would publish, and the versions before are still on their way."""
+        """Whether the next round must wait, because it would publish while earlier versions are still unpublished."""
         return self._publishes_in_round and bool(self._publication.versions)
 
     def take_write(self, *, now_ms: int) -> PartitionWrite | None:
-        """Closes what is forming and hands it to a round; None when there is nothing. See `waits_for_publication`."""
+        """Return the pending writes for a round, or None if there are none. Check `waits_for_publication` first."""
         publishes = self._publishes_in_round
         if not (self._versions if publishes else self._head.is_forming) or self._in_flight:
             return None
@@ -400,7 +417,7 @@ class PartitionLog:
         )
 
     def complete_write(self, outcome: WriteOutcome, *, now_ms: int) -> None:
-        """Takes in how the round ended; a failed sync ends the node and never arrives here."""
+        """Apply the outcome of a round. A failed sync stops the node and is never passed here."""
         taken, self._in_flight = self._in_flight, []
         self._write_error = None
         match outcome:
@@ -423,7 +440,7 @@ class PartitionLog:
         self._fail_version_waiters_if_stalled()
 
     def take_publication(self, *, now_ms: int) -> PartitionWrite | None:
-        """Closes a version over all that is committed and not yet published, where rounds do not publish."""
+        """Return the commit files for the data that is committed but not published, or None if there is none."""
         publication = self._publication
         if self.failure is not None or publication.is_running:
             return None
@@ -444,7 +461,7 @@ class PartitionLog:
         )
 
     def complete_publication(self, outcome: WriteOutcome, *, now_ms: int) -> None:
-        """Takes in how the publication ended. What was refused is closed anew and handed out again."""
+        """Apply the outcome of a publication. Versions that were not stored are rebuilt by the next one."""
         published, refused = self._publication.end(outcome)
         self._publish(published, now_ms=now_ms, is_in_round=False)
         if refused:
@@ -455,38 +472,38 @@ class PartitionLog:
         self._fail_version_waiters_if_stalled()
 
     def _fail_version_waiters_if_stalled(self) -> None:
-        """While versions cannot get their names nobody waits for one: it might be for long."""
+        """Fail the callers that wait for a version while publishing is stalled, because the stall may be long."""
         if self._publication.unpublished_reason is not None and self._waiting_for_version and not self._in_flight:
             self._reset_head()
 
     @property
     def has_unpublished(self) -> bool:
-        """Whether something is committed that no published version names yet."""
+        """Whether committed data or a table change still needs a published version."""
         return self._publication.awaits_retry or self._versions.has_publishable
 
     def take_sync(self) -> PartitionWrite | None:
-        """What is committed and not yet synced (`interval`), as a round that writes nothing and syncs it."""
+        """Return a sync-only write for the committed, unsynced segments (flush mode `interval`), or None."""
         return self._unsynced.take()
 
     def complete_sync(self) -> None:
-        """The sync has ended well; a failed one ends the node."""
+        """Record that the sync succeeded. A failed sync stops the node."""
         self._unsynced.is_syncing = False
 
     def expire_producers(self, *, now_ms: int, expiration_ms: int) -> None:
-        """Forgets the producers that have been silent for so long (`producer.id.expiration.ms`)."""
+        """Forget the producers that have been idle for `expiration_ms` (`producer.id.expiration.ms`)."""
         for producers in (self._head.producers, self.committed.producers):
             producers.expire(now_ms=TimestampMs(now_ms), expiration_ms=expiration_ms)
 
     def fail(self, reason: str) -> None:
-        """Stops this partition: appends and reads are refused from here on, everybody else goes on."""
+        """Take this partition offline, so that appends and reads fail. Other partitions are unaffected."""
         _logger.critical("%s", reason)
         self.failure = reason
         self._reset_head()
 
     async def retire(self) -> None:
-        """Stops the partition since its topic is deleted; when this returns, nothing writes to its files any more."""
+        """Stop the partition because its topic is deleted. When this returns, nothing writes to its files any more."""
         self.failure = DELETED
-        while self._is_busy:  # noqa: ASYNC110  once in a topic's life; an event would live in every round
+        while self._is_busy:  # noqa: ASYNC110  an event would cost time in every round
             await asyncio.sleep(_RETIRE_POLL_S)
         await self._background.wait()
         self._unsynced.clear()
@@ -494,12 +511,12 @@ class PartitionLog:
 
     @property
     def _is_busy(self) -> bool:
-        """Whether a round writes to the partition's files, or is going to."""
+        """Whether a round, publication or sync is using the partition's files, or a round is about to."""
         to_write = self._versions if self._publishes_in_round else self._head.is_forming
         return bool(to_write or self._in_flight or self._publication.is_running or self._unsynced.is_syncing)
 
     def _commit(self, taken: Sequence[InFlightGroups], *, published: int | None = None, now_ms: int) -> None:
-        """Takes in what is durable; the versions of the first `named` ones (None: of all) have their names."""
+        """Commit stored groups. The versions of the first `published` of them are published too; None means all."""
         for position, carried in enumerate(taken):
             version = carried.version
             for group in carried.groups:
@@ -524,7 +541,7 @@ class PartitionLog:
     def _reset_head(
         self, error: ErrorCode = ErrorCode.KAFKA_STORAGE_ERROR, *, put_back: Sequence[PendingVersion] = ()
     ) -> None:
-        """Forgets what is decided and not committed: its bytes are cut off or were never written."""
+        """Discard all uncommitted writes and fail their waiters. Their data was truncated or never written."""
         self._mark_dirty(self, -self._head.forming_bytes)
         self._versions.reset(self.table.version + len(self._publication.versions), put_back)
         self._reset_pending()
@@ -534,10 +551,10 @@ class PartitionLog:
 
 
 class _UnsyncedSegments:
-    """Gathers segments until they are taken to be synced.
+    """The segments with committed data that is not synced yet (flush mode `interval`).
 
     Attributes:
-        is_syncing: whether some were taken and their sync has not ended.
+        is_syncing: whether a sync is running.
     """
 
     def __init__(self, partition_name: str, directory: str) -> None:
@@ -547,11 +564,11 @@ class _UnsyncedSegments:
         self._segments: dict[Segment, bool] = {}
 
     def add(self, segment: Segment, *, is_new: bool) -> None:
-        """Bytes of a segment were written; `is_new` where its name has to be synced too."""
+        """Record a write to a segment. `is_new` means that its directory entry must be synced too."""
         self._segments[segment] = self._segments.get(segment, False) or is_new
 
     def take(self) -> PartitionWrite | None:
-        """All of them, as a round that writes nothing and syncs them; None where there are none."""
+        """Return a sync-only write for all recorded segments, or None if there are none."""
         taken, self._segments = self._segments, {}
         if not taken:
             return None
@@ -566,5 +583,4 @@ class _UnsyncedSegments:
         )
 
     def clear(self) -> None:
-        """Their files are going away."""
         self._segments = {}

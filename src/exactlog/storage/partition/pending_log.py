@@ -1,4 +1,4 @@
-"""The head of a partition's log, which is what is decided: offsets are given, bytes wait or are on their way."""
+"""The pending end of a partition's log: batches that have offsets but are not committed yet."""
 
 from msgspec import Struct
 
@@ -17,26 +17,28 @@ from exactlog.storage.settings import LogSettings
 
 
 class Appended(Struct, frozen=True, gc=False):
-    """The batch has its place, now or since an earlier try; to be told once it is committed."""
+    """The offset of a batch, assigned now or on an earlier attempt. Report it only after it is committed."""
 
     base_offset: Offset
     log_append_time_ms: TimestampMs
 
 
 class AppendRefused(Struct, frozen=True, gc=False):
-    """The batch may not be appended; nothing was."""
+    """The batch was rejected, and nothing was appended."""
 
     error_code: ErrorCode
     message: str
 
 
 class PendingLog:
-    """Gives batches their places and lets them join the forming group; a new one when what is decided is undone.
+    """Assigns offsets and file positions to batches, and collects them in write groups.
+
+    A reset replaces the whole object with a new one that starts at the committed state.
 
     Attributes:
-        offset: what the next record gets.
-        producers: what the decided batches made of their producers.
-        open_group: the one that is forming; None where the next batch begins another.
+        offset: the offset of the next record.
+        producers: the producer state, including pending batches.
+        open_group: the group that the next batch joins, or None if that batch starts a new group.
     """
 
     __slots__ = (
@@ -61,7 +63,6 @@ class PendingLog:
         files: SegmentFiles,
         directory: str,
     ) -> None:
-        """Stand where `committed` does."""
         self.offset = committed.end_offset
         self.producers = ProducerStates(committed.producers.entries())
         self.open_group: WriteGroup | None = None
@@ -73,18 +74,15 @@ class PendingLog:
         self.apply(settings)
 
     def apply(self, settings: LogSettings) -> None:
-        """Works under other settings of its topic from the next append on."""
+        """Apply new topic settings from the next append on."""
         self._settings = settings
         self._leader_epoch = LeaderEpoch(settings.leader_epoch)
         self._segment.apply(settings)
 
     def append(self, header: BatchHeader, batch: memoryview, now_ms: int) -> Appended:
-        """Appends a batch of data on which all is decided.
+        """Append an accepted data batch.
 
-        Args:
-            header: of the batch.
-            batch: is written into: offset, epoch, and with LogAppendTime the time.
-            now_ms: the time.
+        The offset, the leader epoch and, with LogAppendTime, the timestamp are written into `batch`.
         """
         append_time = NO_TIMESTAMP
         if self._settings.log_append_time:
@@ -99,7 +97,7 @@ class PendingLog:
     def append_marker(
         self, marker: TransactionMarker, producer_id: ProducerId, producer_epoch: ProducerEpoch, now_ms: int
     ) -> tuple[Appended, int]:
-        """Appends the end of a producer's transaction, which nothing speaks against; its size in bytes as well."""
+        """Append an accepted transaction marker. Return its offset and its size in bytes."""
         timestamp_ms, base_offset, append_time = TimestampMs(now_ms), self.offset, NO_TIMESTAMP
         batch, header = build_marker(
             marker, producer_id, producer_epoch, timestamp_ms, base_offset=base_offset, leader_epoch=self._leader_epoch
@@ -115,7 +113,7 @@ class PendingLog:
         return Appended(base_offset, append_time), len(batch)
 
     def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> WriteGroup:
-        """Puts a batch into the open group, or a new one; in a new segment, when it would not fit the old one."""
+        """Add a batch to the open group or a new one. Roll the segment first if the batch does not fit."""
         if not self._segment.has_room_for(header):
             self.begin_segment(header.base_offset)
         group = self.open_group
@@ -139,21 +137,21 @@ class PendingLog:
 
     @property
     def is_forming(self) -> bool:
-        """Whether something waits for the next round."""
+        """Whether any group is waiting for the next round."""
         return bool(self._forming)
 
     @property
     def forming_bytes(self) -> int:
-        """How many bytes wait for the next round."""
+        """The size of the groups that are waiting for the next round."""
         return sum([group.size for group in self._forming])
 
     def take_forming(self) -> list[WriteGroup]:
-        """What waits goes to a round: the open group, and those before it."""
+        """Close the open group and return all waiting groups for a round."""
         taken, self._forming = self._forming, []
         self.open_group = None
         return taken
 
     def begin_segment(self, base_offset: int) -> None:
-        """What comes next goes to a new segment."""
+        """Direct the next batch to a new segment."""
         self._segment = ActiveSegment(self._files.new(self._directory, base_offset=base_offset), self._settings)
         self.open_group = None

@@ -1,7 +1,7 @@
-"""The delta versions of a partition that are decided and not yet published: numbered, in order, at most the last open.
+"""The unpublished delta versions of a partition. They are numbered consecutively, and only the last can be open.
 
-What is appended joins the open version. A version is closed when its document is made, or earlier, when somebody is to
-be told its number as the one to expect next. A removal or a change of settings is a version of its own.
+Appends join the open version. A version is closed when its commit file is encoded, or earlier if a conflict reports its
+number to a client as the version to expect. A removal or a change of settings is a separate version.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,16 +17,17 @@ from exactlog.storage.segments.segment import Segment
 
 
 class Rewriting(Struct, frozen=True):
-    """A segment that compaction has written, and those in whose place it goes: one or more that follow each other."""
+    """A segment written by compaction, and the consecutive segments that it replaces."""
 
     removed: Sequence[TableSegment]
     added: Segment
 
 
 class TableChange(Struct, frozen=True, kw_only=True):
-    """What a version does besides adding: moves the log start, takes the oldest segments away, says anew what it is.
+    """The effect of a version other than appending data.
 
-    Or it puts rewritten segments in the place of others; `data_crc` is the CRC-32C of their bytes, in order.
+    It can move the log start, remove the oldest segments, replace the metadata, or swap in compacted segments.
+    `data_crc` is the CRC-32C of the compacted segments' bytes, in order.
     """
 
     log_start_offset: int | None = None
@@ -37,9 +38,9 @@ class TableChange(Struct, frozen=True, kw_only=True):
 
 
 class PendingVersion:
-    """One version: groups, the first `committed` of which are committed, or a change of the table.
+    """One version: either write groups, of which the first `committed` are committed, or a table change.
 
-    `crc` is the CRC-32C of the committed groups' bytes: those are no longer kept (`interval` and `none`).
+    `crc` is the CRC-32C of the committed groups, whose data is no longer held in memory.
     """
 
     __slots__ = ("change", "committed", "crc", "groups", "is_closed", "number")
@@ -54,12 +55,11 @@ class PendingVersion:
 
     @property
     def uncommitted_groups(self) -> list[WriteGroup]:
-        """The groups that no round has carried out yet."""
         return self.groups[self.committed :]
 
     @property
     def data_crc(self) -> int:
-        """CRC-32C of the bytes of all groups, or of those that a change puts in the place of others."""
+        """The CRC-32C of the data of all groups, or of a change's compacted segments."""
         crc = self.crc if self.change is None else self.change.data_crc
         for group in self.uncommitted_groups:
             crc = group.data_crc(crc)
@@ -70,7 +70,7 @@ class PendingVersions:
     """The queue of a partition's pending versions.
 
     Attributes:
-        newest: the number of the newest version that is decided, open or not.
+        newest: the highest assigned version number, whether that version is open, closed or published.
     """
 
     def __init__(self, published: int) -> None:
@@ -82,7 +82,7 @@ class PendingVersions:
 
     @property
     def closed_version(self) -> int:
-        """The newest version that nothing can join any more."""
+        """The newest version that no append can join any more."""
         return self.newest - self.is_forming
 
     @property
@@ -92,42 +92,42 @@ class PendingVersions:
 
     @property
     def has_publishable(self) -> bool:
-        """Whether the first version holds something that is committed and has no name yet."""
+        """Whether the oldest version has committed data or is a table change."""
         return bool(self._versions) and (self._versions[0].committed > 0 or self._versions[0].change is not None)
 
     def open(self) -> PendingVersion:
-        """The version that appends join now."""
+        """Return the version that appends join, and start one if necessary."""
         return self._versions[-1] if self.is_forming else self._append(PendingVersion(self.newest + 1))
 
     def close(self) -> None:
-        """Nothing joins the open version any more."""
+        """Close the open version, if there is one."""
         if self._versions:
             self._versions[-1].is_closed = True
 
     def change(self, change: TableChange) -> PendingVersion:
-        """A change of the table as a version of its own, behind all that is decided."""
+        """Queue a table change as a separate version after all existing ones."""
         self.close()
         return self._append(PendingVersion(self.newest + 1, change))
 
     def commit_next(self) -> None:
-        """One more group is committed; its bytes need not be kept, only what its version will say of it."""
+        """Mark the oldest uncommitted group as committed, and release its data. Only its ranges and CRC are needed."""
         for version in self._versions:
             if version.committed < len(version.groups):
                 break
         else:
-            raise InvariantError("a group is committed, and no version holds it")
+            raise InvariantError("a write group was committed that belongs to no pending version")
         group = version.groups[version.committed]
         version.crc = group.data_crc(version.crc)
         group.buffers, group.headers, group.producers = [], [], []
         version.committed += 1
 
     def take_all(self) -> list[PendingVersion]:
-        """All of them, for a round that publishes what it commits."""
+        """Remove and return all versions, for a round that also publishes."""
         taken, self._versions = self._versions, []
         return taken
 
     def take_committed(self) -> list[PendingVersion]:
-        """Those that are committed whole; what is committed of an open one becomes a version without the rest."""
+        """Remove and return the fully committed versions. A partly committed open version is split in two."""
         taken = []
         while self.has_publishable:
             version = self._versions[0]
@@ -143,11 +143,14 @@ class PendingVersions:
         return taken
 
     def put_back(self, versions: Sequence[PendingVersion]) -> None:
-        """What was taken last, and could not be published; whatever was decided since stands behind it."""
+        """Return versions that could not be published to the front of the queue."""
         self._versions = [*versions, *self._versions]
 
     def reset(self, published: int, put_back: Sequence[PendingVersion] = ()) -> None:
-        """Keeps what is committed and forgets the rest; `put_back` was taken, and nothing came of it."""
+        """Keep only committed groups, and renumber their versions after `published`.
+
+        `put_back` holds the versions that a failed round had taken.
+        """
         kept = [version for version in (*put_back, *self._versions) if version.committed]
         self._versions = []
         self.newest = published
@@ -163,15 +166,15 @@ class PendingVersions:
 
 
 class PendingChanges:
-    """The table as it will be, as far as it matters before its versions are published.
+    """The log start, metadata and segments that the table will have once its pending changes are published.
 
     Attributes:
-        log_start_offset: the first offset that will be left.
-        metadata: what the table will say of itself.
-        segments_leaving: how many of the first segments will have been removed.
+        log_start_offset: the future log start offset.
+        metadata: the future metadata.
+        segments_leaving: how many of the oldest segments will be removed.
 
     Args:
-        publishing: the versions on the way to be published.
+        publishing: the versions that are currently being published.
     """
 
     __slots__ = ("log_start_offset", "metadata", "segments_leaving")
@@ -185,13 +188,13 @@ class PendingChanges:
                 self.decide(version.change)
 
     def decide(self, change: TableChange) -> None:
-        """One more is decided."""
+        """Include a newly queued change."""
         if change.log_start_offset is not None:
             self.log_start_offset = Offset(change.log_start_offset)
         self.segments_leaving += len(change.removed)
         self.metadata = change.metadata or self.metadata
 
     def publish(self, change: TableChange | None) -> None:
-        """The oldest one is in the table now."""
+        """Account for the oldest change, which is now part of the table."""
         if change is not None:
             self.segments_leaving -= len(change.removed)

@@ -1,9 +1,9 @@
-"""Taking the oldest records out of a partition: how far, and when the files may go.
+"""Decides which old segments to remove, and deletes their files when that is safe.
 
-Retention and DeleteRecords move the log start; segments that lie below it altogether leave the table by `remove`
-operations of the same version. Their files stay for `file.delete.delay.ms`, for readers that are at it, and until two
-durable checkpoints stand at or past that version: should the newer one be damaged, the older one and the commits behind
-it must still give the table and its producers, without bytes that are gone.
+Retention and DeleteRecords move the log start. The same version has a `remove` operation for each segment entirely
+below it. The files are kept for `file.delete.delay.ms`, for readers that still use them, and until two durable
+checkpoints include that version. If the newer checkpoint turns out to be corrupt, recovery must be able to rebuild the
+table and producer state from the older one without the deleted data.
 """
 
 import logging
@@ -24,17 +24,17 @@ CHECKPOINTS_NEEDED = 2
 
 
 class Retention(Struct, frozen=True, kw_only=True):
-    """How much of a partition is kept: `retention.ms` and `retention.bytes`; None without bound."""
+    """The limits `retention.ms` and `retention.bytes`. None means unlimited."""
 
     ms: int | None = None
     bytes_max: int | None = None
 
 
 def find_retained_start(segments: Sequence[Segment], retention: Retention, *, now_ms: int) -> int | None:
-    """The log start that retention asks for: that of the first segment to keep; None where all of them stay.
+    """Return the log start that retention requires, or None if no segment is to be removed.
 
-    As in Apache Kafka, whole segments go: by time those whose youngest record is too old (one without a timestamp
-    stays), by size the oldest while what is left still has `retention.bytes` or more.
+    As in Apache Kafka, only whole segments are removed, oldest first. A segment is removed if its newest record is too
+    old, or if the remaining segments still hold at least `retention.bytes`. A segment without timestamps never expires.
     """
     start = None
     size = sum(segment.size for segment in segments)
@@ -51,7 +51,7 @@ def find_retained_start(segments: Sequence[Segment], retention: Retention, *, no
 
 
 class RemovedSegments(Struct, frozen=True):
-    """Segments that left the table together."""
+    """The segments that one version removed from the table."""
 
     version: int
     removed_ms: int
@@ -59,7 +59,7 @@ class RemovedSegments(Struct, frozen=True):
 
 
 class RemovedFiles:
-    """The files of a partition's removed segments, until they may go."""
+    """The queue of removed segments whose files are not deleted yet."""
 
     def __init__(self, directory: str, files: SegmentFiles, background: Lane) -> None:
         self._directory = directory
@@ -71,18 +71,17 @@ class RemovedFiles:
         return bool(self._waiting)
 
     def add(self, removed: RemovedSegments) -> None:
-        """Some more segments left the table."""
         if removed.names:
             self._waiting.append(removed)
 
     def due(self, *, now_ms: int, delay_ms: int) -> int | None:
-        """The version that removed the oldest files that have waited long enough; None while none have."""
+        """Return the version that removed the oldest queued segments, or None if their delay has not passed."""
         if self._waiting and now_ms - self._waiting[0].removed_ms >= delay_ms:
             return self._waiting[0].version
         return None
 
     def unlink_due(self) -> None:
-        """Lets the oldest files go, in the background; should that fail, the next start finds them."""
+        """Delete the oldest queued files in the background. If that fails, the next startup finds them again."""
         names = self._waiting.popleft().names
 
         def work() -> None:
@@ -97,7 +96,9 @@ class RemovedFiles:
         if parsed is None:
             return
         REMOVAL_BEFORE_UNLINK.reach()
-        for kind in reversed(SegmentFileKind):  # the log itself last: it is what the others are known by
+        for kind in reversed(
+            SegmentFileKind
+        ):  # Delete the .log file last, because recovery finds the others through it.
             name = print_segment_file_name(parsed.base, generation=parsed.generation, kind=kind)
             path = f"{self._directory}/{name}"
             self._files.forget(path)
@@ -106,7 +107,7 @@ class RemovedFiles:
             except FileNotFoundError:
                 continue
         REMOVAL_AFTER_UNLINK.reach()
-        _logger.info("%s/%s is gone: its records had been removed", self._directory, segment_name)
+        _logger.info("deleted removed segment %s/%s", self._directory, segment_name)
 
 
 def _ignore(result: None) -> None:

@@ -1,4 +1,4 @@
-"""The head of a partition's chain of delta versions: what the next one is called, and what it follows from."""
+"""Encodes a partition's delta versions, each numbered after and chained by CRC to the previous one."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
@@ -29,7 +29,7 @@ NO_TERMS: Final = AppendTerms()
 
 
 class VersionChain:
-    """Numbers and chains versions from where a table stands; a new one each time head is set back to committed."""
+    """Builds the versions that follow a table state. It is replaced when versions that it built are discarded."""
 
     def __init__(self, table: TableState, settings: LogSettings) -> None:
         self._settings = settings
@@ -45,17 +45,17 @@ class VersionChain:
     def close(
         self, groups: Sequence[WriteGroup], *, data_crc: int, now_ms: int, change: TableChange = NO_CHANGE
     ) -> tuple[CommitWrite, DecodedCommit]:
-        """The next version, over groups that follow each other, or over a change of the table.
+        """Build the next version from consecutive write groups or from a table change.
 
         Args:
-            data_crc: CRC-32C of the groups' bytes.
+            data_crc: the CRC-32C of the groups' data.
         """
         version = DeltaVersion(self._version + 1)
         timestamp_ms = TimestampMs(max(now_ms, self._timestamp_ms))
         end_offset = groups[-1].end_offset if groups else self._next_offset
         if change.log_start_offset is not None:
             self._log_start_offset = Offset(change.log_start_offset)
-        # That of this version's end: in `interval` and `none` more may be committed by now. What has been told stays.
+        # Use the value at this version's end, because more may be committed by now. It must never decrease.
         stable_end_offset = groups[-1].stable_end_offset if groups else self._last_stable_offset
         last_stable_offset = Offset(max(stable_end_offset, self._last_stable_offset, self._log_start_offset))
         txn_id = print_round_txn_id(
@@ -89,7 +89,7 @@ class VersionChain:
         return write, DecodedCommit(commit, encoded.chain_crc)
 
     def _adds(self, groups: Sequence[WriteGroup]) -> Iterator[Operation]:
-        """One add for each range of one origin in one segment."""
+        """Yield one `add` operation for each contiguous range of one origin in one segment."""
         segment, pending = "", None
         for group in groups:
             for add in group.adds():

@@ -1,4 +1,4 @@
-"""Who waits for a point of a log: told once it is reached, or that it never will be."""
+"""Callbacks that wait for a log to reach an offset or a version."""
 
 import asyncio
 from collections import deque
@@ -8,26 +8,26 @@ from functools import partial
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 
 WaitCallback = Callable[[ErrorCode], None]
-"""Called once what it waits for is reached (NONE), or will never be (the error)."""
+"""Called once: with NONE when the point is reached, or with an error if it never will be."""
 
 WaitFunction = Callable[[WaitCallback], None]
-"""Calls back once what is decided somewhere has come to a point (NONE), or never will."""
+"""Registers a `WaitCallback`. `PartitionLog.when_committed` is an example."""
 
 
-async def until_settled(settling: WaitFunction) -> ErrorCode:
-    """Waits until what is decided somewhere has come to a point (NONE), or has failed."""
+async def until_settled(wait: WaitFunction) -> ErrorCode:
+    """Await a callback-style wait function, and return NONE or its error."""
     result: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
-    settling(partial(_set_result, result))
+    wait(partial(_set_result, result))
     return await result
 
 
 def _set_result(result: asyncio.Future[ErrorCode], error: ErrorCode) -> None:
-    if not result.done():  # nobody waits any more where this was cancelled
+    if not result.done():  # The future is already done if the waiting task was cancelled.
         result.set_result(error)
 
 
 class WaiterQueue:
-    """Those who wait, in order: the points they wait for never go down."""
+    """A FIFO queue of callbacks. They must be added in non-decreasing order of the point that they wait for."""
 
     __slots__ = ("_queue",)
 
@@ -38,17 +38,16 @@ class WaiterQueue:
         return bool(self._queue)
 
     def add(self, point: int, callback: WaitCallback) -> None:
-        """One more waits."""
         self._queue.append((point, callback))
 
     def reach(self, point: int) -> None:
-        """Tells those who wait for a point up to this one."""
+        """Call the callbacks that wait for this point or an earlier one."""
         queue = self._queue
         while queue and queue[0][0] <= point:
             queue.popleft()[1](NO_ERROR)
 
     def take_all(self) -> list[WaitCallback]:
-        """All of them; they wait no longer."""
+        """Remove and return all callbacks."""
         callbacks = [callback for _, callback in self._queue]
         self._queue.clear()
         return callbacks

@@ -1,7 +1,6 @@
-"""A group: the appends of one partition that go to a round together, contiguous in one segment.
+"""A write group: contiguous batches in one segment of one partition, which one round commits together.
 
-A group is open while appends join it, then closed when a round takes it. The bytes of one or several groups become
-visible as one delta version.
+Appends join a group until a round takes it. One or more groups are published as one delta version.
 """
 
 import crc32c
@@ -18,9 +17,9 @@ from exactlog.storage.segments.segment import Segment
 
 
 class AddRange(Struct, frozen=True, gc=False):
-    """A range of a group that is one `add` of its version: all that one origin brought without a gap.
+    """A contiguous range from one origin, which becomes one `add` operation.
 
-    `terms` and `origin_seq` belong to an append on terms, which is an add of its own.
+    `terms` and `origin_seq` are set for a conditional append, which always has its own operation.
     """
 
     offset_start: int
@@ -32,13 +31,13 @@ class AddRange(Struct, frozen=True, gc=False):
 
 
 class WriteGroup:
-    """Batches that follow each other in one segment; offsets and positions are fixed when they join.
+    """Consecutive batches in one segment. A batch's offsets and position are fixed when it joins.
 
     Attributes:
-        is_new_segment: whether the segment begins with this group.
-        end_position: where the next batch goes, if it joins.
-        first_undecided_offset: where the oldest transaction begins that is open at the end of the group; None without
-            one. To be set by whoever lets batches join.
+        is_new_segment: whether the group starts the segment.
+        end_position: the file position after the last batch.
+        first_undecided_offset: the first offset of the oldest transaction that is open at the end of the group, or
+            None. The caller of `add` must update it.
     """
 
     __slots__ = (
@@ -64,27 +63,27 @@ class WriteGroup:
         self.end_offset = base_offset
         self.buffers: list[Buffer] = []
         self.headers: list[BatchHeader] = []
-        """Those of the batches, with their final offsets."""
+        """The batch headers, with their final offsets."""
         self.producers: list[ProducerEntry] = []
-        """What the batches made of their producers, in order; those without a producer are left out."""
+        """The producer's entry after each batch, in order. Batches without a producer id have none."""
         self.aborted: list[AbortedTransaction] = []
-        """The transactions whose abort markers are among the batches, in their order."""
+        """The transactions whose abort markers are in this group, in marker order."""
         self.first_undecided_offset: Offset | None = None
         self._conditional_adds: list[AddRange] = []
-        """The appends on terms, in order; what lies between them is the node's."""
+        """The conditional appends, in order. The ranges between them have this node as their origin."""
 
     @property
     def size(self) -> int:
-        """How many bytes the batches take."""
+        """The size of the batches in bytes."""
         return self.end_position - self.position
 
     @property
     def stable_end_offset(self) -> int:
-        """Below it every transaction is decided, as of the group's end."""
+        """The last stable offset as of the end of the group."""
         return self.end_offset if self.first_undecided_offset is None else self.first_undecided_offset
 
     def add(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> None:
-        """Lets one batch join; its header and bytes carry their final offsets already."""
+        """Add a batch whose header and bytes already have their final offsets."""
         self.headers.append(header)
         self.buffers.append(batch)
         if producer is not None:
@@ -93,7 +92,7 @@ class WriteGroup:
         self.end_offset = Offset(header.base_offset + header.last_offset_delta + 1)
 
     def mark_last_as_conditional(self, terms: AppendTerms, *, origin_seq: int | None) -> None:
-        """The batch that joined last was an append on terms: an add of its own."""
+        """Record that the last batch is a conditional append."""
         header = self.headers[-1]
         size = header.size_bytes
         self._conditional_adds.append(
@@ -101,7 +100,7 @@ class WriteGroup:
         )
 
     def adds(self) -> list[AddRange]:
-        """All of the group's ranges, in order: those of appends on terms, and what lies between them."""
+        """Return the group's ranges in order: the conditional appends and the ranges between them."""
         ranges: list[AddRange] = []
         offset: int = self.base_offset
         position = self.position
@@ -115,11 +114,10 @@ class WriteGroup:
         return ranges
 
     def segment_write(self) -> SegmentWrite:
-        """What a round must write for it."""
         return SegmentWrite(self.segment.path, self.position, self.buffers, self.is_new_segment)
 
     def data_crc(self, crc: int = 0) -> int:
-        """CRC-32C of its bytes, going on from that of the bytes before."""
+        """Return the CRC-32C of the group's data, continuing from `crc`."""
         for buffer in self.buffers:
             crc = crc32c.crc32c(buffer, crc)
         return crc
