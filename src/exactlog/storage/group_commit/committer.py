@@ -301,8 +301,8 @@ class RoundCommitter:
             gatherers, self._gatherers = self._gatherers, []
             _call_all(gatherers)
         # Deferred callbacks get two passes, because a callback of the first pass can make a coordinator decide more
-        # records (a failed append notifies its waiters, for example). Those belong in this round, and `expedite_deferred` does not
-        # schedule another one while gathering. The passes are bounded so that the round always starts.
+        # records (a failed append notifies its waiters, for example). Those belong in this round, and
+        # `expedite_deferred` schedules nothing while gathering. The passes are bounded so that the round always starts.
         if self._deferred:
             self._call_deferred()
             if self._deferred:

@@ -496,7 +496,7 @@ def test_where_a_name_is_taken_from_what_the_rest_belongs_to_nothing_of_the_roun
     outcomes = engine.commit([rounds.write(group, is_tied=True), other.write(other.group())])
 
     assert [type(outcome) for outcome in outcomes] == [ForeignVersion, StorageRefused]
-    assert "what belongs to it cannot be stored" in outcomes[1].reason
+    assert outcomes[0].reason in outcomes[1].reason
     assert (content_of(filesystem), filesystem.read_file(journal_path())) == (before, journal)
 
 

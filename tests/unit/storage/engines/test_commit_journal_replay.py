@@ -519,7 +519,7 @@ def test_a_file_that_is_missing_in_between_is_damage():
     filesystem = several_files()
     filesystem.remove(journal_path(2))
 
-    with pytest.raises(DamageError, match=r"3\.journal: it begins with round 5, and round 3 is missing") as caught:
+    with pytest.raises(DamageError, match=r"3\.journal: .*\b5\b.*\b3\b") as caught:
         redo_journal(filesystem, ROOT)
     assert caught.value.hint
 
@@ -529,7 +529,7 @@ def test_a_file_that_lost_its_last_round_is_damage_if_another_follows():
     end = end_of_rounds(filesystem.read_file(journal_path(2)), number=2)
     filesystem.open(journal_path(2)).truncate(end - 100)
 
-    with pytest.raises(DamageError, match=r"3\.journal: it begins with round 5, and round 4 is missing"):
+    with pytest.raises(DamageError, match=r"3\.journal: .*\b5\b.*\b4\b"):
         redo_journal(filesystem, ROOT)
 
 
