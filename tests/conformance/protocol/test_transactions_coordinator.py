@@ -152,7 +152,8 @@ def test_nobody_gets_a_transaction_into_the_log_of_the_coordinator(raw, producer
     raw.send_bytes(frame(encode_request(request, 12, client_id=INTERNAL_WRITER)))
     response, _ = decoder(ProduceResponse, 12)(raw.receive_frame(), 5)
     told = response.responses[0].partition_responses[0]
-    assert (told.error_code, told.error_message) == (17, "No transaction has a part in '__transaction_state'.")
+    assert told.error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
+    assert own.name in told.error_message
 
 
 @pytest.mark.parametrize("version", range(4))

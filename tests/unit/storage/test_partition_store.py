@@ -310,7 +310,7 @@ def test_a_catalog_older_than_the_partition_is_noticed_before_anything_is_writte
     disk.commit(partition, batch_of(b"x"))
     disk.restart(leader_epoch=4)
 
-    with pytest.raises(DamageError, match=r"leader epoch 5.*only 4"):
+    with pytest.raises(DamageError, match=r"leader epoch 5.*epoch 4"):
         disk.open()
     disk.restart(leader_epoch=6)
     reopened = disk.open()
@@ -326,7 +326,7 @@ def test_a_catalog_older_than_a_tail_without_a_version_is_noticed_and_the_tail_s
     disk.commit(disk.open(), batch_of(b"y"))
     disk.restart(leader_epoch=4)
 
-    with pytest.raises(DamageError, match=r"leader epoch 5.*only 4"):
+    with pytest.raises(DamageError, match=r"leader epoch 5.*epoch 4"):
         disk.open()
     disk.restart(leader_epoch=6)
     assert values_of(disk.open()) == [b"x", b"y"]

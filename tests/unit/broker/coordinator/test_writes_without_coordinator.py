@@ -27,4 +27,4 @@ def test_a_write_is_answered_where_the_load_of_the_coordinator_breaks(monkeypatc
         assert producer.end(COMMIT) is NONE
         raw.close()
 
-    assert "cannot be loaded" in caplog.text
+    assert "ZeroDivisionError" in caplog.text

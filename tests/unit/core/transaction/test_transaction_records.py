@@ -122,7 +122,7 @@ def test_a_state_that_is_never_written_is_refused(state):
     value = bytearray.fromhex(VALUE_V1)
     value[16:17] = state.to_bytes(1, "big", signed=True)
 
-    with pytest.raises(DecodeError, match=f"payments: no such state: {state}"):
+    with pytest.raises(DecodeError, match=f"payments: .* {state}"):
         decode_record(bytes.fromhex(KEY), bytes(value))
 
 

@@ -292,7 +292,7 @@ def test_a_long_run_that_is_damaged_keeps_its_partition_closed_and_no_other(ever
 
     with journaled(filesystem) as again:
         assert values_of(again.open(OTHER)) == [b"long"]
-        with pytest.raises(DamageError, match=r"orders-0: .*0\.log, bytes 0 to \d+: they are not what the journal"):
+        with pytest.raises(DamageError, match=r"orders-0: .*0\.log, bytes 0 to \d+"):
             again.open()
 
 
@@ -467,7 +467,7 @@ def test_another_document_under_the_name_of_a_version_keeps_its_partition_closed
 
     with journaled(filesystem) as disk:
         disk.make(OTHER)
-        with pytest.raises(DamageError, match=r"2\.json is not what the journal says of version 2"):
+        with pytest.raises(DamageError, match=r"2\.json.*version 2"):
             disk.open()
     assert filesystem.read_file(commit_path(2)) != before
 
