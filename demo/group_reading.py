@@ -109,13 +109,13 @@ class Committed:
             self._group, [TopicPartition(TOPIC, index) for index in range(PARTITIONS)]
         )
         for _ in range(CLIENTS_MAX):
-            asked = self._admin.list_consumer_group_offsets([wanted])[self._group]
+            pending = self._admin.list_consumer_group_offsets([wanted])[self._group]
             try:
-                answer = asked.result(CLIENT_SECONDS_MAX / CLIENTS_MAX)
+                response = pending.result(CLIENT_SECONDS_MAX / CLIENTS_MAX)
             except TimeoutError:
                 self._admin = self._connect()
                 continue
-            self.last = sum(max(0, part.offset) for part in answer.topic_partitions or ())
+            self.last = sum(max(0, part.offset) for part in response.topic_partitions or ())
             return self.last
         raise DemoFailedError(f"could not fetch the offsets of group {self._group} within {CLIENT_SECONDS_MAX} s")
 

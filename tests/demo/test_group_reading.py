@@ -20,7 +20,7 @@ class Place:
         self.address = broker.bootstrap_servers
 
 
-def test_where_a_client_waits_in_vain_another_asks(
+def test_offset_fetch_that_hangs_is_retried_with_a_new_client(
     exactlog_own_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(group_reading, "CLIENTS_MAX", int(group_reading.CLIENT_SECONDS_MAX))  # a second for each
@@ -32,7 +32,7 @@ def test_where_a_client_waits_in_vain_another_asks(
         assert fault.hits == 2
 
 
-def test_a_broker_that_tells_nobody_fails_the_demo(
+def test_offset_fetch_fails_when_every_client_times_out(
     exactlog_own_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(group_reading, "CLIENT_SECONDS_MAX", 3)

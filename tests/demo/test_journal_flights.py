@@ -10,7 +10,7 @@ from tests.peers.gate import in_ci
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.xdist_group("own_spark")]
 
 
-def test_every_aircraft_is_told_alike_with_and_without_its_store(tmp_path: Path) -> None:
+def test_journal_demo_reads_the_same_with_and_without_the_store(tmp_path: Path) -> None:
     told, shown = run_demo("demo.journal_flights", tmp_path)
 
     assert (shown["journals"], shown["events"], shown["expired"]) == (4_043, 334_264, 1)

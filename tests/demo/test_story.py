@@ -49,7 +49,7 @@ def tell(where: str, name: str = "SIGINT") -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("where", ["in_our_own_code", "in_a_callback_of_the_client", *DISGUISES])
-def test_an_interrupted_story_says_so_wherever_it_was(where: str, name: str) -> None:
+def test_interrupted_demo_exits_with_130_from_any_code_path(where: str, name: str) -> None:
     ended = tell(where, name)
 
     assert (ended.returncode, ended.stderr.split()) == (130, ["DEMO", "INTERRUPTED"]), ended.stderr

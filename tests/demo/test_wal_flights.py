@@ -9,7 +9,7 @@ from tests.demo.running import run_demo
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.xdist_group("own_spark")]
 
 
-def test_every_flight_is_recovered_and_what_is_flushed_is_cleaned(tmp_path: Path) -> None:
+def test_wal_demo_recovers_every_flight_and_cleans_flushed_tables(tmp_path: Path) -> None:
     told, shown = run_demo("demo.wal_flights", tmp_path)
 
     assert (shown["entries"], shown["tables"], shown["regions"]) == (336_776, 16, 4)

@@ -60,7 +60,10 @@ def _group(shard: GroupShard, group: GroupOverview) -> Iterator[str]:
     yield f"  group {group.group_id}: {group.state}, {members}"
     offsets = shard.offsets(group.group_id)
     if offsets:
-        shown = [f"{place.topic}-{place.partition} {offset.offset}" for place, offset in offsets.items()]
+        shown = [
+            f"{topic_partition.topic}-{topic_partition.partition} {offset.offset}"
+            for topic_partition, offset in offsets.items()
+        ]
         yield f"    committed: {_some(shown[:OFFSETS_MAX], of=len(shown))}"
 
 

@@ -22,7 +22,7 @@ def no_numbers():
     return defaultdict(lambda: defaultdict(list))
 
 
-def test_everything_is_measured_of_journals_and_of_what_one_would_otherwise_pick(monkeypatch):
+def test_benchmark_measures_every_case_for_journals_and_eventsourcing(monkeypatch):
     pytest.importorskip("eventsourcing")
     monkeypatch.setattr("bench.journal.exactlog", in_memory)
     numbers = no_numbers()
@@ -39,7 +39,7 @@ def test_everything_is_measured_of_journals_and_of_what_one_would_otherwise_pick
     assert all(number > 0 for of_system in numbers.values() for found in of_system.values() for number in found)
 
 
-def test_without_the_library_journals_are_measured_alone(monkeypatch, capsys):
+def test_benchmark_skips_eventsourcing_when_it_is_not_installed(monkeypatch, capsys):
     monkeypatch.setattr("bench.journal.find_spec", lambda _name: None)
 
     measure({}, no_numbers(), SMALLEST)

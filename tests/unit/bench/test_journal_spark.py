@@ -49,7 +49,7 @@ def test_each_journal_is_appended_to_in_turn_and_its_numbers_have_no_gap():
     assert set(last.values()) == {9}
 
 
-def test_a_second_load_goes_on_where_the_first_has_ended():
+def test_second_load_continues_the_sequence_numbers_of_the_first():
     half = LOAD.appends // 2
     first, second = replace(LOAD, appends=half), replace(LOAD, appends=half, before=half)
 
@@ -58,7 +58,7 @@ def test_a_second_load_goes_on_where_the_first_has_ended():
     assert ranges == [(record.key, record.action.range) for record in actions_of(LOAD)]
 
 
-def test_what_is_written_comes_to_stand_where_its_times_say(tmp_path):
+def test_times_file_has_the_offset_of_each_record(tmp_path):
     times = tmp_path / "times.json"
     with Broker(config={"in.memory": True}) as broker:
         broker.create_topic(LOAD.topic, partitions=LOAD.partitions)
@@ -72,20 +72,20 @@ def test_what_is_written_comes_to_stand_where_its_times_say(tmp_path):
 # --- what is made of what was seen ------------------------------------------------------------------------------------
 
 
-def test_a_lag_ends_with_the_first_look_that_finds_the_append():
+def test_lag_ends_at_the_first_sample_that_includes_the_append():
     samples = [Sample(1.0, {}), Sample(2.0, {0: 4}), Sample(3.0, {0: 4, 1: 0}), Sample(5.0, {0: 9, 1: 7})]
     appended = [Appended(0, 4, 1.5), Appended(0, 5, 1.5), Appended(1, 0, 2.75)]
 
     assert lags_of(appended, samples) == [0.5, 3.5, 0.25]
 
 
-def test_an_append_that_never_came_is_no_lag():
+def test_append_missing_from_all_samples_is_an_error():
     with pytest.raises(MeasurementError, match="offset 5 of partition 0"):
         lags_of([Appended(0, 5, 1.0)], [Sample(2.0, {0: 4})])
 
 
 @given(st.lists(st.integers(0, 3), min_size=1, max_size=30))
-def test_a_look_after_each_append_tells_each_lag(gaps):
+def test_sample_after_each_append_gives_each_lag(gaps):
     appended = [Appended(0, number, float(number * 10)) for number in range(len(gaps))]
     samples = [Sample(each.at_s + gap, {0: each.offset}) for each, gap in zip(appended, gaps, strict=True)]
 
@@ -117,11 +117,11 @@ def test_micro_batches_are_those_that_had_rows(tmp_path):
     assert f"spark.eventLog.dir=file://{tmp_path}/progress" in settings
 
 
-def test_a_family_is_a_process_and_all_below_it():
+def test_process_tree_includes_all_descendants():
     assert sorted(family_of(2, {2: 1, 3: 2, 4: 3, 5: 1, 6: 4})) == [2, 3, 4, 6]
 
 
-def test_the_memory_of_a_family_has_that_of_what_it_started():
+def test_process_tree_memory_includes_children():
     started = "import sys; kept = bytearray(50_000_000); print('ready', flush=True); sys.stdin.read()"
     small_parent = ["sh", "-c", '"$@"; true', "sh", sys.executable, "-c", started]
     with subprocess.Popen(small_parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
@@ -130,7 +130,7 @@ def test_the_memory_of_a_family_has_that_of_what_it_started():
     assert resident_of_family(parent.pid) == Resident(0.0, 0.0)
 
 
-def test_numbers_of_spark_stand_beside_their_ratio_to_one_process_with_the_same_store():
+def test_spark_results_show_their_ratio_to_one_process():
     numbers = defaultdict(lambda: defaultdict(list))
     numbers["events/s"] = {
         column(Engine.EMBEDDED, SQLITE): [100, 300],
@@ -148,7 +148,7 @@ def test_numbers_of_spark_stand_beside_their_ratio_to_one_process_with_the_same_
 # --- commands under measurement ---------------------------------------------------------------------------------------
 
 
-def test_what_a_command_prints_is_told_with_its_time():
+def test_job_returns_its_output_with_a_timestamp():
     with Job("--version") as job:
         at_s, printed = job.wait()
 
@@ -158,13 +158,13 @@ def test_what_a_command_prints_is_told_with_its_time():
         job.wait_for_message("hello")
 
 
-def test_a_command_that_fails_is_no_measurement():
+def test_failed_job_raises_measurement_error():
     with Job("log", "verify", "/nowhere") as job, pytest.raises(MeasurementError, match="ended with"):
         job.wait()
 
 
 @pytest.mark.slow
-def test_one_process_is_measured_in_all_that_it_does(tmp_path, monkeypatch):
+def test_embedded_engine_is_measured_in_every_case(tmp_path, monkeypatch):
     """Without what runs on Spark, and so without the look at what that has replicated."""
     monkeypatch.setattr(Measuring, "_measure_verify_store", lambda _self: None)
     found = {}

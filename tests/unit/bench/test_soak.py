@@ -5,11 +5,11 @@ from bench.soak import Iteration, find_growth
 STEADY = Iteration(resident_mb=50, descriptors=20, p99_ms=4, commit_p99_ms=10)
 
 
-def test_a_steady_server_has_no_complaints() -> None:
+def test_steady_server_passes() -> None:
     assert find_growth([STEADY] * 9) == []
 
 
-def test_growth_during_warm_up_is_no_complaint() -> None:
+def test_growth_during_warm_up_is_ignored() -> None:
     assert (
         find_growth([Iteration(10, 5, 90, 99), Iteration(30, 10, 50, 60), Iteration(45, 18, 20, 30), *[STEADY] * 6])
         == []

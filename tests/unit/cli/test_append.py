@@ -16,7 +16,7 @@ def values(run, topic):
     return [row["value"] for row in run("consume", topic).rows]
 
 
-def test_all_lines_become_one_version_and_where_they_are_is_printed(run, exactlog_topic):
+def test_append_writes_one_version_and_prints_its_offsets(run, exactlog_topic):
     ran = run("produce", exactlog_topic, "--expect-version", 0, stdin=b"a\nb\nc\n")
 
     assert (ran.code, ran.err) == (0, "")
@@ -33,7 +33,7 @@ def test_all_lines_become_one_version_and_where_they_are_is_printed(run, exactlo
     assert values(run, exactlog_topic) == ["a", "b", "c"]
 
 
-def test_the_output_is_that_of_every_produce(run, exactlog_topic):
+def test_append_output_has_the_produce_format(run, exactlog_topic):
     ran = run("produce", exactlog_topic, "--txn-id", "t", "-o", "json", stdin=b"a\n")
     table = run("produce", exactlog_topic, "--txn-id", "u", "-o", "table", stdin=b"a\n").out.splitlines()
 
@@ -42,7 +42,7 @@ def test_the_output_is_that_of_every_produce(run, exactlog_topic):
     assert table[1].split() == ["0", "1", "1", "1", "2"]
 
 
-def test_another_version_is_a_conflict_that_names_both_and_says_what_next(run, exactlog_topic):
+def test_version_conflict_names_both_versions_and_hints_at_a_retry(run, exactlog_topic):
     run("produce", exactlog_topic, "--expect-version", 0, stdin=b"a\n")
 
     ran = run("produce", exactlog_topic, "--expect-version", 0, stdin=b"b\n")
@@ -55,7 +55,7 @@ def test_another_version_is_a_conflict_that_names_both_and_says_what_next(run, e
     assert values(run, exactlog_topic) == ["a", "b"]
 
 
-def test_the_same_lines_under_the_same_id_are_appended_once(run, exactlog_topic):
+def test_repeated_idempotency_key_appends_once(run, exactlog_topic):
     first = run("produce", exactlog_topic, "--txn-id", "t", stdin=b"a\nb\n")
     again = run("produce", exactlog_topic, "--txn-id", "t", "--expect-version", 0, stdin=b"a\nb\n")
 
@@ -64,7 +64,7 @@ def test_the_same_lines_under_the_same_id_are_appended_once(run, exactlog_topic)
     assert values(run, exactlog_topic) == ["a", "b"]
 
 
-def test_other_lines_under_the_same_id_are_refused(run, exactlog_topic):
+def test_idempotency_key_with_different_lines_is_rejected(run, exactlog_topic):
     run("produce", exactlog_topic, "--txn-id", "t", stdin=b"a\n")
 
     ran = run("produce", exactlog_topic, "--txn-id", "t", stdin=b"b\n")
@@ -104,13 +104,13 @@ def test_lines_may_name_the_partition_if_they_agree(run, wide_topic):
 
 
 @pytest.mark.parametrize("lines", [b"", b"\n\n"])
-def test_no_lines_are_nothing_to_append(run, exactlog_topic, lines):
+def test_empty_input_is_a_usage_error(run, exactlog_topic, lines):
     ran = run("produce", exactlog_topic, "--json", "--txn-id", "t", stdin=lines)
 
     assert (ran.code, ran.error["code"]) == (2, "usage")
 
 
-def test_a_line_that_is_no_record_keeps_all_of_them_out(run, exactlog_topic):
+def test_invalid_line_prevents_the_whole_append(run, exactlog_topic):
     ran = run("produce", exactlog_topic, "--json", "--txn-id", "t", stdin=b'{}\n{}\n{"value":1}\n')
 
     assert ran.code == 2
@@ -118,7 +118,7 @@ def test_a_line_that_is_no_record_keeps_all_of_them_out(run, exactlog_topic):
     assert values(run, exactlog_topic) == []
 
 
-def test_more_than_one_request_can_carry_is_not_read_to_its_end(run, exactlog_topic, monkeypatch):
+def test_oversized_input_is_rejected_before_it_is_fully_read(run, exactlog_topic, monkeypatch):
     monkeypatch.setattr(produce_command, "FRAME_BYTES_MAX", 3)
 
     ran = run("produce", exactlog_topic, "--txn-id", "t", stdin=b"ab\nc\nd\n")
@@ -128,7 +128,7 @@ def test_more_than_one_request_can_carry_is_not_read_to_its_end(run, exactlog_to
     assert "3 bytes" in ran.error["message"]
 
 
-def test_lines_that_are_too_many_for_one_batch_are_refused_together(run, exactlog_broker, exactlog_topic):
+def test_input_too_large_for_one_batch_is_rejected_atomically(run, exactlog_broker, exactlog_topic):
     name = f"{exactlog_topic}-narrow"
     exactlog_broker.create_topic(name, config={"max.message.bytes": 100})
 
@@ -138,13 +138,13 @@ def test_lines_that_are_too_many_for_one_batch_are_refused_together(run, exactlo
     assert values(run, name) == []
 
 
-def test_a_topic_there_is_not_is_not_created(run):
+def test_append_does_not_create_a_missing_topic(run):
     assert run("produce", "there-is-no-such-topic", "--txn-id", "t", stdin=b"a\n").code == 3
     assert run("produce", "there-is-no-such-topic", "--txn-id", "t", "-p", 0, stdin=b"a\n").code == 3
 
 
 @pytest.mark.parametrize("version", ["-1", "x"])
-def test_a_version_that_is_none_is_wrong_usage(run, exactlog_topic, version):
+def test_invalid_expected_version_is_a_usage_error(run, exactlog_topic, version):
     assert run("produce", exactlog_topic, "--expect-version", version, stdin=b"a\n").code == 2
 
 
@@ -155,7 +155,7 @@ class FullClient:
         return Unavailable("no space left")
 
 
-async def test_a_disk_that_refuses_is_unavailable():
+async def test_disk_error_is_reported_as_unavailable():
     options = RecordOptions("t", 0, None, (), Compression.NONE, is_json=False)
     conditions = AppendConditions(expected_version=None, txn_id="t")
 

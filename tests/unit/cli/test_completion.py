@@ -58,7 +58,7 @@ def test_each_shell_gets_its_function(run, shell, says):
     assert f"_EXACTLOG_COMPLETE={shell}_complete" in ran.out
 
 
-def test_a_shell_nobody_knows_is_wrong_usage(run):
+def test_unknown_shell_is_a_usage_error(run):
     assert run("completion", "tcsh").code == 2
 
 
@@ -82,11 +82,11 @@ def test_topics_groups_and_transactional_ids_are_completed_from_the_broker(
 
 
 @pytest.mark.parametrize("bootstrap", ["127.0.0.1:1", "no.such.host.invalid:9092", "::::"])
-def test_nobody_who_answers_is_nothing_to_complete(bootstrap):
+def test_unreachable_broker_gives_no_completions(bootstrap):
     context = click.Context(cli, obj=Settings(bootstrap=bootstrap))
 
     assert complete_topics(context, None, "") == complete_groups(context, None, "") == []
 
 
-def test_whoever_types_does_not_wait():
+def test_completion_uses_a_short_timeout():
     assert completion_names.COMPLETION_TIMEOUT_MS <= 200

@@ -101,7 +101,7 @@ def test_a_group_is_described_with_its_members(run, member, exactlog_group, topi
     assert described["lag"] is None
 
 
-def test_people_see_a_group_as_tables(run, member, exactlog_group, topic):
+def test_group_description_prints_as_tables(run, member, exactlog_group, topic):
     head, members, offsets = run("group", "describe", exactlog_group, "-o", "table").out.split("\n\n")
 
     assert "state          Stable" in head
@@ -109,7 +109,7 @@ def test_people_see_a_group_as_tables(run, member, exactlog_group, topic):
     assert offsets.splitlines()[1].split()[:2] == [topic, "0"]
 
 
-def test_offsets_of_a_topic_that_is_gone_are_shown_without_a_lag(run, left_group, topic, exactlog_broker):
+def test_offsets_of_a_deleted_topic_have_no_lag(run, left_group, topic, exactlog_broker):
     exactlog_broker.create_topic(f"{topic}-other")
     run("group", "reset-offsets", left_group, f"{topic}-other", "--to", "start")
     run("topic", "delete", f"{topic}-other", "--yes")
@@ -122,7 +122,7 @@ def test_offsets_of_a_topic_that_is_gone_are_shown_without_a_lag(run, left_group
     assert lags[topic] == 1
 
 
-def test_a_group_that_is_not_there_is_not_found(run):
+def test_missing_group_is_not_found(run):
     for arguments in (["describe", "nobody"], ["delete", "nobody", "--yes"]):
         ran = run("group", *arguments)
         assert (ran.code, ran.error["code"], ran.error["kafka_error"]) == (3, "not-found", 69)
@@ -132,7 +132,7 @@ def test_a_group_that_is_not_there_is_not_found(run):
 
 
 @pytest.mark.parametrize(("place", "offset"), [("start", 0), ("end", 3), ("1", 1), ("99", 3), ("@0", 0)])
-def test_offsets_are_set_to_a_place(run, left_group, topic, place, offset):
+def test_reset_sets_offsets_to_a_position(run, left_group, topic, place, offset):
     (row,) = run("group", "reset-offsets", left_group, topic, "--to", place).value
 
     assert row == {
@@ -165,7 +165,7 @@ def test_one_partition_can_be_set_alone(run, exactlog_broker, exactlog_group):
     assert [row["partition"] for row in described["offsets"]] == [0, 2]
 
 
-def test_a_group_with_members_is_a_conflict_that_says_what_to_do(run, member, exactlog_group, topic):
+def test_reset_of_a_group_with_members_is_a_conflict_with_a_hint(run, member, exactlog_group, topic):
     ran = run("group", "reset-offsets", exactlog_group, topic, "--to", "start")
 
     assert (ran.code, ran.error["kafka_error"], ran.error["retryable"]) == (4, 68, False)
@@ -173,13 +173,13 @@ def test_a_group_with_members_is_a_conflict_that_says_what_to_do(run, member, ex
     assert f"exactlog group describe {exactlog_group}" in ran.error["hint"]
 
 
-def test_a_topic_or_partition_there_is_not_is_not_found(run, left_group, topic):
+def test_reset_of_a_missing_topic_or_partition_is_not_found(run, left_group, topic):
     assert run("group", "reset-offsets", left_group, f"{topic}:7", "--to", "start").code == 3
     assert run("group", "reset-offsets", left_group, "nowhere", "--to", "start").code == 3
 
 
 @pytest.mark.parametrize("arguments", [["t:x", "--to", "start"], ["t", "--to", "soon"], ["t"], ["--to", "start"]])
-def test_what_does_not_read_as_a_place_is_wrong_usage(run, arguments):
+def test_invalid_position_is_a_usage_error(run, arguments):
     assert run("group", "reset-offsets", "g", *arguments).code == 2
 
 
@@ -191,7 +191,7 @@ def test_a_deleted_group_is_gone(run, left_group):
     assert run("group", "describe", left_group).code == 3
 
 
-def test_deleting_needs_a_yes_and_asks_no_question(run, left_group):
+def test_delete_requires_yes_and_does_not_prompt(run, left_group):
     ran = run("group", "delete", left_group)
 
     assert ran.code == 2
@@ -213,14 +213,14 @@ def values(ran):
     return [row["value"] for row in ran.rows]
 
 
-def test_a_group_reads_on_where_it_was(run, left_group, topic):
+def test_consume_with_a_group_resumes_from_its_offsets(run, left_group, topic):
     assert values(run("consume", topic, "-g", left_group)) == ["c"]
     assert values(run("consume", topic, "-g", left_group)) == []
     run("produce", topic, stdin=b"d\n")
     assert values(run("consume", topic, "-g", left_group)) == ["d"]
 
 
-def test_a_new_group_begins_where_it_is_told_to(run, exactlog_group, topic):
+def test_new_group_starts_at_the_from_position(run, exactlog_group, topic):
     assert values(run("consume", topic, "-g", exactlog_group, "--from", "end")) == []
     run("produce", topic, stdin=b"d\n")
     assert values(run("consume", topic, "-g", exactlog_group, "--from", "start")) == ["d"]
@@ -232,13 +232,13 @@ def test_a_group_stops_before_an_end(run, exactlog_group, topic):
     assert run("group", "describe", exactlog_group).value["lag"] == 0
 
 
-def test_a_group_that_is_set_back_reads_again(run, left_group, topic):
+def test_consume_after_a_reset_reads_records_again(run, left_group, topic):
     run("group", "reset-offsets", left_group, topic, "--to", "start")
 
     assert values(run("consume", topic, "-g", left_group)) == ["a", "b", "c"]
 
 
-def test_a_group_shares_out_partitions_itself(run, left_group, topic):
+def test_group_with_explicit_partitions_is_a_usage_error(run, left_group, topic):
     ran = run("consume", topic, "-g", left_group, "-p", 0)
 
     assert ran.code == 2

@@ -27,7 +27,7 @@ def produce(run, exactlog_broker, exactlog_topic):
     return produce_values
 
 
-def test_a_partition_is_described_beside_its_running_broker(run, produce, partition):
+def test_inspect_works_while_the_broker_runs(run, produce, partition):
     topic = produce(b"a", b"b")
 
     described = run("log", "inspect", partition).value
@@ -70,7 +70,7 @@ def test_versions_are_listed_the_newest_first(run, produce, partition):
     assert rows[0]["txn_id"].startswith("broker-1:")
 
 
-def test_as_many_versions_are_listed_as_asked_for(run, produce, partition):
+def test_versions_respects_the_limit(run, produce, partition):
     produce(b"a", b"b", b"c")
 
     assert [row["version"] for row in run("log", "versions", partition, "-n", 2).value] == [3, 2]
@@ -106,7 +106,7 @@ def test_all_partitions_of_a_data_directory_are_read(run, tmp_path):
     ]
 
 
-def test_a_version_there_is_not_is_an_error(run, produce, partition):
+def test_unknown_version_is_an_error(run, produce, partition):
     produce(b"a")
 
     ran = run("log", "read", partition, "--as-of", 99)
@@ -122,7 +122,7 @@ def test_a_path_without_a_table_is_an_error(run, tmp_path):
         assert (ran.code, ran.error["code"]) == (3, "not-found")
 
 
-def test_damage_is_an_error_of_its_own(run, tmp_path):
+def test_corruption_has_its_own_error(run, tmp_path):
     with Broker(tmp_path) as broker:
         broker.create_topic("t")
         run("-b", broker.bootstrap_servers, "produce", "t", stdin=b"a")

@@ -37,7 +37,7 @@ def names(partition):
     return sorted(path.name for path in (partition / "_delta_log").iterdir())
 
 
-def test_old_versions_of_a_partition_expire_and_the_report_says_so(run, data_dir, partition):
+def test_vacuum_expires_old_versions_and_reports_them(run, data_dir, partition):
     before = {name: (partition / "_delta_log" / name).stat().st_size for name in names(partition)}
 
     ran = run("log", "vacuum", partition, "--keep-versions", 5)
@@ -71,7 +71,7 @@ def test_every_partition_of_a_data_directory_is_vacuumed(run, data_dir):
     assert [(row["topic"], row["oldest_version"]) for row in rows] == [("a", 10), ("b", 10)]
 
 
-def test_people_get_a_table(run, partition):
+def test_vacuum_prints_a_table(run, partition):
     out = run("log", "vacuum", partition, "--keep-versions", 5, "-o", "table").out
 
     heading, row = out.splitlines()
@@ -79,7 +79,7 @@ def test_people_get_a_table(run, partition):
     assert row.split()[:3] == ["a", "0", "8"]
 
 
-def test_a_dry_run_says_what_would_go_and_changes_nothing(run, partition):
+def test_dry_run_reports_and_changes_nothing(run, partition):
     before = names(partition)
 
     said = run("log", "vacuum", partition, "--keep-versions", 5, "--dry-run").value[0]
@@ -89,7 +89,7 @@ def test_a_dry_run_says_what_would_go_and_changes_nothing(run, partition):
     assert run("log", "vacuum", partition, "--keep-versions", 5).value[0] == said | {"dry_run": False}
 
 
-def test_where_nothing_expires_the_reason_is_told(run, partition):
+def test_vacuum_reports_why_nothing_expired(run, partition):
     (row,) = run("log", "vacuum", partition, "--keep-versions", 100).value
 
     assert (row["versions_expired"], row["oldest_version"]) == (0, 0)
@@ -120,7 +120,7 @@ def test_the_directory_may_be_named_in_any_way(run, data_dir, partition, monkeyp
 
 
 @pytest.mark.parametrize("path", ["partition", "data_dir", "."])
-def test_beside_a_broker_it_is_refused_and_says_whose_directory_it_is(run, data_dir, partition, monkeypatch, path):
+def test_vacuum_of_a_locked_directory_fails_and_names_the_process(run, data_dir, partition, monkeypatch, path):
     before = names(partition)
     monkeypatch.chdir(partition)
     with DirectoryLock(str(data_dir)):
@@ -135,7 +135,7 @@ def test_beside_a_broker_it_is_refused_and_says_whose_directory_it_is(run, data_
 
 
 @pytest.mark.parametrize("keep", [["--keep-versions", 0], ["--keep-versions", -3], []])
-def test_how_many_are_kept_must_be_said_and_one_at_least(run, partition, keep):
+def test_keep_versions_is_required_and_at_least_one(run, partition, keep):
     """delta #1470: a vacuum that kept nothing broke the table."""
     before = names(partition)
 
@@ -150,7 +150,7 @@ def test_a_path_without_a_table_is_an_error_and_gets_no_lock(run, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_damaged_partition_is_left_as_it_is_and_the_others_are_vacuumed(run, data_dir, partition):
+def test_corrupt_partition_is_skipped_and_the_others_are_vacuumed(run, data_dir, partition):
     (partition / "_delta_log" / f"{VERSIONS:020d}.json").write_bytes(b"{")
     (partition / "_delta_log" / f"{VERSIONS:020d}.checkpoint.json").unlink()
     before = names(partition)

@@ -47,7 +47,7 @@ def leave_temporary_file(partition):
 # --- verify ----------------------------------------------------------------------------------------------------
 
 
-def test_a_data_directory_that_is_well_is_reported_and_ends_with_0(run, data_dir):
+def test_intact_data_directory_exits_with_0(run, data_dir):
     ran = run("log", "verify", data_dir)
 
     assert ran.code == ExitCode.OK
@@ -83,7 +83,7 @@ def test_one_partition_can_be_verified_alone(run, partition, monkeypatch):
     assert (table["topic"], table["partition"], table["path"]) == ("t", 1, ".")
 
 
-def test_damage_ends_with_7_and_says_what_where_and_what_next(run, data_dir, partition):
+def test_corruption_exits_with_7_and_reports_location_and_next_step(run, data_dir, partition):
     damage_segment(partition)
 
     ran = run("log", "verify", data_dir)
@@ -104,7 +104,7 @@ def test_damage_ends_with_7_and_says_what_where_and_what_next(run, data_dir, par
     assert ran.value["damage"] == 1
 
 
-def test_harmless_damage_ends_with_7_too(run, partition):
+def test_harmless_corruption_exits_with_7(run, partition):
     checkpoint = partition / "_delta_log" / f"{1:020d}.checkpoint.json"
     checkpoint.write_bytes(b"{")
 
@@ -121,7 +121,7 @@ def test_notes_alone_end_with_0(run, partition):
     assert (ran.code, ran.value["damage"], ran.value["notes"]) == (ExitCode.OK, 0, 1)
 
 
-def test_a_person_gets_a_table_and_the_findings_below_it(run, data_dir, partition):
+def test_table_output_lists_findings_below_the_table(run, data_dir, partition):
     damage_segment(partition)
     (data_dir / "not\nours").write_bytes(b"")
 
@@ -136,7 +136,7 @@ def test_a_person_gets_a_table_and_the_findings_below_it(run, data_dir, partitio
     assert lines[-1] == "2 partitions, damage: 1, notes: 1"
 
 
-def test_verifying_runs_beside_a_broker_and_changes_nothing(run, exactlog_broker, exactlog_topic):
+def test_verify_works_while_a_broker_runs_and_changes_nothing(run, exactlog_broker, exactlog_topic):
     run("produce", exactlog_topic, stdin=b"a\nb")
     wait_published(exactlog_broker)
     directory = exactlog_broker.data_dir / f"topic={exactlog_topic}-part=0"
@@ -147,7 +147,7 @@ def test_verifying_runs_beside_a_broker_and_changes_nothing(run, exactlog_broker
     assert content_of(directory) == before
 
 
-def test_progress_is_told_only_when_asked_for_and_on_standard_error(run, data_dir):
+def test_progress_goes_to_standard_error_only_with_verbose(run, data_dir):
     assert run("log", "verify", data_dir).err == ""
 
     command = [sys.executable, "-m", "exactlog.cli.main", "log", "verify", str(data_dir), "-v", "--json"]
@@ -157,7 +157,7 @@ def test_progress_is_told_only_when_asked_for_and_on_standard_error(run, data_di
     assert f"{data_dir}/topic=t-part=1/{SEGMENT}: 2 batches" in told.stderr
 
 
-def test_a_partition_without_a_delta_log_is_damage_not_nothing(run, partition):
+def test_partition_without_a_delta_log_is_corrupt(run, partition):
     shutil.rmtree(partition / "_delta_log")
 
     ran = run("log", "verify", partition)
@@ -176,7 +176,7 @@ def test_a_data_directory_without_topics_can_be_verified(run, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["verify", "repair"])
-def test_what_is_no_directory_of_ours_is_not_found_and_left_alone(run, tmp_path, command):
+def test_unrelated_directory_is_not_found_and_is_left_unchanged(run, tmp_path, command):
     (tmp_path / "something").write_bytes(b"")
     for path in (tmp_path / "nowhere", tmp_path, tmp_path / "something"):
         ran = run("log", command, path)
@@ -196,7 +196,7 @@ def test_a_missing_partition_of_the_catalog_is_found(run, data_dir):
 # --- repair ----------------------------------------------------------------------------------------------------
 
 
-def test_what_is_repaired_is_told_and_verifies_well_afterwards(run, data_dir, partition):
+def test_repair_reports_its_steps_and_the_result_verifies(run, data_dir, partition):
     leave_temporary_file(partition)
     checkpoint = partition / "_delta_log" / f"{1:020d}.checkpoint.json"
     checkpoint.write_bytes(b"{")
@@ -223,7 +223,7 @@ def test_a_dry_run_says_the_same_and_changes_no_byte(run, data_dir, partition):
     assert run("log", "repair", data_dir).value["tables"] == planned.value["tables"]
 
 
-def test_what_cannot_be_repaired_is_listed_and_ends_with_7(run, data_dir, partition):
+def test_unrepairable_corruption_is_listed_and_exits_with_7(run, data_dir, partition):
     damage_segment(partition)
     leave_temporary_file(partition)
     before = content_of(partition)
@@ -237,7 +237,7 @@ def test_what_cannot_be_repaired_is_listed_and_ends_with_7(run, data_dir, partit
     assert content_of(partition) == before
 
 
-def test_a_person_gets_the_steps_and_what_remains(run, data_dir, partition):
+def test_repair_table_lists_steps_and_remaining_corruption(run, data_dir, partition):
     leave_temporary_file(partition)
     heading, step, *others = run("log", "repair", data_dir, "--dry-run", "-o", "table").out.splitlines()
     assert heading == "TOPIC  PARTITION  STEP                   FILE               REASON"
@@ -262,7 +262,7 @@ def test_nothing_is_repaired_while_a_broker_runs(run, exactlog_broker, exactlog_
     assert run("log", "repair", directory, "--dry-run").code == ExitCode.OK
 
 
-def test_help_says_what_both_do(run):
+def test_help_lists_the_options_of_verify_and_repair(run):
     assert {"verify", "repair"} <= set(run("log", "--help").out.split())
     assert "--deep" in run("log", "verify", "--help").out
     assert "--dry-run" in run("log", "repair", "--help").out

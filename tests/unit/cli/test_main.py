@@ -106,7 +106,7 @@ def test_every_command_of_the_table_exists_and_is_explained():
         ["nested", "-b", "h:1", "probe", "--output", "jsonl", "-q", "-v", "-v"],
     ],
 )
-def test_global_options_stand_anywhere(run_probe, arguments):
+def test_global_options_are_accepted_anywhere(run_probe, arguments):
     code, out, _ = run_probe(*arguments)
 
     assert (code, json.loads(out)) == (0, ["h:1", "jsonl", True, 2])
@@ -121,18 +121,18 @@ def test_json_is_short_for_the_output(run_probe):
     assert json.loads(run_probe("--json", "probe")[1])[1] == "json"
 
 
-def test_the_environment_names_the_broker_and_a_flag_goes_before_it(run_probe, monkeypatch):
+def test_bootstrap_flag_overrides_the_environment(run_probe, monkeypatch):
     monkeypatch.setenv("EXACTLOG_BOOTSTRAP", "h:9")
 
     assert json.loads(run_probe("probe")[1])[0] == "h:9"
     assert json.loads(run_probe("-b", "h:1", "probe")[1])[0] == "h:1"
 
 
-def test_nothing_said_gives_the_default_broker(run_probe):
+def test_bootstrap_defaults_to_localhost(run_probe):
     assert json.loads(run_probe("probe")[1]) == ["127.0.0.1:9092", None, False, 0]
 
 
-def test_an_option_a_command_has_itself_is_its_own(run_probe):
+def test_command_option_overrides_a_global_option_of_the_same_name(run_probe):
     assert json.loads(run_probe("own", "--json")[1]) == [True, None]
     assert json.loads(run_probe("own", "-o", "json")[1]) == [False, "json"]
 
@@ -161,7 +161,7 @@ def test_wrong_usage_ends_with_2(run_probe):
     assert "exactlog probe --help" in json.loads(err)["error"]["hint"]
 
 
-def test_wrong_usage_for_people_shows_the_usage(run_probe):
+def test_usage_error_in_table_mode_prints_the_usage(run_probe):
     code, _, err = run_probe("-o", "table", "nope")
 
     assert code == 2
@@ -169,7 +169,7 @@ def test_wrong_usage_for_people_shows_the_usage(run_probe):
     assert "No such command 'nope'" in err
 
 
-def test_what_the_operating_system_refuses_is_an_error_without_a_traceback(run_probe):
+def test_os_error_is_reported_without_a_traceback(run_probe):
     code, _, err = run_probe("probe", "--raise", "os")
 
     assert code == 1
@@ -187,7 +187,7 @@ def test_a_command_may_choose_its_exit_code(run_probe, monkeypatch):
 
 
 @pytest.mark.parametrize("size", [1, 1_000_000])
-def test_output_nobody_reads_ends_quietly(size):
+def test_closed_output_pipe_exits_quietly(size):
     program = f"""
 import sys
 import click
@@ -237,7 +237,7 @@ def test_programs_get_json_for_lists_and_json_lines_for_records():
     assert Settings(output="table").output_of_records() == "table"
 
 
-def test_quiet_silences_what_is_said_to_people(capsys):
+def test_quiet_suppresses_messages(capsys):
     Settings(quiet=True).say("x")
     Settings().say("y")
 
@@ -249,7 +249,7 @@ def test_the_root_is_lazy():
     assert isinstance(cli, LazyGroup)
 
 
-def test_a_group_without_a_command_is_one_sentence_and_not_its_whole_help(run_probe):
+def test_missing_subcommand_is_a_short_usage_error(run_probe):
     code, out, err = run_probe("--json", "nested")
 
     assert (code, out) == (2, "")

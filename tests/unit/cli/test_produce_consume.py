@@ -31,7 +31,7 @@ def test_a_line_is_a_record(run, exactlog_topic):
     assert values(run("consume", exactlog_topic)) == ["a", "", "c"]
 
 
-def test_where_records_went_is_printed_range_by_range(run, exactlog_topic):
+def test_produce_prints_each_offset_range(run, exactlog_topic):
     rows = [
         *run("produce", exactlog_topic, stdin=b"a\nb\n").rows,
         *run("produce", exactlog_topic, "-p", 0, stdin=b"c\n").rows,
@@ -43,7 +43,7 @@ def test_where_records_went_is_printed_range_by_range(run, exactlog_topic):
     ]
 
 
-def test_people_see_a_table_of_ranges(run, exactlog_topic):
+def test_produce_prints_ranges_as_a_table(run, exactlog_topic):
     lines = run("produce", exactlog_topic, "-o", "table", stdin=b"a\nb\n").out.splitlines()
 
     assert [line.split() for line in lines] == [
@@ -59,7 +59,7 @@ def test_no_lines_are_no_records(run, exactlog_topic):
 
 
 @pytest.mark.parametrize("codec", ["none", "gzip", "snappy", "lz4", "zstd"])
-def test_key_headers_and_compression_are_those_asked_for(run, exactlog_topic, codec):
+def test_produce_applies_key_headers_and_compression(run, exactlog_topic, codec):
     run("produce", exactlog_topic, "-k", "k", "-H", "a=1", "-H", "b=", "-z", codec, stdin=b"v\n" * 3)
 
     rows = run("consume", exactlog_topic).rows
@@ -67,7 +67,7 @@ def test_key_headers_and_compression_are_those_asked_for(run, exactlog_topic, co
     assert [(row["key"], row["headers"], row["value"]) for row in rows] == [("k", [["a", "1"], ["b", ""]], "v")] * 3
 
 
-def test_equal_keys_go_to_one_partition_and_a_named_partition_goes_before_the_key(run, wide_topic):
+def test_equal_keys_share_a_partition_unless_one_is_named(run, wide_topic):
     run("produce", wide_topic, "-k", "same", stdin=b"1\n2\n3\n")
     run("produce", wide_topic, "-k", "same", "-p", 0, stdin=b"4\n")
     run("produce", wide_topic, "-k", "same", "-p", 1, stdin=b"5\n")
@@ -97,7 +97,7 @@ def test_what_is_consumed_can_be_produced_again(run, wide_topic, exactlog_broker
     assert len(told(copy)) == 2
 
 
-def test_a_partition_on_the_command_line_goes_before_those_in_the_lines(run, wide_topic):
+def test_partition_option_overrides_the_partition_in_a_line(run, wide_topic):
     run("produce", wide_topic, "--json", "-p", 1, stdin=b'{"value":"x","partition":2}')
 
     assert [row["partition"] for row in run("consume", wide_topic).rows] == [1]
@@ -112,7 +112,7 @@ def test_lines_can_come_from_a_file(run, exactlog_topic, tmp_path):
     assert values(run("consume", exactlog_topic)) == ["from file"]
 
 
-def test_a_line_that_is_no_record_is_named(run, exactlog_topic):
+def test_invalid_line_is_reported_with_its_number(run, exactlog_topic):
     ran = run("produce", exactlog_topic, "--json", stdin=b'{}\n\n{"value":1}\n')
 
     assert ran.code == 2
@@ -120,7 +120,7 @@ def test_a_line_that_is_no_record_is_named(run, exactlog_topic):
     assert values(run("consume", exactlog_topic)) == []
 
 
-def test_what_arrived_before_such_a_line_is_written_and_counted(run, exactlog_topic):
+def test_lines_before_an_invalid_line_are_written_and_counted(run, exactlog_topic):
     ran = run("produce", exactlog_topic, "--json", stdin=b'{}\n{"value":1}')  # the end of a line sends it
 
     assert ran.code == 8
@@ -129,11 +129,11 @@ def test_what_arrived_before_such_a_line_is_written_and_counted(run, exactlog_to
     assert values(run("consume", exactlog_topic)) == [None]
 
 
-def test_a_key_beside_json_lines_is_refused(run, exactlog_topic):
+def test_key_option_with_json_is_rejected(run, exactlog_topic):
     assert run("produce", exactlog_topic, "--json", "-k", "x").code == 2
 
 
-def test_a_partition_there_is_not_is_an_error(run, exactlog_topic):
+def test_missing_partition_is_an_error(run, exactlog_topic):
     assert run("produce", exactlog_topic, "-p", 9, stdin=b"x").code == 3
     assert run("consume", exactlog_topic, "-p", 9).code == 3
 
@@ -171,7 +171,7 @@ def test_ranges_are_contiguous_and_offsets_may_be_unknown():
     ]
 
 
-def test_reading_stops_at_the_ends_of_the_beginning_and_within_the_bounds_asked_for(run, exactlog_topic):
+def test_consume_stops_at_the_initial_end_and_respects_bounds(run, exactlog_topic):
     run("produce", exactlog_topic, stdin=b"0\n1\n2\n3\n4\n")
 
     assert values(run("consume", exactlog_topic)) == ["0", "1", "2", "3", "4"]
@@ -193,7 +193,7 @@ def test_reading_by_time(run, exactlog_topic):
     assert values(run("consume", exactlog_topic, "--from", "@-1h")) == []
 
 
-def test_following_goes_on_behind_the_ends_of_the_beginning(run, exactlog_topic):
+def test_follow_reads_past_the_initial_end(run, exactlog_topic):
     run("produce", exactlog_topic, stdin=b"0\n1\n")
 
     assert values(run("consume", exactlog_topic, "-f", "-n", 2)) == ["0", "1"]
@@ -207,7 +207,7 @@ def test_both_isolation_levels_show_records_without_a_transaction(run, exactlog_
     assert values(run("consume", exactlog_topic, "--isolation", isolation, "--control")) == ["x"]
 
 
-def test_people_see_a_line_a_record(run, exactlog_topic):
+def test_consume_table_has_one_line_per_record(run, exactlog_topic):
     run("produce", exactlog_topic, "-k", "k", stdin=b"v\n")
 
     heading, line = run("consume", exactlog_topic, "-o", "table").out.splitlines()
@@ -217,20 +217,20 @@ def test_people_see_a_line_a_record(run, exactlog_topic):
     assert line.split()[-2:] == ["k", "v"]
 
 
-def test_a_topic_there_is_not_is_an_error(run):
+def test_missing_topic_is_an_error(run):
     assert run("consume", "there-is-no-such-topic").code == 3
 
 
 @pytest.mark.parametrize(("arguments", "code"), [(["--as-of", "3"], 1), (["--from", "yesterday"], 2), (["-n", "0"], 2)])
-def test_what_cannot_be_read_that_way_is_refused(run, exactlog_topic, arguments, code):
+def test_invalid_consume_options_are_rejected(run, exactlog_topic, arguments, code):
     assert run("consume", exactlog_topic, *arguments).code == code
 
 
-def test_an_older_version_is_pointed_to_the_directory(run, exactlog_topic):
+def test_as_of_hints_at_log_read(run, exactlog_topic):
     assert f"topic={exactlog_topic}-part=N --as-of 3" in run("consume", exactlog_topic, "--as-of", 3).error["hint"]
 
 
-def test_an_address_that_is_none_is_an_error(run):
+def test_invalid_address_is_an_error(run):
     ran = run("-b", "host:port", "topic", "list")
 
     assert (ran.code, ran.error["code"]) == (2, "invalid-url")

@@ -101,7 +101,7 @@ def test_a_batch_is_a_transaction(produce):
     assert done(client) == "begin a b commit begin c d commit begin e commit"
 
 
-def test_a_whole_batch_at_the_end_is_followed_by_no_empty_one(produce):
+def test_full_last_batch_starts_no_empty_transaction(produce):
     client = NotingClient()
     produce(client, "--batch", 5)
     assert done(client) == "begin a b c d e commit"
@@ -120,7 +120,7 @@ def test_a_whole_batch_at_the_end_is_followed_by_no_empty_one(produce):
         (("--abort-after", 9), "begin a b c d e commit", [(0, 4, "committed")]),
     ],
 )
-def test_after_so_many_lines_it_aborts_and_ends(produce, options, expected, outcome):
+def test_abort_after_aborts_and_stops(produce, options, expected, outcome):
     client = NotingClient()
 
     ran = produce(client, *options)
@@ -146,7 +146,7 @@ def test_a_fenced_producer_ends_with_4(produce):
     assert ran.error["kafka_error"] == ErrorCode.PRODUCER_FENCED
 
 
-def test_an_error_after_some_transactions_says_how_many_records_count(produce):
+def test_error_after_some_commits_reports_the_committed_count(produce):
     ran = produce(NotingClient(None, UnavailableError("the broker has gone")), "--batch", 2)
 
     assert (ran.code, ranges(ran)) == (8, [(0, 1, "committed")])
@@ -154,7 +154,7 @@ def test_an_error_after_some_transactions_says_how_many_records_count(produce):
     assert "the broker has gone" in ran.error["message"]
 
 
-def test_a_line_that_is_no_record_ends_it_before_anything_counts(produce):
+def test_invalid_line_prevents_the_commit(produce):
     client = NotingClient()
 
     ran = produce(client, "--json", stdin=b'{"value":"a"}\n{"value":1}\n')
@@ -176,5 +176,5 @@ def test_other_errors_keep_their_codes(produce):
         ["--abort-after", "2"],
     ],
 )
-def test_what_does_not_go_together_is_refused(run, arguments):
+def test_incompatible_options_are_rejected(run, arguments):
     assert run("produce", "orders", *arguments, stdin=LINES).code == 2

@@ -29,7 +29,7 @@ def test_a_created_topic_is_listed_and_described(run, name):
     assert configs["cleanup.policy"]["source"] == "default_config"
 
 
-def test_the_broker_decides_how_many_partitions_when_nobody_says(run, name):
+def test_partition_count_defaults_to_the_brokers_setting(run, name):
     assert run("topic", "create", name).value["partitions"] == 1
 
 
@@ -41,7 +41,7 @@ def test_offsets_are_described(run, exactlog_topic):
     assert (partition["log_start_offset"], partition["last_stable_offset"], partition["end_offset"]) == (0, 2, 2)
 
 
-def test_people_see_tables(run, name):
+def test_topics_print_as_tables(run, name):
     run("topic", "create", name, "-c", "segment.bytes=1024")
 
     listed = run("topic", "list", "-o", "table").out.splitlines()
@@ -54,13 +54,13 @@ def test_people_see_tables(run, name):
     assert "retention.ms" not in described
 
 
-def test_without_settings_of_its_own_none_are_shown(run, name):
+def test_table_omits_default_configuration(run, name):
     run("topic", "create", name)
 
     assert "NAME" not in run("topic", "describe", name, "-o", "table").out
 
 
-def test_a_topic_that_exists_is_a_conflict_unless_that_is_fine(run, exactlog_topic):
+def test_existing_topic_is_a_conflict_without_if_not_exists(run, exactlog_topic):
     ran = run("topic", "create", exactlog_topic)
     assert (ran.code, ran.error["kafka_error"]) == (4, 36)
     assert "--if-not-exists" in ran.error["hint"]
@@ -69,13 +69,13 @@ def test_a_topic_that_exists_is_a_conflict_unless_that_is_fine(run, exactlog_top
     assert (ran.code, ran.value["created"]) == (0, False)
 
 
-def test_other_refusals_are_errors_even_if_an_existing_topic_were_fine(run):
+def test_if_not_exists_does_not_hide_other_errors(run):
     ran = run("topic", "create", "no/name", "--if-not-exists")
 
     assert (ran.code, ran.error["kafka_error"]) == (1, 17)
 
 
-def test_a_setting_that_is_not_known_is_refused_with_the_nearest(run, name):
+def test_unknown_setting_is_rejected_with_a_suggestion(run, name):
     ran = run("topic", "create", name, "-c", "retention.msec=1")
 
     assert ran.code == 1
@@ -86,7 +86,7 @@ def test_a_setting_must_be_an_assignment(run, name):
     assert run("topic", "create", name, "-c", "retention.ms").code == 2
 
 
-def test_a_topic_grows_and_is_set_anew_and_what_was_set_is_taken_back(run, name):
+def test_alter_adds_partitions_and_sets_and_unsets_configuration(run, name):
     run("topic", "create", name, "-c", "segment.bytes=1024")
 
     altered = run("topic", "alter", name, "-p", 3, "-c", "retention.ms=60000", "-c", "segment.bytes=").value
@@ -106,7 +106,7 @@ def test_one_thing_of_a_topic_can_be_altered_alone(run, name, options):
     assert run("topic", "alter", name, *options).code == 0
 
 
-def test_to_alter_nothing_is_wrong_usage(run, exactlog_topic):
+def test_alter_without_options_is_a_usage_error(run, exactlog_topic):
     assert run("topic", "alter", exactlog_topic).code == 2
 
 
@@ -118,12 +118,12 @@ def test_a_topic_does_not_shrink(run, name):
     assert (ran.code, ran.error["kafka_error"]) == (1, 37)
 
 
-def test_a_topic_that_is_not_there_is_not_altered(run, name):
+def test_alter_of_a_missing_topic_fails(run, name):
     assert run("topic", "alter", name, "-p", 2).code == 3
     assert run("topic", "alter", name, "-c", "retention.ms=1").code == 3
 
 
-def test_what_of_a_topic_was_altered_before_something_failed_is_told(run, name):
+def test_partly_failed_alter_reports_the_completed_part(run, name):
     run("topic", "create", name)
 
     ran = run("topic", "alter", name, "-p", 2, "-c", "retention.msec=1")
@@ -142,7 +142,7 @@ def test_a_deleted_topic_is_gone(run, exactlog_topic):
     assert run("topic", "delete", exactlog_topic, "--yes").code == 3
 
 
-def test_deleting_needs_a_yes_and_asks_no_question(run, exactlog_topic):
+def test_delete_requires_yes_and_does_not_prompt(run, exactlog_topic):
     ran = run("topic", "delete", exactlog_topic)
 
     assert ran.code == 2

@@ -145,7 +145,7 @@ def test_transactions_are_listed_with_filters(told):
     assert told(ToldClient(), "list", "--duration", "soon").code == 2
 
 
-def test_an_open_transaction_has_times_and_one_that_is_over_has_none():
+def test_only_an_open_transaction_has_times():
     assert transaction_row(transaction(), now_ms=NOW) == {
         "transactional_id": "pay",
         "state": "Ongoing",
@@ -161,7 +161,7 @@ def test_an_open_transaction_has_times_and_one_that_is_over_has_none():
     assert (over["started_at"], over["open_for_ms"], over["partitions"]) == (None, None, [])
 
 
-def test_people_see_how_long_it_is_open_and_how_much_is_left():
+def test_table_shows_age_and_time_left():
     shown = format_transaction(transaction_row(transaction(), now_ms=NOW))
     assert (shown["open_for"], shown["time_left"], shown["timeout"], shown["partitions"]) == (
         "14m3s",
@@ -174,7 +174,7 @@ def test_people_see_how_long_it_is_open_and_how_much_is_left():
     assert (over["open_for"], over["time_left"], over["partitions"]) == (None, None, 0)
 
 
-def test_a_transaction_is_described_with_the_partitions_that_wait_and_the_groups_that_do(told):
+def test_describe_lists_partitions_and_waiting_groups(told):
     client = ToldClient(
         transaction(partitions=(GONE, A)),
         active={A: (*producing(2, producer_id=9), *producing(4))},
@@ -229,7 +229,7 @@ def test_producers_of_partitions_are_listed(told):
 # --- find-hanging ---------------------------------------------------------------------------------------------
 
 
-def test_hanging_transactions_are_found_with_who_waits_and_what_to_do(told):
+def test_find_hanging_lists_waiting_groups_and_the_abort_command(told):
     client = ToldClient(
         transaction(partitions=(B,)), active={A: producing(4)}, committed={"waiting": {A: 4}, "behind": {A: 0}}
     )
@@ -258,7 +258,7 @@ def test_hanging_transactions_are_found_with_who_waits_and_what_to_do(told):
     assert "1970-01-02T00:00:00.000Z" in told(client, "find-hanging", "-o", "table").out
 
 
-def test_one_that_is_behind_another_holds_nobody_up_yet_and_may_have_lost_its_first_record(told):
+def test_later_hanging_transaction_blocks_no_group_and_may_lack_its_first_record(told):
     client = ToldClient(active={B: producing(1, producer_id=8)}, committed={"waiting": {B: 6}})
 
     (row,) = told(client, "find-hanging", "orders:1").value
@@ -266,7 +266,7 @@ def test_one_that_is_behind_another_holds_nobody_up_yet_and_may_have_lost_its_fi
     assert (row["waiting_groups"], row["started_at"], row["transactional_id"]) == ([], 500, None)
 
 
-def test_where_nothing_hangs_it_says_how_far_it_looked(told):
+def test_find_hanging_without_results_reports_the_partition_count(told):
     ran = told(ToldClient(transaction(), active={A: producing(4)}), "find-hanging")
 
     assert (ran.code, ran.value) == (0, [])
@@ -283,7 +283,7 @@ class UnaskedClient(ToldClient):
         raise error
 
 
-def test_while_the_coordinator_cannot_be_asked_what_is_open_is_shown_and_no_command_to_abort_it(told):
+def test_unavailable_coordinator_gives_rows_without_an_abort_command(told):
     ran = told(UnaskedClient(active={A: producing(4)}), "find-hanging")
 
     (row,) = ran.value
@@ -292,7 +292,7 @@ def test_while_the_coordinator_cannot_be_asked_what_is_open_is_shown_and_no_comm
     assert "txn abort" not in told(UnaskedClient(active={A: producing(4)}), "find-hanging", "-o", "table").out
 
 
-def test_what_a_coordinator_may_still_commit_is_aborted_only_if_forced(told):
+def test_abort_with_an_unavailable_coordinator_requires_force(told):
     client = UnaskedClient(active={A: producing(4)})
 
     refused = told(client, "abort", "orders:0", "--start-offset", 4)
@@ -306,7 +306,7 @@ def test_what_a_coordinator_may_still_commit_is_aborted_only_if_forced(told):
 # --- abort ----------------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_is_aborted_by_its_id_with_its_own_timeout_and_only_if_that_is_meant(told):
+def test_abort_by_id_requires_yes_and_keeps_the_timeout(told):
     client = ToldClient(transaction(), committed={"waiting": {A: 4}})
 
     hesitating = told(client, "abort", "pay")
@@ -346,7 +346,7 @@ def test_a_hanging_transaction_is_aborted_where_it_begins(told, known, sent):
     assert ran.value["unblocked_groups"] == ["waiting"]
 
 
-def test_a_transaction_that_a_coordinator_knows_is_not_torn_apart_unless_forced(told):
+def test_abort_of_a_coordinated_transaction_in_one_partition_requires_force(told):
     client = ToldClient(transaction(), active={A: producing(4)})
 
     refused = told(client, "abort", "orders:0", "--start-offset", 4)
@@ -358,7 +358,7 @@ def test_a_transaction_that_a_coordinator_knows_is_not_torn_apart_unless_forced(
     assert client.done[-1][0] == "marker"
 
 
-def test_where_the_coordinator_knows_other_partitions_of_it_alone_a_transaction_is_aborted(told):
+def test_abort_succeeds_if_the_coordinator_knows_only_other_partitions(told):
     client = ToldClient(transaction(partitions=(B,)), active={A: producing(4)})
 
     assert told(client, "abort", "orders:0", "--start-offset", 4).code == 0
@@ -366,13 +366,13 @@ def test_where_the_coordinator_knows_other_partitions_of_it_alone_a_transaction_
 
 
 @pytest.mark.parametrize(("active", "starts"), [({A: producing(4)}, ["4"]), ({}, [])])
-def test_where_no_transaction_begins_none_is_aborted(told, active, starts):
+def test_abort_at_a_wrong_start_offset_is_not_found(told, active, starts):
     ran = told(ToldClient(active=active), "abort", "orders:0", "--start-offset", 5)
 
     assert (ran.code, re.findall(r"\d+", ran.error["hint"])) == (3, starts)
 
 
-def test_what_makes_no_sense_is_refused(told):
+def test_invalid_arguments_are_rejected(told):
     for arguments in (["orders", "--start-offset", 4], ["orders:0", "--force"], ["pay", "--force", "--yes"]):
         assert told(ToldClient(), "abort", *arguments).code == 2
     assert told(ToldClient(), "abort", "orders:7", "--start-offset", 4).code == 3
@@ -403,7 +403,7 @@ def test_another_transaction_in_the_same_state_is_a_change(change):
     assert changes({"pay": transaction()}, {"pay": transaction()}, now_ms=NOW) == []
 
 
-def test_a_terminal_shows_the_open_ones_the_oldest_first():
+def test_live_table_lists_open_transactions_oldest_first():
     seen = {
         found.transactional_id: found
         for found in (
@@ -425,7 +425,7 @@ class SeenEnoughError(Exception):
     """Raised where a test has seen what it wanted to see."""
 
 
-async def test_watching_writes_what_changes_between_looks():
+async def test_watch_writes_changes_between_polls():
     client, rows = ToldClient(transaction()), []
 
     def write(row):
@@ -439,7 +439,7 @@ async def test_watching_writes_what_changes_between_looks():
     assert rows == [("pay", "Ongoing"), ("pay", "CompleteCommit")]
 
 
-async def test_watching_some_ids_asks_for_these_alone():
+async def test_watch_with_ids_describes_only_those_ids():
     client, rows = ToldClient(transaction(), transaction("bill")), []
 
     def write(row):
@@ -470,7 +470,7 @@ def test_a_terminal_is_drawn_over_in_place(told, monkeypatch):
     assert second.splitlines()[1:] == first.splitlines()[1:3]
 
 
-def test_elsewhere_a_table_of_changes_is_a_line_each(told, monkeypatch):
+def test_watch_without_a_terminal_prints_one_line_per_change(told, monkeypatch):
     client = ToldClient(transaction())
 
     async def look_twice(*arguments, **options):

@@ -14,9 +14,9 @@ def test_a_record_that_came_too_often_is_a_duplicate() -> None:
     assert compare([A, B], [A, B, B, B]) == Comparison(duplicates=2, missing=0, unexpected=0)
 
 
-def test_a_record_that_came_too_seldom_is_missing() -> None:
+def test_record_received_too_few_times_is_missing() -> None:
     assert compare([A, B, B], [B]) == Comparison(duplicates=0, missing=2, unexpected=0)
 
 
-def test_a_record_under_another_key_is_a_stranger() -> None:
+def test_record_with_another_key_is_unexpected() -> None:
     assert compare([A], [C]) == Comparison(duplicates=0, missing=1, unexpected=1)

@@ -43,7 +43,7 @@ def test_a_row_becomes_a_json_record_keyed_by_the_tail_number(tmp_path: Path) ->
     }
 
 
-def test_what_is_missing_is_null_and_so_is_the_key(tmp_path: Path) -> None:
+def test_missing_values_and_keys_are_null(tmp_path: Path) -> None:
     _, second = read_flights(make_archive(tmp_path))
 
     assert second == Flight(
@@ -51,7 +51,7 @@ def test_what_is_missing_is_null_and_so_is_the_key(tmp_path: Path) -> None:
     )
 
 
-def test_an_archive_that_is_not_the_one_we_know_is_refused(tmp_path: Path) -> None:
+def test_archive_with_a_wrong_digest_is_rejected(tmp_path: Path) -> None:
     archive = make_archive(tmp_path)
 
     with pytest.raises(DemoFailedError, match="SHA-256"):

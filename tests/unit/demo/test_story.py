@@ -12,7 +12,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_elsewhere_than_on_a_terminal_progress_is_lines() -> None:
+def test_progress_without_a_terminal_prints_lines() -> None:
     out = io.StringIO()
 
     Story(out).progress("read", total=4).done(4)
@@ -29,7 +29,7 @@ def test_on_a_terminal_progress_is_a_bar_that_moves() -> None:
     assert out.getvalue().startswith("\r   [" + "#" * 15 + " " * 15 + "] read 2 of 4 (50%)")
 
 
-def test_progress_is_not_told_at_every_call() -> None:
+def test_progress_output_is_rate_limited() -> None:
     out = io.StringIO()
     progress = Story(out).progress("read", total=1000)
 
@@ -39,7 +39,7 @@ def test_progress_is_not_told_at_every_call() -> None:
     assert len(out.getvalue().splitlines()) < 1000
 
 
-def test_progress_that_stands_still_is_told_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_progress_is_printed_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("demo.story.SECONDS_BETWEEN_LINES", 0)
     out = io.StringIO()
     progress = Story(out).progress("read", total=4)
@@ -51,7 +51,7 @@ def test_progress_that_stands_still_is_told_once(monkeypatch: pytest.MonkeyPatch
     assert out.getvalue() == "   read 1 of 4 (25%)\n   read 4 of 4 (100%)\n"
 
 
-def test_on_a_terminal_a_line_takes_the_place_of_a_bar_that_still_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_on_a_terminal_replaces_the_running_bar(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("demo.story.SECONDS_BETWEEN_FRAMES", 0)
     out = Terminal()
     story = Story(out)

@@ -73,7 +73,7 @@ def test_configuration_is_given_by_keys_and_plain_values(nodes, make_node):
     assert (config.flush_mode, config.num_partitions, config.auto_create_topics_enable) == ("none", 3, False)
 
 
-def test_configuration_that_is_wrong_is_refused_naming_where_it_came_from(make_node):
+def test_invalid_configuration_is_rejected_with_its_source(make_node):
     with pytest.raises(ConfigError, match=r"unknown configuration flush.mod \(from Broker\(config=...\)\)"):
         Broker(config={"flush.mod": "none"}, make_node=make_node)
 
@@ -121,7 +121,7 @@ def test_restart_keeps_port_and_clock(nodes, make_node):
         assert nodes[0].done == ["start", "stop"]
 
 
-def test_a_killed_broker_keeps_its_address_and_refuses_calls_until_restarted(make_node):
+def test_killed_broker_keeps_its_address_and_rejects_calls_until_restarted(make_node):
     with Broker(make_node=make_node) as broker:
         broker.kill()
 
@@ -134,7 +134,7 @@ def test_a_killed_broker_keeps_its_address_and_refuses_calls_until_restarted(mak
         assert broker.metrics()
 
 
-def test_a_broker_that_stopped_by_itself_says_why_until_it_is_restarted(nodes, make_node):
+def test_broker_that_shut_itself_down_reports_why_until_restarted(nodes, make_node):
     with Broker(make_node=make_node) as broker:
         nodes[0].stop_reason = "a sync failed"
         with pytest.raises(BrokerNotRunningError, match="sync"):
@@ -156,7 +156,7 @@ def test_a_broker_that_was_never_started_says_so(make_node):
     broker.stop()
 
 
-def test_what_keeps_the_broker_from_starting_is_raised_and_nothing_is_left(nodes, make_node):
+def test_startup_error_is_raised_and_leaves_no_resources(nodes, make_node):
     broker = Broker(config={"num.partitions": 13}, make_node=make_node)
 
     with pytest.raises(OSError, match="unlucky"):
@@ -166,7 +166,7 @@ def test_what_keeps_the_broker_from_starting_is_raised_and_nothing_is_left(nodes
     assert not nodes[0].config.data_dir.exists()
 
 
-def test_a_node_looks_at_its_clock_before_and_after_it_is_moved(nodes, make_node):
+def test_timers_run_before_and_after_the_clock_moves(nodes, make_node):
     with Broker(make_node=make_node) as broker:
         broker.clock.advance_ms(3_600_000)
 
@@ -191,7 +191,7 @@ def test_starting_twice_starts_once(nodes, make_node):
     assert len(nodes) == 1
 
 
-def test_a_dead_loop_is_told_to_the_caller_its_node_killed_and_restart_brings_it_back(nodes, make_node):
+def test_dead_loop_raises_kills_the_node_and_allows_a_restart(nodes, make_node):
     async def exit_loop():
         asyncio.get_running_loop().call_soon(_raise_system_exit)
         await asyncio.Event().wait()
@@ -208,7 +208,7 @@ def test_a_dead_loop_is_told_to_the_caller_its_node_killed_and_restart_brings_it
         assert broker.metrics()
 
 
-def test_a_broker_that_does_not_stop_is_killed_and_tells_where_it_stood(monkeypatch, nodes, make_node):
+def test_stalled_shutdown_kills_the_broker_and_reports_stack_traces(monkeypatch, nodes, make_node):
     monkeypatch.setattr(broker_module, "_STOP_TIMEOUT_S", 1)
     broker = Broker(make_node=make_node)
     broker.start()

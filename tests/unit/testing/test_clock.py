@@ -26,7 +26,7 @@ def test_moving_it_moves_both_times_forward():
     assert (clock.now_ms(), clock.monotonic_ms()) == (61_001, 60_006)
 
 
-def test_it_has_what_is_due_done_before_and_after_a_move():
+def test_due_work_runs_before_and_after_a_move():
     seen = []
     clock = MovableClock(StandingClock(), look=lambda: seen.append(clock.monotonic_ms()))
 
@@ -35,6 +35,6 @@ def test_it_has_what_is_due_done_before_and_after_a_move():
     assert seen == [5, 60_005]
 
 
-def test_it_does_not_go_back():
+def test_negative_duration_is_rejected():
     with pytest.raises(ValueError, match="-1"):
         MovableClock(StandingClock()).advance_ms(-1)

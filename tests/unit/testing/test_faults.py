@@ -13,7 +13,7 @@ class Crash(BaseException):
     pass
 
 
-def test_the_points_are_listed_with_what_has_happened_there():
+def test_crash_points_are_listed_with_descriptions():
     listed = {point.name: point.description for point in points()}
 
     assert listed["storage.create.after_rename"] == CREATE_AFTER_RENAME.description
@@ -38,19 +38,19 @@ def test_a_function_is_called_at_the_point():
     assert called == [1]
 
 
-def test_what_was_not_reached_is_disarmed_when_the_block_ends_whatever_ends_it():
+def test_unreached_point_is_disarmed_however_the_block_ends():
     with pytest.raises(Crash, match="of the test"), armed(CREATE_AFTER_RENAME.name, Crash("of the point")):
         raise Crash("of the test")
 
     CREATE_AFTER_RENAME.reach()
 
 
-def test_an_unknown_point_is_refused():
+def test_unknown_point_is_rejected():
     with pytest.raises(ConfigError, match=r"storage\.create"), armed("storage.create", Crash()):
         pass
 
 
-def test_a_disk_that_refuses_at_a_point_is_told_to_the_client_of_a_test_broker():
+def test_disk_error_at_a_crash_point_reaches_the_client():
     errors = []
     with Broker() as broker:
         broker.create_topic("orders")

@@ -62,7 +62,7 @@ def test_a_request_and_its_outcome_are_put_together_with_their_lines(path):
     assert (second.began, second.ended, second.has_succeeded) == (3, 4, True)
 
 
-def test_a_request_without_an_outcome_has_an_unknown_one_that_never_came(path):
+def test_request_without_an_outcome_is_unknown(path):
     with Recorder(path) as recorder:
         recorder.request(send(1))
         recorder.request(send(2, "y"))
@@ -97,7 +97,7 @@ def test_lines_of_many_threads_stay_whole(path):
     assert sum(found.has_succeeded for found in load(path).operations) == 200
 
 
-def test_a_last_line_that_is_cut_is_passed_over(path):
+def test_truncated_last_line_is_skipped(path):
     path.write_bytes(HEADER + encode_event(send(1)) + encode_event(Sent(op=1))[:-5])
 
     assert [found.is_unknown for found in load(path).operations] == [True]
@@ -122,14 +122,14 @@ def test_a_last_line_that_is_cut_is_passed_over(path):
         ),
     ],
 )
-def test_what_is_no_history_is_refused_with_its_line(path, content, message):
+def test_malformed_history_is_rejected_with_its_line(path, content, message):
     path.write_bytes(content)
 
     with pytest.raises(HistoryError, match=message):
         load(path)
 
 
-def test_unknown_fields_are_passed_over():
+def test_unknown_fields_are_ignored():
     assert decode_event(b'{"type":"note","text":"a","colour":"red"}', number=1) == Note(text="a")
 
 

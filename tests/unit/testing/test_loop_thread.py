@@ -44,7 +44,7 @@ def test_work_is_done_on_the_loops_own_thread(loop_thread):
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
 
-def test_what_the_work_raises_reaches_the_caller(loop_thread):
+def test_exception_of_the_work_reaches_the_caller(loop_thread):
     async def fail():
         raise LookupError("no such thing")
 
@@ -53,7 +53,7 @@ def test_what_the_work_raises_reaches_the_caller(loop_thread):
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
 
-def test_work_that_is_cancelled_on_a_living_loop_is_just_that(loop_thread):
+def test_cancelled_work_does_not_count_as_loop_death(loop_thread):
     async def cancel_itself():
         asyncio.current_task().cancel()
         await never()
@@ -71,7 +71,7 @@ def test_a_loop_that_dies_under_the_work_fails_it_and_names_the_cause(loop_threa
     assert deaths == ["loop-under-test"]
 
 
-def test_a_dead_loop_refuses_work(loop_thread):
+def test_dead_loop_rejects_work(loop_thread):
     with pytest.raises(LoopDiedError):
         loop_thread.call(die)
 
@@ -79,7 +79,7 @@ def test_a_dead_loop_refuses_work(loop_thread):
         loop_thread.call(name_of_thread)
 
 
-def test_work_that_would_wait_for_itself_is_refused(loop_thread):
+def test_call_from_the_loop_thread_is_rejected(loop_thread):
     async def call_from_the_loop():
         loop_thread.call(name_of_thread)
 
@@ -98,7 +98,7 @@ def test_closing_ends_the_thread_without_a_death(deaths):
         thread.call(name_of_thread)
 
 
-def test_closing_gives_up_what_another_thread_waits_for(deaths):
+def test_close_fails_a_waiting_caller(deaths):
     thread = LoopThread("closed", on_death=lambda: deaths.append("died"))
     begun = threading.Event()
     endings = []
@@ -122,14 +122,14 @@ def test_closing_gives_up_what_another_thread_waits_for(deaths):
     assert len(endings) == 1
 
 
-def test_work_that_takes_too_long_is_told_with_where_it_waits_and_the_loop_goes_on(loop_thread):
+def test_timeout_reports_stack_traces_and_the_loop_continues(loop_thread):
     with pytest.raises(StalledError, match="in never"):
         loop_thread.call(never, timeout_s=1)
 
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
 
-def test_a_thread_that_hears_nothing_is_told_of_and_left_behind(monkeypatch, deaths):
+def test_blocked_thread_is_reported_and_abandoned(monkeypatch, deaths):
     monkeypatch.setattr(loop_thread_module, "_END_WAIT_S", 0.01)
     thread = LoopThread("deaf", on_death=lambda: deaths.append("died"))
     may_go_on = threading.Event()

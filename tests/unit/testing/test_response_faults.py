@@ -73,7 +73,7 @@ def end_of(raw, topic):
 # --- what real clients make of it -----------------------------------------------------------------------------------
 
 
-def test_a_producer_that_is_refused_twice_delivers_exactly_once(broker, raw, topic):
+def test_producer_rejected_twice_delivers_exactly_once(broker, raw, topic):
     fault = broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=2)
 
     assert produce_one(broker, topic) is None
@@ -82,7 +82,7 @@ def test_a_producer_that_is_refused_twice_delivers_exactly_once(broker, raw, top
     assert end_of(raw, topic) == 1
 
 
-def test_a_refused_request_is_not_carried_out(broker, raw, topic):
+def test_rejected_request_is_not_executed(broker, raw, topic):
     with broker.faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED, topic=topic.name):
         assert produce_one(broker, topic).name() == "TOPIC_AUTHORIZATION_FAILED"
 
@@ -91,7 +91,7 @@ def test_a_refused_request_is_not_carried_out(broker, raw, topic):
 
 
 @pytest.mark.parametrize("order", ["fail_after", "drop_answer"])
-def test_a_batch_that_is_sent_again_since_its_answer_was_lost_is_recognised(broker, raw, topic, order):
+def test_batch_retried_after_a_lost_response_is_deduplicated(broker, raw, topic, order):
     with {
         "fail_after": lambda: broker.faults.fail_after("Produce", ErrorCode.REQUEST_TIMED_OUT, times=1),
         "drop_answer": lambda: broker.faults.drop_response("Produce", times=1),
@@ -129,7 +129,7 @@ def test_a_consumer_whose_fetch_is_dropped_comes_again(broker, raw, topic):
     assert [message.value() for message in messages] == [b"v"]
 
 
-def test_a_consumer_with_a_fetch_session_reads_on_behind_refusals(broker, raw, topic):
+def test_consumer_with_a_fetch_session_continues_after_errors(broker, raw, topic):
     consumer = kafka.KafkaConsumer(
         bootstrap_servers=broker.bootstrap_servers, auto_offset_reset="earliest", retry_backoff_ms=1
     )
@@ -146,7 +146,7 @@ def test_a_consumer_with_a_fetch_session_reads_on_behind_refusals(broker, raw, t
     assert fault.hits == 3
 
 
-def test_metadata_that_is_refused_tells_the_broker_still(broker, raw, topic):
+def test_failed_metadata_response_still_lists_the_broker(broker, raw, topic):
     with broker.faults.fail("Metadata", ErrorCode.LEADER_NOT_AVAILABLE):
         asked = MetadataRequest(topics=(MetadataRequestTopic(name=topic.name),))
         answer = raw.ask(asked, 12)
@@ -158,7 +158,7 @@ def test_metadata_that_is_refused_tells_the_broker_still(broker, raw, topic):
 # --- which requests -------------------------------------------------------------------------------------------------
 
 
-def test_an_order_is_about_one_api(broker, raw, topic):
+def test_fault_applies_to_one_api(broker, raw, topic):
     broker.faults.fail(ApiKey.LIST_GROUPS, ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
     assert raw.ask(ListGroupsRequest(), 4).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
@@ -174,7 +174,7 @@ def test_a_topic_is_known_by_its_name_and_by_its_id(broker, raw, topic, version)
     assert raw.produce(other, batch_of(b"v"), version=version).error_code == ErrorCode.NONE
 
 
-def test_one_partition_of_a_topic_can_be_meant(broker, raw, topic):
+def test_fault_can_select_a_partition(broker, raw, topic):
     fault = broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, topic=topic.name, partition=1)
 
     assert raw.produce(topic, batch_of(b"v"), partition=0).error_code == ErrorCode.NONE
@@ -182,21 +182,21 @@ def test_one_partition_of_a_topic_can_be_meant(broker, raw, topic):
     assert fault.hits == 1
 
 
-def test_one_group_can_be_meant(broker, raw, topic):
+def test_fault_can_select_a_group(broker, raw, topic):
     broker.faults.fail("OffsetCommit", ErrorCode.NOT_COORDINATOR, group_id="mine")
 
     assert commit(raw, "mine", topic, 1) == ErrorCode.NOT_COORDINATOR
     assert commit(raw, "yours", topic, 1) == ErrorCode.NONE
 
 
-def test_one_client_can_be_meant(broker, raw, topic):
+def test_fault_can_select_a_client(broker, raw, topic):
     broker.faults.fail("Produce", ErrorCode.INVALID_RECORD, client_id="bad")
 
     assert produce_one(broker, topic, **{"client.id": "bad"}).name() == "INVALID_RECORD"
     assert produce_one(broker, topic, **{"client.id": "good"}) is None
 
 
-def test_a_function_can_say_which_requests_are_meant(broker, raw, topic):
+def test_fault_can_select_by_predicate(broker, raw, topic):
     broker.faults.fail("Produce", ErrorCode.INVALID_RECORD, when=lambda request: request.timeout_ms == 10_000)
 
     assert raw.produce(topic, batch_of(b"v")).error_code == ErrorCode.INVALID_RECORD
@@ -211,7 +211,7 @@ def test_a_function_that_fails_closes_the_connection_and_is_logged(broker, raw, 
     assert "no_such_field" in caplog.text
 
 
-def test_a_fetch_of_a_session_is_about_all_that_its_session_is_about(broker, raw, topic):
+def test_session_fetch_matches_all_partitions_of_its_session(broker, raw, topic):
     first = raw.ask(
         FetchRequest(**fields_of_fetch(topic), session_id=0, session_epoch=0),
         12,
@@ -241,7 +241,7 @@ def fields_of_fetch(topic):
 # --- how long -------------------------------------------------------------------------------------------------------
 
 
-def test_an_order_lasts_for_its_block(broker, raw, topic):
+def test_fault_lasts_for_its_block(broker, raw, topic):
     with broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER) as fault:
         raw.produce(topic, batch_of(b"v"))
         raw.produce(topic, batch_of(b"v"))
@@ -251,7 +251,7 @@ def test_an_order_lasts_for_its_block(broker, raw, topic):
     fault.remove()
 
 
-def test_an_order_that_is_done_costs_nothing_any_more(broker, raw, topic):
+def test_exhausted_fault_is_removed(broker, raw, topic):
     broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=1)
 
     raw.produce(topic, batch_of(b"v"))
@@ -259,7 +259,7 @@ def test_an_order_that_is_done_costs_nothing_any_more(broker, raw, topic):
     assert broker.faults.orders == ()
 
 
-def test_clearing_takes_all_orders_back(broker, raw, topic):
+def test_clear_removes_all_faults(broker, raw, topic):
     broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER)
     broker.faults.drop("ListGroups")
 
@@ -269,7 +269,7 @@ def test_clearing_takes_all_orders_back(broker, raw, topic):
     assert raw.ask(ListGroupsRequest(), 4).error_code == ErrorCode.NONE
 
 
-def test_a_request_meets_one_outcome_the_first_that_is_not_done(broker, raw, topic):
+def test_request_gets_the_first_matching_fault_that_is_not_exhausted(broker, raw, topic):
     first = broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=1)
     second = broker.faults.fail("Produce", ErrorCode.REQUEST_TIMED_OUT, times=1)
 
@@ -279,7 +279,7 @@ def test_a_request_meets_one_outcome_the_first_that_is_not_done(broker, raw, top
     assert (first.hits, second.hits) == (1, 1)
 
 
-def test_orders_outlive_a_crash_of_the_broker():
+def test_faults_survive_a_broker_crash():
     with Broker() as broker:
         broker.faults.fail("ListGroups", ErrorCode.COORDINATOR_NOT_AVAILABLE)
         broker.kill()
@@ -298,7 +298,7 @@ def test_two_brokers_do_not_disturb_each_other(broker, raw):
 # --- answers that never come ----------------------------------------------------------------------------------------
 
 
-def test_a_request_that_is_dropped_is_not_carried_out(broker, raw, topic):
+def test_dropped_request_is_not_executed(broker, raw, topic):
     with broker.faults.drop("Produce"), RawClient(broker.port) as unlucky, pytest.raises(ConnectionClosed):
         unlucky.produce(topic, batch_of(b"v"))
 
@@ -306,7 +306,7 @@ def test_a_request_that_is_dropped_is_not_carried_out(broker, raw, topic):
 
 
 @pytest.mark.parametrize(("order", "end"), [("fail", 0), ("fail_after", 1), ("drop_answer", 1)])
-def test_a_fault_of_a_request_without_an_answer_closes_the_connection(broker, raw, topic, order, end):
+def test_fault_on_a_request_without_a_response_closes_the_connection(broker, raw, topic, order, end):
     error = [] if order == "drop_answer" else [ErrorCode.INVALID_RECORD]
     with getattr(broker.faults, order)("Produce", *error), RawClient(broker.port) as unlucky:
         unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, is_answered=False)
@@ -318,7 +318,7 @@ def test_a_fault_of_a_request_without_an_answer_closes_the_connection(broker, ra
 # --- answers that come later ----------------------------------------------------------------------------------------
 
 
-def test_a_late_answer_keeps_those_behind_it_back_and_nobody_else(broker, raw, topic):
+def test_delayed_response_blocks_only_its_own_connection(broker, raw, topic):
     with RawClient(broker.port) as slow, broker.faults.delay("ListGroups", HOUR_MS, times=1) as delay:
         slow.send_all((ListGroupsRequest(), 4), (ApiVersionsRequest(), 0))
         delay.wait_for_hits()
@@ -331,7 +331,7 @@ def test_a_late_answer_keeps_those_behind_it_back_and_nobody_else(broker, raw, t
         assert slow.receive().error_code == ErrorCode.NONE
 
 
-def test_a_late_answer_leaves_when_its_time_has_come_by_the_brokers_clock():
+def test_delayed_response_follows_the_brokers_clock():
     with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
         delay = broker.faults.delay("ListGroups", HOUR_MS)
         raw.send(ListGroupsRequest(), 4)
@@ -344,14 +344,14 @@ def test_a_late_answer_leaves_when_its_time_has_come_by_the_brokers_clock():
         assert raw.receive().error_code == ErrorCode.NONE
 
 
-def test_a_late_request_is_carried_out_at_once(broker, raw, topic):
+def test_delayed_request_is_executed_immediately(broker, raw, topic):
     with RawClient(broker.port) as slow, broker.faults.delay("Produce", HOUR_MS, topic=topic.name) as delay:
         slow.send(produce_request(topic, batch_of(b"v")), 12)
         delay.wait_for_hits()
         assert raw.fetch(topic, 0, max_wait_ms=20_000).high_watermark == 1
 
 
-def test_an_answer_that_is_given_only_when_its_delay_is_over_leaves_at_once(broker, raw, topic):
+def test_response_ready_after_its_delay_is_sent_immediately(broker, raw, topic):
     with RawClient(broker.port) as slow, broker.faults.delay("Fetch", 1):
         slow.send(fetch_request(topic, 0, max_wait_ms=20_000), 12)
         raw.produce(topic, batch_of(b"v"))
@@ -359,7 +359,7 @@ def test_an_answer_that_is_given_only_when_its_delay_is_over_leaves_at_once(brok
         assert slow.receive().responses[0].partitions[0].high_watermark == 1
 
 
-def test_a_delay_and_a_refusal_go_together_and_of_two_delays_the_longer_counts(broker, raw):
+def test_delay_combines_with_an_error_and_the_longer_delay_wins(broker, raw):
     with RawClient(broker.port) as slow:
         one = broker.faults.delay("ListGroups", HOUR_MS)
         two = broker.faults.delay("ListGroups", 2 * HOUR_MS)
@@ -375,7 +375,7 @@ def test_a_delay_and_a_refusal_go_together_and_of_two_delays_the_longer_counts(b
         assert slow.receive().error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
 
 
-def test_a_broker_that_stops_lets_late_answers_go():
+def test_stopping_broker_releases_delayed_responses():
     broker = Broker(config={"in.memory": True})
     broker.start()
     with RawClient(broker.port) as raw:
@@ -405,7 +405,7 @@ def test_a_group_can_be_made_to_rebalance(broker, raw):
     assert member.heartbeat() == ErrorCode.REBALANCE_IN_PROGRESS
 
 
-def test_a_group_that_is_not_there_cannot_rebalance(broker):
+def test_rebalance_of_a_missing_group_fails(broker):
     with pytest.raises(KafkaError, match="nobody") as caught:
         broker.faults.rebalance("nobody")
 
@@ -420,20 +420,20 @@ def test_no_group_rebalances_without_a_broker():
 # --- orders that make no sense --------------------------------------------------------------------------------------
 
 
-def test_an_api_that_is_not_known_is_refused_naming_the_nearest(broker):
+def test_unknown_api_is_rejected_with_a_suggestion(broker):
     with pytest.raises(ConfigError, match="no API Produces") as caught:
         broker.faults.drop("Produces")
     assert caught.value.hint == "Did you mean Produce?"
 
 
-def test_an_order_for_no_request_or_no_time_is_refused(broker):
+def test_invalid_count_or_delay_is_rejected(broker):
     with pytest.raises(ConfigError, match="not 0 times"):
         broker.faults.drop("Produce", times=0)
     with pytest.raises(ConfigError, match="not -1"):
         broker.faults.delay("Produce", -1)
 
 
-def test_waiting_for_a_fault_that_does_not_happen_ends(broker):
+def test_wait_for_hits_times_out(broker):
     fault = broker.faults.drop("ListGroups")
 
     with pytest.raises(TimeoutError, match="matched 0 requests"):

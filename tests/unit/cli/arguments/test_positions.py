@@ -34,7 +34,7 @@ NOW_MS = 1_700_000_000_000
         ("@1970-01-01", AtTime(0)),
     ],
 )
-def test_a_place_is_start_end_an_offset_or_a_time(text, position):
+def test_position_parses_start_end_offset_and_time(text, position):
     assert parse_position(text, now_ms=NOW_MS) == position
 
 
@@ -56,7 +56,7 @@ def test_a_place_is_start_end_an_offset_or_a_time(text, position):
         "@" + "9" * 30,
     ],
 )
-def test_anything_else_is_refused_with_examples(text):
+def test_invalid_position_is_rejected_with_examples(text):
     with pytest.raises(InvalidUsageError) as caught:
         parse_position(text, now_ms=NOW_MS)
 
@@ -65,7 +65,7 @@ def test_anything_else_is_refused_with_examples(text):
 
 
 @given(st.text())
-def test_any_text_is_a_place_or_refused(text):
+def test_arbitrary_text_parses_or_raises_a_usage_error(text):
     try:
         position = parse_position(text, now_ms=NOW_MS)
     except InvalidUsageError:
@@ -73,12 +73,12 @@ def test_any_text_is_a_place_or_refused(text):
     assert isinstance(position, Start | End | AtOffset | AtTime)
 
 
-def test_a_history_is_entered_at_a_version_or_a_time():
+def test_as_of_parses_a_version_or_a_time():
     assert parse_as_of("17") == AsOfVersion(17)
     assert parse_as_of("2024-11-27T10:00:00Z") == AsOfTime(1_732_701_600_000)
 
 
 @pytest.mark.parametrize("text", ["", "-1", "v1", "1969-12-31T00:00:00Z", "2024-13-01"])
-def test_what_is_neither_version_nor_time_is_refused(text):
+def test_invalid_as_of_is_rejected(text):
     with pytest.raises(InvalidUsageError):
         parse_as_of(text)

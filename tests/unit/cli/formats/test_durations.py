@@ -12,7 +12,7 @@ def test_a_duration_is_a_sum_of_units(text, duration_ms):
 
 
 @pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1w", "9999999999s", "1s "])
-def test_anything_else_is_none(text):
+def test_invalid_duration_is_rejected(text):
     assert not is_duration(text)
     with pytest.raises(InvalidUsageError):
         parse_duration_ms(text)
@@ -22,6 +22,6 @@ def test_anything_else_is_none(text):
     ("duration_ms", "text"),
     [(0, "0ms"), (999, "999ms"), (1_000, "1s"), (843_999, "14m3s"), (3_600_000, "1h"), (90_061_000, "1d1h")],
 )
-def test_people_see_the_two_largest_units(duration_ms, text):
+def test_formatted_duration_has_the_two_largest_units(duration_ms, text):
     assert format_duration(duration_ms) == text
     assert duration_ms == 0 or format_duration(-duration_ms) == f"-{text}"

@@ -17,7 +17,7 @@ async def all_lines(stream):
     ("content", "lines"),
     [(b"", []), (b"a", [b"a"]), (b"a\n", [b"a"]), (b"\n", [b""]), (b"a\r\n\nb", [b"a\r", b"", b"b"])],
 )
-async def test_lines_come_without_their_ends(content, lines):
+async def test_lines_exclude_their_newline(content, lines):
     assert await all_lines(io.BytesIO(content)) == lines
 
 
@@ -27,7 +27,7 @@ async def test_lines_longer_than_a_chunk_are_put_together(monkeypatch):
     assert await all_lines(io.BytesIO(b"abcdefgh\nij\nk")) == [b"abcdefgh", b"ij", b"k"]
 
 
-async def test_a_line_without_end_is_refused_before_it_fills_memory(monkeypatch):
+async def test_overlong_line_is_rejected_before_it_fills_memory(monkeypatch):
     monkeypatch.setattr(line_source, "CHUNK_BYTES", 3)
     monkeypatch.setattr(line_source, "LINE_BYTES_MAX", 10)
 
@@ -60,7 +60,7 @@ async def test_lines_of_a_pipe_come_as_they_are_written():
             await anext(chunks)
 
 
-async def test_waiting_for_a_pipe_can_be_given_up():
+async def test_pipe_read_can_be_cancelled():
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as stream:
         waiting = asyncio.ensure_future(anext(read_line_chunks(stream)))

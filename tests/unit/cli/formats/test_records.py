@@ -50,7 +50,7 @@ def test_a_record_is_printed_with_all_its_fields_in_order():
     }
 
 
-def test_each_record_has_its_own_sequence_over_the_end_of_the_range():
+def test_record_sequence_wraps_around_within_a_batch():
     rows = rows_of(
         [NewRecord(b"a", timestamp_ms=1), NewRecord(b"b", timestamp_ms=1)],
         producer_id=7,
@@ -66,13 +66,13 @@ def test_each_record_has_its_own_sequence_over_the_end_of_the_range():
     assert {row["delta_version"] for row in rows} == {11}
 
 
-def test_a_batch_stamped_by_the_broker_says_so():
+def test_log_append_time_is_reported():
     [row] = rows_of([NewRecord(b"v", timestamp_ms=1)], append_time_ms=77)
 
     assert (row["timestamp"], row["timestamp_type"]) == (77, "LogAppendTime")
 
 
-def test_what_is_not_known_of_a_record_is_null():
+def test_unknown_record_fields_are_null():
     row = record_row(ORDERS, Record(4, 1, None, b"v"), batch=None)
 
     unknown = {"timestamp_type", "transactional", "control", "producer_id", "producer_epoch", "sequence"}
@@ -80,7 +80,7 @@ def test_what_is_not_known_of_a_record_is_null():
     assert {row[name] for name in unknown} == {None}
 
 
-def test_a_record_without_a_time_has_null():
+def test_missing_timestamp_is_null():
     [row] = rows_of([NewRecord(None)])
 
     assert (row["timestamp"], row["value"]) == (None, None)
@@ -140,7 +140,7 @@ def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):
     assert str(caught.value).startswith(fault)
 
 
-def test_a_line_for_people_aligns_with_its_heading_and_obeys_no_control_character():
+def test_table_line_aligns_with_its_heading_and_escapes_control_characters():
     [row] = rows_of([NewRecord(b"a\x1b[2J\nb", key=b"\xff", timestamp_ms=1_732_701_600_000)], base_offset=12)
 
     line = record_line(row)
@@ -149,7 +149,7 @@ def test_a_line_for_people_aligns_with_its_heading_and_obeys_no_control_characte
     assert RECORD_HEADING.index("KEY") == line.index("base64:")
 
 
-def test_a_marker_is_called_one():
+def test_transaction_marker_is_labelled():
     [row] = rows_of([NewRecord(b"v", timestamp_ms=2**62)], is_control=True)
 
     assert record_line(row).endswith("v  (transaction marker)")
@@ -162,7 +162,7 @@ def printed(capsys, rows, output):
     return capsys.readouterr().out
 
 
-def test_records_are_printed_as_lines_of_json_as_an_array_or_for_people(capsys):
+def test_records_print_as_json_lines_array_or_table(capsys):
     rows = rows_of([NewRecord(b"a", timestamp_ms=1), NewRecord(b"b", timestamp_ms=1)])
 
     assert [json.loads(line) for line in printed(capsys, rows, "jsonl").splitlines()] == rows

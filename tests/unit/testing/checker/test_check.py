@@ -32,13 +32,13 @@ def test_a_history_in_a_file_is_checked(tmp_path):
     assert check.history(str(path)) == report
 
 
-def test_what_is_allowed_is_no_finding(tmp_path):
+def test_allowed_kinds_are_not_reported(tmp_path):
     path = write(tmp_path / "history.jsonl", *Story().send("x", at=0).log(start=0, end=0).events)
 
     assert check.history(path, allow={check.Kind.LOST_WRITE}).is_clean
 
 
-def test_a_report_shows_how_many_of_what_and_the_first_of_them():
+def test_report_shows_counts_and_the_first_findings():
     story = Story().log(*(plain(offset, f"v{offset}") for offset in range(30)))
 
     lines = str(story.report()).splitlines()
@@ -60,12 +60,12 @@ def test_a_report_shows_how_many_of_what_and_the_first_of_them():
         ([send(1, "x", "y", sources=(("t", 0, 1),))], "2 values, 1 sources"),
     ],
 )
-def test_a_history_that_contradicts_itself_is_refused(tmp_path, events, message):
+def test_inconsistent_history_is_rejected(tmp_path, events, message):
     with pytest.raises(check.HistoryError, match=message):
         check.history(write(tmp_path / "history.jsonl", *events))
 
 
-def test_every_kind_of_finding_stands_on_its_page():
+def test_every_finding_kind_is_documented():
     page = (PROJECT / "docs" / "testing-your-app.md").read_text()
 
     assert [kind for kind in check.Kind if f"| `{kind}` |" not in page] == []
@@ -79,7 +79,7 @@ def test_every_kind_of_finding_has_a_test_by_hand():
     assert [kind for kind in check.Kind if f'"{kind}"' not in tests] == []
 
 
-def test_the_checker_is_imported_when_it_is_asked_for():
+def test_checker_is_imported_lazily():
     program = "import exactlog.testing, sys; print('exactlog.testing.check' in sys.modules)"
 
     shown = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)

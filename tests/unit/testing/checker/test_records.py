@@ -19,7 +19,7 @@ def test_a_committed_record_that_an_abort_marker_follows_is_lost():
 
 
 @pytest.mark.parametrize("outcome", [UNKNOWN, FAILED])
-def test_a_record_that_was_not_acknowledged_need_not_be_there(outcome):
+def test_unacknowledged_record_may_be_missing(outcome):
     assert Story().send("x", outcome=outcome).log(start=0, end=0).kinds == set()
 
 
@@ -31,7 +31,7 @@ def test_a_record_below_the_log_start_is_not_lost():
     assert Story().send("x", at=0).send("y", at=1).log(plain(1, "y"), start=1).kinds == set()
 
 
-def test_a_record_that_stands_twice_is_a_duplicate():
+def test_record_stored_twice_is_a_duplicate():
     story = Story().send("x", at=0).log(idempotent(0, "x"), idempotent(1, "x", sequence=1))
 
     assert "duplicate" in story.kinds
@@ -47,19 +47,19 @@ def test_a_producer_without_an_id_may_write_twice_when_it_tries_again():
     assert Story().send("x", at=0, is_idempotent=False).log(plain(0, "x"), plain(1, "x")).kinds == set()
 
 
-def test_a_record_that_nobody_sent_is_a_phantom():
+def test_record_that_was_never_sent_is_a_phantom():
     assert Story().log(plain(0, "x")).kinds == {"phantom-record"}
 
 
-def test_a_refused_record_that_stands_in_the_log_is_found():
+def test_rejected_record_in_the_log_is_found():
     assert Story().send("x", outcome=FAILED).log(idempotent(0, "x")).kinds == {"refused-write"}
 
 
-def test_an_offset_that_was_acknowledged_and_is_another_is_found():
+def test_record_at_another_offset_than_acknowledged_is_found():
     assert Story().send("x", at=0).send("y", at=0).log(plain(0, "x"), plain(1, "y")).kinds == {"wrong-offset"}
 
 
-def test_a_record_whose_offset_was_not_told_may_stand_anywhere():
+def test_record_without_an_acknowledged_offset_may_be_anywhere():
     assert Story().send("x", at=0).send("y").log(plain(0, "x"), plain(1, "y")).kinds == set()
 
 
@@ -73,11 +73,11 @@ def test_records_of_one_batch_that_change_places_are_reordered():
     assert Story().send("x", "y").log(plain(0, "y", "x")).kinds == {"reordered"}
 
 
-def test_records_of_two_producers_stand_in_any_order():
+def test_records_of_two_producers_may_be_in_any_order():
     assert Story().send("x", worker="a").send("y", worker="b").log(plain(0, "y"), plain(1, "x")).kinds == set()
 
 
-def test_records_of_one_producer_in_two_partitions_stand_in_any_order():
+def test_records_in_different_partitions_may_be_in_any_order():
     story = Story().send("x", worker="a").send("y", worker="a", to=1)
 
     assert story.log(plain(0, "x")).log(plain(0, "y"), of=1).kinds == set()
@@ -121,7 +121,7 @@ def test_batches_that_do_not_follow_each_other_are_found(batches):
     assert "offsets-broken" in story.kinds
 
 
-def test_a_high_watermark_behind_the_last_batch_is_found():
+def test_high_watermark_past_the_last_batch_is_found():
     assert "offsets-broken" in Story().send("x").log(plain(0, "x"), end=5).kinds
 
 
@@ -135,7 +135,7 @@ def test_a_record_is_looked_for_in_its_own_partition():
     assert [(str(found.kind), found.where) for found in story.report().findings] == [("lost-write", "t-1@0")]
 
 
-def test_a_finding_says_what_where_and_by_which_lines():
+def test_finding_has_description_location_and_lines():
     (found,) = Story().send("x", at=0, outcome=DONE).log(start=0, end=0).report().findings
 
     assert str(found) == "lost-write: t-0@0: 'x' was acknowledged, but is not in the log (line 2, 3)"
