@@ -79,7 +79,6 @@ _BY_CODE: Final = {
     "other-replicator": ExitCode.CONFLICT,
     "store-mismatch": ExitCode.CONFLICT,
     "event-id-reused": ExitCode.CONFLICT,
-    "forked": ExitCode.CONFLICT,
     "not-allowed": ExitCode.NOT_ALLOWED,
     "damage": ExitCode.DAMAGE,
     "malformed": ExitCode.DAMAGE,
@@ -87,7 +86,7 @@ _BY_CODE: Final = {
     "region-data-lost": ExitCode.DAMAGE,
     "region-meta-lost": ExitCode.DAMAGE,
     "snapshot-missing": ExitCode.DAMAGE,
-    "log-truncated": ExitCode.DAMAGE,
+    "log-truncated": ExitCode.CONFLICT,
     "partly-done": ExitCode.PARTLY_DONE,
     "directory-locked": ExitCode.DIRECTORY_LOCKED,
 }

@@ -73,7 +73,7 @@ def test_one_topic_or_one_partition_is_compacted_alone(run, data_dir, monkeypatc
     assert [row["topic"] for row in run("log", "compact", ".").value] == ["keyed"]
 
 
-def test_people_get_a_table(run, data_dir):
+def test_compact_prints_a_table(run, data_dir):
     heading, *rows = run("log", "compact", data_dir, "-o", "table").out.splitlines()
     assert heading.startswith("TOPIC  PARTITION  VERSION")
     assert [row.split()[0] for row in rows] == ["keyed", "other"]
@@ -109,7 +109,7 @@ def test_what_an_earlier_version_had_is_read_until_its_files_are_gone(run, data_
 
 
 @pytest.mark.parametrize("dry_run", [[], ["--dry-run"]])
-def test_beside_a_broker_it_is_refused_and_says_whose_directory_it_is(run, data_dir, dry_run):
+def test_compact_of_a_locked_directory_fails_and_names_the_process(run, data_dir, dry_run):
     with DirectoryLock(str(data_dir)):
         ran = run("log", "compact", data_dir, *dry_run)
 
