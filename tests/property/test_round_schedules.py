@@ -1,7 +1,7 @@
-"""Rounds and publications in any order of the loop, its timers and the thread, on a disk that refuses at times.
+"""Rounds and publications in random interleavings of the loop, its timers and the I/O thread, with write errors.
 
-A coordinator relies on a round to take all that was appended for it; a client on being answered without anybody else's
-help; a start on checkpoints that say nothing of what came after their version.
+A coordinator relies on a round taking everything appended for it. A client relies on getting a response without
+other traffic. Recovery relies on checkpoints holding nothing that came after their version.
 """
 
 from random import Random
@@ -35,7 +35,7 @@ SEEDS, SEEDS_LONG = 30, 600
 
 
 class Schedule:
-    """One run. Each append has a producer of its own, by which a partition tells whether it has it."""
+    """One run. Each append has its own producer id, which shows whether a partition has stored it."""
 
     def __init__(self, disk, seed, *, refuses):
         self.disk, self.chance, self.refuses = disk, Random(seed), refuses
@@ -67,7 +67,7 @@ class Schedule:
         partition.when_published(self.asks[-1].tell)
 
     def move_log_start(self, partition):
-        """Nobody waits for it, as when a coordinator bounds its log."""
+        """Move the log start without waiting, as a coordinator does."""
         partition.move_log_start(partition.log_start_offset + self.chance.randint(1, 3))
 
     def sweep(self, partition):
@@ -123,7 +123,7 @@ class Schedule:
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["sound", "refusing"])
 @pytest.mark.parametrize("way", WAYS)
-def test_rounds_are_whole_everybody_is_answered_and_a_start_finds_the_same(way, refuses, request):
+def test_any_schedule_keeps_rounds_atomic_answers_every_write_and_recovers_the_same_state(way, refuses, request):
     config = TopicConfig(segment_bytes=300, index_interval_bytes=100)
     for seed in range(SEEDS_LONG if request.config.getoption("--long") else SEEDS):
         print("seed", seed)

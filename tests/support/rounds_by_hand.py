@@ -1,8 +1,8 @@
-"""Rounds that a test starts and ends, for who collects what it decides until the next one."""
+"""A fake commit scheduler whose rounds a test starts and finishes."""
 
 
 class RoundsByHand:
-    """What a shard runner needs of a round committer, over a `DataDirectory`."""
+    """The part of `RoundCommitter` that a shard runner needs, over a `DataDirectory`."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -14,20 +14,20 @@ class RoundsByHand:
     with_next_round = before_next_round
 
     def mark_incomplete(self):
-        """A round of one partition has no other part to refuse."""
+        """Do nothing, because these rounds have only one partition."""
 
     def expedite_deferred(self):
-        """A test runs a round when it wants one."""
+        """Do nothing, because the test starts the rounds."""
 
     def take(self):
-        """What the next round writes, with what was collected for it."""
+        """Run the gather callbacks and return the writes of the next round."""
         gathering, self.gathering = self.gathering, []
         for gather in gathering:
             gather()
         return self.directory.take_round()
 
     def run(self):
-        """One round, whole; how many partitions it wrote to."""
+        """Run one round and return the number of partitions written."""
         taken = self.take()
         self.finish(taken)
         return len(taken)

@@ -1,4 +1,4 @@
-"""A real `RoundCommitter` whose loop, timers and thread each take a step only when a test says so."""
+"""A real `RoundCommitter` whose loop, timers and I/O thread advance only when a test steps them."""
 
 from collections import deque
 from functools import partial
@@ -11,12 +11,9 @@ STEPS_TO_REST_MAX = 1_000
 
 
 class SteppedCommitter:
-    """Runs the rounds of a `DataDirectory`; to be made before its partitions are.
+    """Runs the rounds of a `DataDirectory`. Create it before the partitions.
 
-    Attributes:
-        turns: what the loop does next, in order.
-        timers: what it does some time.
-        thread: what the thread of the rounds does next, in order.
+    `turns`, `timers` and `thread` are the queues of loop callbacks, timer callbacks and I/O thread tasks.
     """
 
     def __init__(self, disk):
@@ -35,7 +32,7 @@ class SteppedCommitter:
         disk.store._mark_dirty = self.committer.mark_dirty
 
     def run(self, *queues):
-        """Takes steps, always of the first of these queues that has one, until all are empty."""
+        """Run steps from the first non-empty queue until all are empty."""
         for _ in range(STEPS_TO_REST_MAX):
             if not any(queues):
                 return
@@ -43,11 +40,11 @@ class SteppedCommitter:
         raise AssertionError("the rounds do not come to rest")
 
     def run_rounds(self):
-        """All that happens while no time passes."""
+        """Run everything except timers."""
         self.run(self.turns, self.thread)
 
     def run_all(self):
-        """All that happens in time."""
+        """Run everything, including timers."""
         self.run(self.turns, self.thread, self.timers)
 
     # --- what a committer asks of its loop and its thread ---------------------------------------------------------

@@ -1,6 +1,4 @@
-"""A start at which a shard of the coordinator cannot be loaded: what is open in partitions, and whose fate that shard
-knows, stays open and untouched until it is.
-"""
+"""When a coordinator shard cannot be loaded at startup, its transactions stay open and unchanged until it is."""
 
 import pytest
 from msgspec.structs import replace
@@ -31,7 +29,7 @@ UNDECIDED = "exactlog_transactions_undecided"
 
 
 def id_in(shard):
-    """A transactional id that a shard has."""
+    """Return a transactional id that maps to a shard."""
     return next(name for name in map("id-{}".format, range(100)) if coordinator_partition(name, SHARDS) == shard)
 
 
@@ -40,7 +38,7 @@ AWAY, THERE = 0, 1
 
 
 class World:
-    """A broker of two shards, one of which can be made impossible to load."""
+    """A broker with two shards, one of which can be made unloadable."""
 
     def __init__(self, broker, monkeypatch):
         self.broker = broker
@@ -55,7 +53,7 @@ class World:
         monkeypatch.setattr(shards, "load_shard", load_unless_away)
 
     def begin(self, shard, *indexes):
-        """A topic that an open transaction of a shard's id has a value in."""
+        """Return a topic with a record from an open transaction of the shard."""
         with RawClient(self.broker.port) as raw:
             self.topic = raw.create_topic("topic", partitions=2) if not hasattr(self, "topic") else self.topic
             producer = TransactionalProducer(raw, id_in(shard))
@@ -64,13 +62,13 @@ class World:
         return producer
 
     def restart_without(self, *, engine="journal"):
-        """Starts again, and nothing is to be had of one of the shards."""
+        """Restart the broker with one shard unloadable."""
         self._is_away = True
         self.broker._config = replace(self.broker._config, commit_engine=engine)
         self.broker.restart()
 
     def bring_back(self):
-        """The shard can be loaded again, and time passes until somebody tries; waits until all is decided."""
+        """Make the shard loadable, advance time to its next load, and wait until nothing is undecided."""
         self._is_away = False
         assert self.broker.metrics()[UNDECIDED]
         self.broker.clock.advance_ms(BACKGROUND_LOAD_DELAY_MS)
@@ -93,7 +91,7 @@ def engine(request):
 
 
 def stable_offset(raw, group_id, topic):
-    """The error and the offset that a member of a group is told."""
+    """Return the error and the offset that a group member gets."""
     asked = OffsetFetchRequestTopic(name=topic.name, partition_indexes=(0,))
     answer = raw.ask(OffsetFetchRequest(group_id=group_id, topics=(asked,), require_stable=True), 7)
     (partition,) = answer.topics[0].partitions
@@ -101,7 +99,7 @@ def stable_offset(raw, group_id, topic):
 
 
 def assert_untouched(world, producer):
-    """It is open, holds readers back, and takes nothing of its producer."""
+    """Check that the transaction is open, blocks readers, and rejects its producer's writes."""
     with world.raw() as raw:
         assert values(read_on(raw, world.topic)) == []
         assert raw.list_offset(world.topic, -1, isolation_level=COMMITTED).offset == 0
@@ -114,7 +112,7 @@ def assert_untouched(world, producer):
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_transaction_that_its_coordinator_knows_goes_on_once_the_shard_is_loaded(world, engine, outcome, caplog):
+def test_known_transaction_continues_once_the_shard_is_loaded(world, engine, outcome, caplog):
     producer = world.begin(AWAY, 0)
     world.broker.kill()
     world.restart_without(engine=engine)
@@ -134,7 +132,7 @@ def test_a_transaction_that_its_coordinator_knows_goes_on_once_the_shard_is_load
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_an_outcome_that_was_decided_is_carried_out_once_the_shard_is_loaded(world, engine, outcome):
+def test_prepared_transaction_completes_once_the_shard_is_loaded(world, engine, outcome):
     producer = world.begin(AWAY, 0)
     with world.raw() as raw, no_markers():
         producer.raw = raw
@@ -153,9 +151,7 @@ def test_an_outcome_that_was_decided_is_carried_out_once_the_shard_is_loaded(wor
 
 
 @pytest.mark.parametrize("lost", [1, 2], ids=["its partition", "its producer"])
-def test_a_transaction_that_its_coordinator_never_came_to_know_of_is_aborted_once_the_shard_is_loaded(
-    world, engine, lost
-):
+def test_unknown_transaction_is_aborted_once_the_shard_is_loaded(world, engine, lost):
     producer = world.begin(AWAY, 0)
     world.broker.kill()
     forget(world.broker, TRANSACTION_STATE, versions=lost, partition=AWAY)
@@ -179,7 +175,7 @@ def test_a_transaction_that_its_coordinator_never_came_to_know_of_is_aborted_onc
         assert values(read_on(raw, world.topic)) == [b"again"]
 
 
-def test_an_orphan_whose_shard_is_loaded_is_aborted_though_another_shard_is_not(world, engine):
+def test_orphan_of_a_loaded_shard_is_aborted_although_another_shard_is_missing(world, engine):
     world.begin(AWAY, 1)
     orphan = world.begin(THERE, 0)
     world.broker.kill()
@@ -194,8 +190,8 @@ def test_an_orphan_whose_shard_is_loaded_is_aborted_though_another_shard_is_not(
         assert raw.list_offset(world.topic, -1, partition=1, isolation_level=COMMITTED).offset == 0
 
 
-def test_the_other_shards_are_looked_after_though_one_cannot_be_loaded(world):
-    """Whichever comes first: an outcome that was decided in another one is carried out at the start."""
+def test_other_shards_work_although_one_cannot_be_loaded(world):
+    """In either shard order, a prepared transaction of the healthy shard is completed at startup."""
     world.begin(AWAY, 1)
     producer = world.begin(THERE, 0)
     with world.raw() as raw, no_markers():
@@ -208,7 +204,7 @@ def test_the_other_shards_are_looked_after_though_one_cannot_be_loaded(world):
     wait_until(lambda: world.broker.metrics()["exactlog_transactions_committed_total"] == 1)
 
 
-def test_offsets_of_a_transaction_stay_pending(world):
+def test_transactional_offsets_stay_pending(world):
     with world.raw() as raw:
         world.topic = raw.create_topic("topic", partitions=2)
         producer = TransactionalProducer(raw, id_in(AWAY))
@@ -230,7 +226,7 @@ def test_offsets_of_a_transaction_stay_pending(world):
         wait_until(lambda: stable_offset(raw, "group", world.topic) == (NONE, 8))
 
 
-def test_other_producers_write_into_the_partition_meanwhile(world):
+def test_other_producers_can_write_to_the_partition(world):
     world.begin(AWAY, 0)
     world.broker.kill()
     world.restart_without()
@@ -243,7 +239,7 @@ def test_other_producers_write_into_the_partition_meanwhile(world):
         assert values(read_on(raw, world.topic)) == [], "they wait behind the one that is undecided"
 
 
-async def test_it_is_found_by_who_looks_for_transactions_that_hang(world):
+async def test_undecided_transaction_is_listed_as_hanging(world):
     world.begin(AWAY, 0)
     world.broker.kill()
     world.restart_without()
@@ -254,7 +250,7 @@ async def test_it_is_found_by_who_looks_for_transactions_that_hang(world):
     assert (found.start_offset, found.is_undecided, found.hangs) == (0, True, False)
 
 
-def test_an_administrator_may_end_it_meanwhile(world):
+def test_administrator_can_abort_an_undecided_transaction(world):
     producer = world.begin(AWAY, 0)
     world.broker.kill()
     world.restart_without()

@@ -1,4 +1,4 @@
-"""Partitions are made whole, opened by whom they belong to, and taken away whole."""
+"""Creating, opening and deleting partitions, each atomically."""
 
 import json
 from uuid import UUID
@@ -39,7 +39,7 @@ def disk():
         yield directory
 
 
-def test_a_partition_begins_with_version_0_which_says_what_it_is():
+def test_new_partition_has_version_0_with_its_metadata():
     config = TopicConfig(overrides={"retention.ms": "5"}, retention_ms=5)
     with DataDirectory(config=config, flush_mode=FlushMode.INTERVAL) as disk:
         disk.create()
@@ -62,14 +62,14 @@ def version_count(disk):
 
 
 def configured(**overrides):
-    """A configuration of a topic; keys are spelled with underscores."""
+    """Build a topic configuration from keys spelled with underscores."""
     config = validate_topic_config({key.replace("_", "."): str(value) for key, value in overrides.items()})
     assert isinstance(config, TopicConfig)
     return config
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_settings_that_changed_while_a_partition_was_closed_become_a_version_when_it_is_opened(flush_mode):
+def test_settings_changed_while_closed_become_a_version_on_open(flush_mode):
     with DataDirectory(config=configured(retention_ms=5), flush_mode=flush_mode) as disk:
         disk.commit(disk.make(), batch_of(b"v"))
         disk.config = configured(segment_bytes=100)
@@ -83,7 +83,7 @@ def test_settings_that_changed_while_a_partition_was_closed_become_a_version_whe
         assert version_count(disk) == versions, "the second opening had nothing to say"
 
 
-def test_an_open_partition_works_under_changed_settings_from_the_next_append_on(disk):
+def test_new_settings_apply_from_the_next_append(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
 
@@ -95,7 +95,7 @@ def test_an_open_partition_works_under_changed_settings_from_the_next_append_on(
     assert partition.segments[-1].max_timestamp == disk.clock.now_ms()
 
 
-def test_a_change_of_settings_is_a_version_of_its_own_behind_what_was_decided(disk):
+def test_settings_change_is_a_separate_version_after_pending_writes(disk):
     partition = disk.make()
     asks = [disk.append(partition, batch) for batch in batches_of(2)]
     disk.store.apply(partition, configured(retention_ms=7))
@@ -109,7 +109,7 @@ def test_a_change_of_settings_is_a_version_of_its_own_behind_what_was_decided(di
     assert documents[1]["metadata"]["config"] == {"retention.ms": "7", "flush.mode": "commit"}
 
 
-def test_a_segment_rolls_when_a_batch_comes_that_is_so_much_younger_than_its_first(disk):
+def test_segment_rolls_when_a_batch_exceeds_segment_ms(disk):
     disk.config = configured(segment_ms=1_000)
     partition = disk.make()
     ages_ms = [0, 900, 1_000, 1_001, 1_500, 500, 2_001, 2_002]
@@ -118,7 +118,7 @@ def test_a_segment_rolls_when_a_batch_comes_that_is_so_much_younger_than_its_fir
     assert [segment.base_offset for segment in partition.segments] == [0, 3, 7]
 
 
-def test_batches_of_one_round_roll_a_segment_too(disk):
+def test_segment_rolls_by_time_within_one_round(disk):
     disk.config = configured(segment_ms=1_000)
     partition = disk.make()
     for age_ms in (0, 1_001, 1_002, 5_000):
@@ -128,7 +128,7 @@ def test_batches_of_one_round_roll_a_segment_too(disk):
     assert [segment.base_offset for segment in partition.segments] == [0, 1, 3]
 
 
-def test_a_segment_of_an_earlier_life_rolls_by_the_age_of_its_first_batch(disk):
+def test_reopened_segment_rolls_by_the_time_of_its_first_batch(disk):
     disk.config = configured(segment_ms=1_000)
     disk.commit(disk.make(), batch_of(b"v", timestamp_ms=FIRST_MS), batch_of(b"v", timestamp_ms=FIRST_MS + 900))
     disk.restart()
@@ -138,7 +138,7 @@ def test_a_segment_of_an_earlier_life_rolls_by_the_age_of_its_first_batch(disk):
     assert [segment.base_offset for segment in partition.segments] == [0, 3]
 
 
-def test_a_segment_whose_first_batch_has_no_timestamp_does_not_roll_by_age(disk):
+def test_segment_without_a_first_timestamp_never_rolls_by_time(disk):
     disk.config = configured(segment_ms=1)
     partition = disk.make()
     disk.commit(partition, *(batch_of(b"v", timestamp_ms=timestamp_ms) for timestamp_ms in (-1, FIRST_MS)))
@@ -146,7 +146,7 @@ def test_a_segment_whose_first_batch_has_no_timestamp_does_not_roll_by_age(disk)
     assert len(partition.segments) == 1
 
 
-def test_settings_that_are_not_the_topics_own_change_without_a_version(disk):
+def test_inherited_settings_change_without_a_version(disk):
     partition = disk.make()
     versions = partition.table.version
 
@@ -158,7 +158,7 @@ def test_settings_that_are_not_the_topics_own_change_without_a_version(disk):
     assert len(partition.segments) == 2
 
 
-def test_settings_that_go_back_and_forth_before_a_round_end_up_as_the_last(disk):
+def test_last_of_several_settings_changes_wins(disk):
     partition = disk.make()
     for retention_ms in (1, 2, 1):
         disk.store.apply(partition, configured(retention_ms=retention_ms))
@@ -169,7 +169,7 @@ def test_settings_that_go_back_and_forth_before_a_round_end_up_as_the_last(disk)
     assert partition.table.version == 4
 
 
-def test_a_change_of_settings_that_the_disk_refused_is_made_up_for_by_the_next_one_or_the_next_opening(disk):
+def test_failed_settings_change_is_recorded_by_the_next_change_or_open(disk):
     partition = disk.make()
     disk.store.apply(partition, configured(retention_ms=7))
     told = []
@@ -183,7 +183,7 @@ def test_a_change_of_settings_that_the_disk_refused_is_made_up_for_by_the_next_o
     assert partition.table.metadata.config["retention.ms"] == "7"
 
 
-def test_a_partition_appears_under_its_name_when_it_is_whole():
+def test_partition_is_renamed_into_place_only_when_complete():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem) as disk:
         filesystem.clear()
@@ -198,7 +198,7 @@ def test_a_partition_appears_under_its_name_when_it_is_whole():
     ]
 
 
-def test_a_topic_whose_name_is_too_long_for_a_path_is_made_opened_and_removed(disk):
+def test_topic_name_too_long_for_a_path_can_be_created_opened_and_removed(disk):
     partition = disk.make(LONG)
     disk.commit(partition, batch_of(b"x"))
     disk.restart()
@@ -211,7 +211,7 @@ def test_a_topic_whose_name_is_too_long_for_a_path_is_made_opened_and_removed(di
     assert sorted(disk.filesystem.list_names(ROOT)) == [".creating", ".deleted"]
 
 
-def test_what_a_crash_left_half_made_or_half_removed_is_swept_away(disk):
+def test_prepare_cleans_up_half_created_and_half_removed_partitions(disk):
     for place in (".creating/topic=a-part=0/_delta_log", ".deleted/x-0/_delta_log"):
         disk.filesystem.make_directories(f"{ROOT}/{place}")
         replace_file(disk.filesystem, f"{ROOT}/{place}/file", b"x")
@@ -221,7 +221,7 @@ def test_what_a_crash_left_half_made_or_half_removed_is_swept_away(disk):
     assert deleted == [f"{ROOT}/.deleted/x-0"]
 
 
-def test_a_removed_partition_is_gone_and_one_that_is_not_there_is_fine(disk):
+def test_remove_deletes_a_partition_and_ignores_a_missing_one(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
     deleted = disk.store.remove(ORDERS, TOPIC_ID)
@@ -238,7 +238,7 @@ def test_a_removed_partition_is_gone_and_one_that_is_not_there_is_fine(disk):
         disk.open()
 
 
-def test_a_removed_partition_leaves_its_name_before_its_files_go():
+def test_remove_renames_the_directory_before_deleting_files():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem) as disk:
         disk.commit(disk.make(), batch_of(b"x"))
@@ -251,7 +251,7 @@ def test_a_removed_partition_leaves_its_name_before_its_files_go():
     assert all(name != "remove" for name, _ in done[:renamed])
 
 
-def test_a_name_may_be_used_again(disk):
+def test_topic_name_can_be_reused(disk):
     disk.commit(disk.make(), batch_of(b"old"))
     disk.store.remove(ORDERS, TOPIC_ID)
 
@@ -262,8 +262,8 @@ def test_a_name_may_be_used_again(disk):
 
 
 @pytest.mark.parametrize("without_version_0", [False, True])
-def test_the_directory_of_another_topic_of_that_name_is_not_removed(disk, caplog, without_version_0):
-    """The catalog was lost or is an old copy, and somebody makes a topic of the same name: the records stay."""
+def test_remove_keeps_the_directory_of_another_topic_with_that_name(disk, caplog, without_version_0):
+    """The records must survive if a lost or outdated catalog lets a user create a topic with the same name."""
     disk.commit(disk.make(), *batches_of(12))
     if without_version_0:
         disk.filesystem.remove(f"{DELTA_LOG}/{0:020d}.json")
@@ -275,7 +275,7 @@ def test_the_directory_of_another_topic_of_that_name_is_not_removed(disk, caplog
     assert str(OTHER_ID) in caplog.text
 
 
-def test_a_directory_that_cannot_be_read_is_removed_all_the_same(disk):
+def test_remove_deletes_an_unreadable_directory(disk):
     disk.make()
     replace_file(disk.filesystem, f"{DELTA_LOG}/{0:020d}.json", b"")
 
@@ -285,7 +285,7 @@ def test_a_directory_that_cannot_be_read_is_removed_all_the_same(disk):
 
 
 @pytest.mark.parametrize("make_filesystem", [MemoryFilesystem, OsFilesystem])
-def test_a_partition_is_never_made_over_one_that_is_there(make_filesystem, tmp_path):
+def test_create_never_overwrites_a_partition(make_filesystem, tmp_path):
     with DataDirectory(make_filesystem(), root=str(tmp_path)) as disk:
         disk.commit(disk.make(), batch_of(b"precious"))
 
@@ -295,7 +295,7 @@ def test_a_partition_is_never_made_over_one_that_is_there(make_filesystem, tmp_p
         assert values_of(disk.open()) == [b"precious"]
 
 
-def test_a_directory_of_another_topic_is_not_opened(disk):
+def test_open_rejects_the_directory_of_another_topic(disk):
     disk.commit(disk.make(), batch_of(b"x"))
     disk.restart()
 
@@ -303,8 +303,8 @@ def test_a_directory_of_another_topic_is_not_opened(disk):
         disk.store.open(ORDERS, OTHER_ID, disk.config)
 
 
-def test_a_catalog_older_than_the_partition_is_noticed_before_anything_is_written(disk):
-    """Its epochs would go back, and no version can follow from one of a later epoch."""
+def test_outdated_catalog_is_detected_before_any_write(disk):
+    """The leader epoch would decrease, which the version chain does not allow."""
     disk.restart(leader_epoch=5)
     partition = disk.make()
     disk.commit(partition, batch_of(b"x"))
@@ -319,7 +319,7 @@ def test_a_catalog_older_than_the_partition_is_noticed_before_anything_is_writte
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_catalog_older_than_a_tail_without_a_version_is_noticed_and_the_tail_stays(flush_mode):
+def test_outdated_catalog_is_detected_from_an_unpublished_tail_which_is_kept(flush_mode):
     disk = DataDirectory(flush_mode=flush_mode, leader_epoch=3)
     disk.commit(disk.make(), batch_of(b"x"))
     disk.restart(leader_epoch=5)
@@ -332,7 +332,7 @@ def test_a_catalog_older_than_a_tail_without_a_version_is_noticed_and_the_tail_s
     assert values_of(disk.open()) == [b"x", b"y"]
 
 
-def test_the_versions_that_an_opening_replays_are_counted(disk):
+def test_open_counts_replayed_versions(disk):
     def replayed():
         return disk.metrics.snapshot()["exactlog_recovery_versions_replayed_total"]
 
@@ -347,8 +347,8 @@ def test_the_versions_that_an_opening_replays_are_counted(disk):
         assert replayed() == 1 + 2 * more, "the two behind the checkpoint of version 10"
 
 
-def test_the_real_file_system_and_the_one_in_memory_end_up_the_same(tmp_path):
-    """One scenario on both; every byte of every file is compared."""
+def test_real_and_in_memory_file_systems_end_up_identical(tmp_path):
+    """Run one scenario on both, and compare every byte of every file."""
     trees = []
     for filesystem, root in ((OsFilesystem(), str(tmp_path)), (MemoryFilesystem(), ROOT)):
         config = TopicConfig(segment_bytes=500, index_interval_bytes=100)
@@ -384,13 +384,13 @@ def checkpoints(disk):
     return sorted(int(name[:20]) for name in names if name.endswith(".checkpoint.json"))
 
 
-def test_every_tenth_version_gets_a_checkpoint_when_nothing_speaks_against_it(disk):
+def test_every_tenth_version_gets_a_checkpoint(disk):
     disk.commit(disk.make(), *batches_of(35))
 
     assert checkpoints(disk) == [10, 20, 30]
 
 
-def test_a_checkpoint_that_is_due_too_soon_is_left_out(disk):
+def test_checkpoint_due_too_soon_is_skipped(disk):
     disk.restart(checkpoint_min_interval_ms=1_000)
     partition = disk.make()
     for batch in batches_of(60):
@@ -407,7 +407,7 @@ def test_a_checkpoint_that_is_due_too_soon_is_left_out(disk):
     assert checkpoints(disk) == [10, 40, 80]
 
 
-def test_writers_do_not_wait_for_checkpoints_and_each_is_of_its_own_version(disk):
+def test_checkpoints_do_not_block_writers_and_match_their_versions(disk):
     partition = disk.make()
     disk.background.is_held = True
     disk.commit(partition, *batches_of(25))
@@ -421,7 +421,7 @@ def test_writers_do_not_wait_for_checkpoints_and_each_is_of_its_own_version(disk
         assert json.loads(document)["next_offset"] == version
 
 
-def test_a_checkpoint_that_could_not_be_written_is_made_at_the_next_opportunity():
+def test_failed_checkpoint_is_retried_at_the_next_opportunity():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem) as disk:
         partition = disk.make()
@@ -443,7 +443,7 @@ def test_a_checkpoint_that_could_not_be_written_is_made_at_the_next_opportunity(
         assert state_of(disk.open()) == before
 
 
-def test_a_checkpoint_whose_sync_failed_is_final():
+def test_failed_checkpoint_sync_is_fatal():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem) as disk:
         partition = disk.make()
@@ -458,7 +458,7 @@ def test_a_checkpoint_whose_sync_failed_is_final():
         assert "Input/output error" in disk.background.failed_sync
 
 
-def test_checkpoints_are_of_use_only_and_never_the_truth(disk):
+def test_checkpoints_are_optional_for_recovery(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(25))
     before = state_of(partition)

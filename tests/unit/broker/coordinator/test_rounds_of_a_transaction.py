@@ -1,4 +1,4 @@
-"""How many rounds a transaction takes in a loop of them: what must be committed before what, and nothing besides."""
+"""The number of rounds that each EndTxn strategy needs for one transaction in a loop."""
 
 import pytest
 
@@ -14,7 +14,7 @@ TRANSACTIONS = 10
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    """What nobody waits for goes along with the next round, however late that is."""
+    """Make deferred writes wait for the next round, however late it is."""
     monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
 
 
@@ -27,7 +27,7 @@ def patient(monkeypatch):
         ({"commit.engine": "files"}, 3),  # where a crash leaves any part of a round
     ],
 )
-def test_a_transaction_in_a_loop_takes_as_many_rounds_as_it_must(tmp_path, config, rounds):
+def test_transaction_takes_the_minimum_number_of_rounds_for_its_strategy(tmp_path, config, rounds):
     with Broker(tmp_path / "data", config=config) as broker:
         raw = RawClient(broker.port)
         topic = raw.create_topic("topic", partitions=2)

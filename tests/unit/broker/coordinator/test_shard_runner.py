@@ -1,4 +1,4 @@
-"""What a coordinator decides is answered once it is committed, and not at all when it never will be."""
+"""A coordinator's decision is acknowledged only after it is committed."""
 
 import asyncio
 
@@ -27,7 +27,7 @@ async def shard(request, directory):
     return await Shard(directory, directory.make(), buffer=request.param()).load()
 
 
-async def test_an_answer_leaves_when_its_records_are_committed(shard):
+async def test_response_is_sent_when_its_records_are_committed(shard):
     waiter = shard.put("a", 1)
     taken = shard.rounds.take()
     assert waiter.told == []
@@ -38,7 +38,7 @@ async def test_an_answer_leaves_when_its_records_are_committed(shard):
     assert shard.machine.committed == {"a": 1}
 
 
-async def test_an_answer_without_records_waits_for_what_it_may_tell_of(shard):
+async def test_response_without_records_waits_for_earlier_decisions(shard):
     put, get = shard.put("a", 1), shard.get("a")
     assert get.told == []
     shard.rounds.run()
@@ -47,7 +47,7 @@ async def test_an_answer_without_records_waits_for_what_it_may_tell_of(shard):
 
 
 @pytest.mark.parametrize(("forming", "written"), [(KeepAllBuffer, 50), (KeepLatestBuffer, 1)])
-async def test_what_is_decided_while_a_round_runs_is_one_batch_of_the_next(directory, forming, written):
+async def test_decisions_during_a_round_form_one_batch_of_the_next(directory, forming, written):
     shard = await Shard(directory, directory.make(), buffer=forming()).load()
     first = shard.put("a", 1)
     taken = shard.rounds.take()
@@ -64,7 +64,7 @@ async def test_what_is_decided_while_a_round_runs_is_one_batch_of_the_next(direc
     assert shard.machine.committed == {"a": 1, "b": 49}
 
 
-async def test_when_the_disk_refuses_nothing_of_it_happened_and_everybody_is_sent_away(shard):
+async def test_write_error_rolls_back_and_fails_all_waiters(shard):
     shard.put("a", 1)
     shard.rounds.run()
     lost, asked, parked = shard.put("a", 2), shard.get("a"), shard.park("p")
@@ -82,7 +82,7 @@ async def test_when_the_disk_refuses_nothing_of_it_happened_and_everybody_is_sen
     assert shard.machine.committed == {"a": 4}
 
 
-async def test_a_failed_partition_makes_the_shard_unusable(shard):
+async def test_offline_partition_makes_the_shard_unusable(shard):
     waiter = shard.put("a", 1)
     shard.partition.fail("on purpose")
     shard.rounds.take()
@@ -90,7 +90,7 @@ async def test_a_failed_partition_makes_the_shard_unusable(shard):
     assert not shard.runner.is_usable
 
 
-async def test_a_timer_decides_by_itself(shard):
+async def test_timer_triggers_a_decision(shard):
     waiter = shard.park("p", delay_ms=100)
     shard.clock.time_ms += 100
     shard.timers.look()
@@ -100,7 +100,7 @@ async def test_a_timer_decides_by_itself(shard):
     assert shard.machine.committed == {"p": 0}
 
 
-async def test_a_timer_that_was_taken_back_decides_nothing(shard):
+async def test_cancelled_timer_does_not_fire(shard):
     shard.park("p", delay_ms=100)
     shard.runner.decide(lambda machine, _: machine.unpark("p"))
     shard.clock.time_ms += 100
@@ -108,7 +108,7 @@ async def test_a_timer_that_was_taken_back_decides_nothing(shard):
     assert shard.machine.head == {}
 
 
-async def test_what_is_decided_can_be_written_down_before_the_shard_resigns(shard, directory):
+async def test_buffered_records_can_be_appended_before_resigning(shard, directory):
     waiter = shard.put("a", 1)
     shard.runner.append_decided()
     shard.runner.resign()
@@ -120,7 +120,7 @@ async def test_what_is_decided_can_be_written_down_before_the_shard_resigns(shar
     assert again.machine.committed == {"a": 1}
 
 
-async def test_who_resigns_sends_everybody_away_and_decides_nothing_more(shard):
+async def test_resign_fails_all_waiters_and_stops_deciding(shard):
     put, parked = shard.put("a", 1), shard.park("p")
     taken = shard.rounds.take()
     shard.runner.resign()
@@ -133,7 +133,7 @@ async def test_who_resigns_sends_everybody_away_and_decides_nothing_more(shard):
     assert put.told == parked.told == [ErrorCode.NOT_COORDINATOR], "told once"
 
 
-async def test_rules_that_break_stop_their_shard_and_send_everybody_away(shard):
+async def test_state_machine_error_stops_the_shard_and_fails_all_waiters(shard):
     parked = shard.park("p")
 
     def break_down(machine, now_ms):
@@ -145,7 +145,7 @@ async def test_rules_that_break_stop_their_shard_and_send_everybody_away(shard):
 
 
 @pytest.mark.parametrize("is_parked", [False, True])
-async def test_who_asks_when_rules_break_is_sent_away_once(shard, is_parked):
+async def test_state_machine_error_fails_the_requester_once(shard, is_parked):
     def break_down(machine, waiter):
         if is_parked:
             machine.park("p", waiter, 100)
@@ -154,7 +154,7 @@ async def test_who_asks_when_rules_break_is_sent_away_once(shard, is_parked):
     assert shard.ask(break_down).told == [ErrorCode.NOT_COORDINATOR]
 
 
-async def test_a_record_that_cannot_be_taken_in_stops_the_shard_and_nobody_is_left_waiting(shard):
+async def test_replay_error_stops_the_shard_and_leaves_no_waiter(shard):
     bystander = Waiter()
 
     def put(machine, waiter):
@@ -169,7 +169,7 @@ async def test_a_record_that_cannot_be_taken_in_stops_the_shard_and_nobody_is_le
     assert not shard.runner.is_usable
 
 
-async def test_who_asks_a_shard_that_was_given_up_meanwhile_is_sent_away(shard):
+async def test_request_to_a_resigned_shard_fails(shard):
     shard.put("a", 1)
     shard.runner.resign()
     put, parked, read = shard.put("b", 1), shard.park("p"), []
@@ -180,7 +180,7 @@ async def test_who_asks_a_shard_that_was_given_up_meanwhile_is_sent_away(shard):
     assert parked.told == [ErrorCode.NOT_COORDINATOR], "no timer was set"
 
 
-async def test_a_reset_that_breaks_stops_the_shard_alone_and_the_rest_is_told(shard):
+async def test_reset_error_stops_only_the_shard_and_fails_its_waiters(shard):
     def refuse(*, now_ms):
         raise AssertionError("on purpose")
 
@@ -195,7 +195,7 @@ async def test_a_reset_that_breaks_stops_the_shard_alone_and_the_rest_is_told(sh
     assert shard.partition.failure is None
 
 
-async def test_a_load_finds_what_a_shard_that_was_given_up_still_had_on_its_way(shard):
+async def test_load_includes_in_flight_writes_of_a_resigned_runner(shard):
     put = shard.put("a", 1)
     taken = shard.rounds.take()
     shard.runner.resign()
@@ -211,7 +211,7 @@ async def test_a_load_finds_what_a_shard_that_was_given_up_still_had_on_its_way(
     assert machine.head == machine.committed == {"a": 1}
 
 
-async def test_a_load_finds_what_was_committed(directory, shard):
+async def test_load_restores_committed_records(directory, shard):
     for name, number in (("a", 1), ("b", 2), ("a", 3), ("b", None)):
         shard.put(name, number)
         shard.rounds.run()
@@ -222,7 +222,7 @@ async def test_a_load_finds_what_was_committed(directory, shard):
     assert again.machine.head == again.machine.committed == {"a": 3}
 
 
-async def test_the_log_is_bounded_by_writing_anew_what_is_live(directory, shard, monkeypatch):
+async def test_log_is_bounded_by_rewriting_live_records(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 2_000)
     for number in range(500):
         waiter = shard.put(f"name-{number % 7}", number)
@@ -238,7 +238,7 @@ async def test_the_log_is_bounded_by_writing_anew_what_is_live(directory, shard,
     assert len(again.machine.head) == 7
 
 
-async def test_a_rewrite_that_the_disk_refuses_changes_nothing(directory, shard, monkeypatch):
+async def test_failed_rewrite_changes_nothing(directory, shard, monkeypatch):
     for number in range(20):
         shard.put(f"name-{number}", number)
         shard.rounds.run()
@@ -257,7 +257,7 @@ async def test_a_rewrite_that_the_disk_refuses_changes_nothing(directory, shard,
     assert again.machine.head == {f"name-{number}": number for number in range(20)} | {"one": 2}
 
 
-async def test_a_refused_move_of_the_log_start_fails_nobody_who_waits_behind_it(directory, shard, monkeypatch):
+async def test_failed_log_start_move_does_not_fail_later_waiters(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 1)
     shard.put("a", 1)
     shard.rounds.run()
@@ -273,7 +273,7 @@ async def test_a_refused_move_of_the_log_start_fails_nobody_who_waits_behind_it(
     assert (await Shard(directory, directory.open()).load()).machine.committed == {"a": 2}
 
 
-async def test_a_decision_that_cannot_be_written_down_fails_alone(directory):
+async def test_unencodable_decision_fails_alone(directory):
     shard = await Shard(directory, directory.make()).load()
 
     class Unwritable(Put, frozen=True):
@@ -292,7 +292,7 @@ async def test_a_decision_that_cannot_be_written_down_fails_alone(directory):
 
 
 class Deaf(Waiter):
-    """Breaks when it is told something."""
+    """A waiter that raises when it is notified."""
 
     def answer(self, outcome):
         super().answer(outcome)
@@ -304,14 +304,14 @@ class Deaf(Waiter):
 
 
 def tell_all(waiters, *, at_once):
-    """A decision that tells each of them something."""
+    """Build a decision that answers each waiter."""
     answers = tuple(Answer(waiter, Outcome(number)) for number, waiter in enumerate(waiters))
     return Decision(told_at_once=answers) if at_once else Decision(answers=answers)
 
 
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "once it is committed"])
 @pytest.mark.parametrize("place_of_deaf", range(3))
-async def test_each_is_told_whichever_of_them_breaks_when_told(shard, at_once, place_of_deaf):
+async def test_all_waiters_are_answered_even_if_one_raises(shard, at_once, place_of_deaf):
     waiters = [Deaf() if place == place_of_deaf else Waiter() for place in range(3)]
     before = shard.put("a", 1)
 
@@ -323,7 +323,7 @@ async def test_each_is_told_whichever_of_them_breaks_when_told(shard, at_once, p
     assert shard.runner.is_usable
 
 
-async def test_who_asks_has_an_error_of_its_own_once_the_others_are_told(shard):
+async def test_error_of_the_requester_is_raised_after_the_others_are_answered(shard):
     waiters = [Waiter(), Deaf(), Waiter()]
 
     with pytest.raises(AssertionError, match="on purpose"):
@@ -334,7 +334,7 @@ async def test_who_asks_has_an_error_of_its_own_once_the_others_are_told(shard):
 
 
 @pytest.mark.parametrize("end", ["a round fails", "it resigns"])
-async def test_each_is_sent_away_whichever_of_them_breaks_when_told(shard, end):
+async def test_all_waiters_are_failed_even_if_one_raises(shard, end):
     waiters = [Waiter(), Deaf(), Waiter()]
     shard.put("a", 1)
     shard.runner.decide(lambda machine, _: tell_all(waiters, at_once=False))

@@ -1,4 +1,4 @@
-"""Writes of transactions: who asks the coordinator, who waits behind whom, who is told what."""
+"""How transactional writes are registered, queued and rejected."""
 
 import pytest
 
@@ -11,7 +11,7 @@ NONE = ErrorCode.NONE
 
 
 class FakePartition:
-    """Knows of open transactions what it is told."""
+    """A partition whose open transactions the test sets."""
 
     def __init__(self, index):
         self.topic_partition = TopicPartition("t", index)
@@ -22,7 +22,7 @@ class FakePartition:
 
 
 class FakeCoordinator:
-    """Answers when the test lets it."""
+    """A coordinator that responds when the test says so."""
 
     def __init__(self):
         self.asked = []
@@ -48,7 +48,7 @@ class FakeCoordinator:
 
 
 class LoggedWrite:
-    """Notes what becomes of it; appended, the transaction is open in its partition."""
+    """A write that logs its callbacks. Appending it opens the transaction in its partition."""
 
     def __init__(self, log, name, partition, writer):
         self.log, self.name, self.partition, self.writer = log, name, partition, writer
@@ -65,7 +65,7 @@ class LoggedWrite:
 
 
 class World:
-    """The writes, two partitions, and what has happened."""
+    """The object under test, two partitions, and the event log."""
 
     def __init__(self):
         self.coordinator = FakeCoordinator()
@@ -91,7 +91,7 @@ def world():
     return World()
 
 
-def test_the_partitions_of_one_request_are_asked_about_in_one_go(world):
+def test_partitions_of_one_request_are_added_in_one_call(world):
     world.write(("a", 0), ("b", 1))
 
     ((writer, partitions, _),) = world.coordinator.asked
@@ -105,7 +105,7 @@ def test_the_partitions_of_one_request_are_asked_about_in_one_go(world):
     assert world.log[2:] == ["a joined NONE", "b joined NONE"]
 
 
-def test_where_the_transaction_is_open_nobody_is_asked(world):
+def test_write_to_an_open_transaction_skips_the_coordinator(world):
     world.write(("a", 0))
     world.coordinator.answer()
     world.coordinator.commit()
@@ -116,7 +116,7 @@ def test_where_the_transaction_is_open_nobody_is_asked(world):
     assert world.coordinator.asked == []
 
 
-def test_what_goes_before_its_partitions_part_in_the_transaction_is_committed_is_told_with_it(world):
+def test_write_before_the_registration_commits_waits_for_it(world):
     world.write(("a", 0))
     world.coordinator.answer()
     world.write(("b", 0))
@@ -127,7 +127,7 @@ def test_what_goes_before_its_partitions_part_in_the_transaction_is_committed_is
     assert world.log[2:] == ["a joined NOT_COORDINATOR", "b joined NOT_COORDINATOR"]
 
 
-def test_later_writes_of_the_same_producer_into_the_partition_wait_behind_one_that_is_asked_about(world):
+def test_later_writes_queue_after_one_that_waits_for_the_coordinator(world):
     world.write(("a", 0))
     world.write(("b", 0))
     world.write(("c", 0), ("d", 1))
@@ -145,7 +145,7 @@ def test_later_writes_of_the_same_producer_into_the_partition_wait_behind_one_th
     assert world.log[3:] == ["a joined NONE", "b joined NONE", "c joined NONE"]
 
 
-def test_who_waits_behind_a_refusal_asks_for_itself(world):
+def test_write_queued_after_a_rejection_makes_its_own_request(world):
     world.write(("a", 0))
     world.write(("b", 0))
     world.write(("c", 0))
@@ -159,7 +159,7 @@ def test_who_waits_behind_a_refusal_asks_for_itself(world):
 
 
 @pytest.mark.parametrize("may_add", [True, False])
-def test_while_its_transaction_is_about_to_end_nothing_joins_it_unless_its_epoch_tells(world, may_add):
+def test_write_to_an_ending_transaction_is_rejected_unless_its_epoch_identifies_it(world, may_add):
     world.partitions[0].open.add((7, 0))
     world.coordinator.ending.add("mine")
 
@@ -175,7 +175,7 @@ def test_while_its_transaction_is_about_to_end_nothing_joins_it_unless_its_epoch
     )
 
 
-def test_another_epoch_is_another_transaction(world):
+def test_new_epoch_is_a_new_transaction(world):
     world.write(("a", 0))
     world.coordinator.answer()
 
@@ -184,7 +184,7 @@ def test_another_epoch_is_another_transaction(world):
     assert len(world.coordinator.asked) == 1
 
 
-def test_data_whose_part_in_the_transaction_was_not_committed_is_an_orphan(world):
+def test_data_whose_registration_fails_is_an_orphan(world):
     world.write(("a", 0), ("b", 1))
     world.coordinator.answer()
 
@@ -194,7 +194,7 @@ def test_data_whose_part_in_the_transaction_was_not_committed_is_an_orphan(world
     assert world.log[2:] == ["a joined NOT_COORDINATOR", "b joined NOT_COORDINATOR"]
 
 
-def test_where_an_orphan_is_being_aborted_nothing_of_its_producer_goes(world):
+def test_producer_is_blocked_while_its_orphan_is_aborted(world):
     world.write(("a", 0))
     world.coordinator.answer()
     world.coordinator.commit(ErrorCode.NOT_COORDINATOR)
@@ -211,7 +211,7 @@ def test_where_an_orphan_is_being_aborted_nothing_of_its_producer_goes(world):
     assert len(world.coordinator.asked) == 3
 
 
-def test_a_partition_that_is_held_off_takes_nothing_of_that_producer_though_its_transaction_is_open_there(world):
+def test_blocked_producer_is_rejected_although_its_transaction_is_open(world):
     world.partitions[0].open.add((7, 0))
     world.writes.block_producers([(world.partitions[0], ProducerId(7))])
 
@@ -226,7 +226,7 @@ def test_a_partition_that_is_held_off_takes_nothing_of_that_producer_though_its_
 
 
 @pytest.mark.parametrize("broken", ["go", "is_joined"])
-def test_a_write_that_breaks_hurts_no_other(world, monkeypatch, broken):
+def test_failing_write_does_not_affect_others(world, monkeypatch, broken):
     def fail(*_):
         raise ValueError("broken")
 
@@ -242,7 +242,7 @@ def test_a_write_that_breaks_hurts_no_other(world, monkeypatch, broken):
     assert "b joined NONE" in world.log
 
 
-def test_what_fails_before_the_data_is_appended_is_refused_and_who_waits_behind_it_goes_on(world):
+def test_fault_before_the_append_rejects_the_write_and_resumes_the_queue(world):
     world.write(("a", 0))
     world.write(("b", 0))
 
@@ -254,7 +254,7 @@ def test_what_fails_before_the_data_is_appended_is_refused_and_who_waits_behind_
     assert world.log[1:] == ["b goes"]
 
 
-def test_what_fails_once_the_data_is_appended_changes_nothing(world):
+def test_fault_after_the_append_changes_nothing(world):
     world.write(("a", 0))
     world.write(("b", 0))
 

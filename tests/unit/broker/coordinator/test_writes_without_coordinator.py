@@ -1,4 +1,4 @@
-"""A write of a transaction whose coordinator cannot be had: it is answered, and so is what queues behind it."""
+"""A transactional write gets a response even if its coordinator is unavailable."""
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
@@ -8,7 +8,7 @@ from tests.support.raw_transactions import COMMIT, TransactionalProducer
 NONE = ErrorCode.NONE
 
 
-def test_a_write_is_answered_where_the_load_of_the_coordinator_breaks(monkeypatch, caplog):
+def test_write_gets_a_retriable_error_when_loading_the_coordinator_fails(monkeypatch, caplog):
     async def break_down(key):
         raise ZeroDivisionError
 

@@ -1,4 +1,4 @@
-"""Partitions become part of a transaction; requests wait for the markers of the one before."""
+"""Adding partitions to a transaction, and waiting for the previous transaction's markers."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.support.transaction_runtime import BILLS, ORDERS, START_MS, Transacti
 
 
 def prepared(runtime, *, version=2, is_commit=True):
-    """A producer whose transaction is decided, its markers not written; gives who it is for the next one."""
+    """Prepare a transaction without writing its markers, and return the identity for the next one."""
     producer = runtime.producer()
     runtime.add(producer)
     ended = runtime.end(producer, is_commit=is_commit, version=version)
@@ -19,7 +19,7 @@ def prepared(runtime, *, version=2, is_commit=True):
 # --- partitions -------------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_begins_with_its_first_partition():
+def test_first_partition_begins_a_transaction():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.advance(500)
@@ -28,7 +28,7 @@ def test_a_transaction_begins_with_its_first_partition():
     assert (runtime.state(), runtime.entry().start_time_ms) == ("Ongoing", START_MS + 500)
 
 
-def test_partitions_are_added_and_the_time_it_began_stays():
+def test_adding_partitions_keeps_the_start_time():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS)
@@ -39,7 +39,7 @@ def test_partitions_are_added_and_the_time_it_began_stays():
     assert runtime.entry().start_time_ms == START_MS
 
 
-def test_what_is_in_already_is_not_written_again():
+def test_adding_a_known_partition_writes_no_record():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS, BILLS)
@@ -49,7 +49,7 @@ def test_what_is_in_already_is_not_written_again():
     assert runtime.log == log
 
 
-def test_what_is_in_already_is_answered_when_it_is_committed():
+def test_adding_a_known_partition_is_answered_after_the_commit():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.commits_at_once = False
@@ -61,7 +61,7 @@ def test_what_is_in_already_is_answered_when_it_is_committed():
     assert again.error_code is ErrorCode.NONE
 
 
-def test_who_waits_for_the_commit_itself_is_told_at_once():
+def test_waiter_that_awaits_the_commit_itself_is_answered_immediately():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.commits_at_once = False
@@ -72,7 +72,7 @@ def test_who_waits_for_the_commit_itself_is_told_at_once():
     assert len(runtime.log) == 1
 
 
-def test_the_next_transaction_begins_with_no_partitions_of_the_one_before():
+def test_next_transaction_starts_without_the_previous_partitions():
     runtime = TransactionRuntime()
     producer = runtime.run_transaction(runtime.producer())
     runtime.add(producer, BILLS)
@@ -96,7 +96,7 @@ def test_verification_adds_nothing():
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_request_that_meets_a_prepared_transaction_waits_for_its_markers(version, is_commit):
+def test_add_to_a_prepared_transaction_waits_for_its_markers(version, is_commit):
     runtime = TransactionRuntime()
     producer = prepared(runtime, version=version, is_commit=is_commit)
     waiting = runtime.add(producer, BILLS)
@@ -107,7 +107,7 @@ def test_a_request_that_meets_a_prepared_transaction_waits_for_its_markers(versi
     assert (runtime.state(), runtime.entry().partitions) == ("Ongoing", (BILLS,))
 
 
-def test_those_who_wait_go_on_in_order_in_one_decision_with_the_end():
+def test_deferred_requests_resume_in_order_in_the_completing_decision():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
     waiting = [
@@ -132,7 +132,7 @@ def test_those_who_wait_go_on_in_order_in_one_decision_with_the_end():
     ]
 
 
-def test_after_100_ms_it_is_to_ask_again_and_nothing_is_written_for_it():
+def test_deferred_request_times_out_with_a_retriable_error_and_writes_nothing():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
     waiting = [runtime.add(producer, BILLS), runtime.add(producer, BILLS, answers_before_commit=True)]
@@ -145,7 +145,7 @@ def test_after_100_ms_it_is_to_ask_again_and_nothing_is_written_for_it():
     assert runtime.state() == "CompleteCommit"
 
 
-def test_the_timer_of_who_went_on_is_taken_back():
+def test_resumed_request_has_its_timer_cancelled():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
     runtime.add(producer, BILLS)
@@ -156,7 +156,7 @@ def test_the_timer_of_who_went_on_is_taken_back():
     runtime.advance(200)
 
 
-def test_a_request_of_the_identity_to_come_waits_although_the_entry_has_the_old_one():
+def test_request_with_the_next_producer_id_is_deferred():
     runtime = TransactionRuntime()
     producer = runtime.last_epoch()
     runtime.add(producer)
@@ -172,7 +172,7 @@ def test_a_request_of_the_identity_to_come_waits_although_the_entry_has_the_old_
     assert runtime.shard.find_by_producer(1) is None
 
 
-def test_a_straggler_of_the_transaction_that_is_prepared_does_not_wait():
+def test_late_request_of_the_prepared_transaction_is_not_deferred():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer)
@@ -181,7 +181,7 @@ def test_a_straggler_of_the_transaction_that_is_prepared_does_not_wait():
     assert runtime.add(producer, BILLS).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_only_so_many_requests_wait_for_one_transaction():
+def test_deferred_requests_per_transaction_are_limited():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
     waiting = [runtime.add(producer) for _ in range(PARKED_REQUESTS_PER_TRANSACTION_MAX + 1)]
@@ -193,7 +193,7 @@ def test_only_so_many_requests_wait_for_one_transaction():
 # --- bounds -----------------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_has_only_so_many_partitions():
+def test_partitions_per_transaction_are_limited():
     runtime = TransactionRuntime(partitions_per_transaction_max=2)
     producer = runtime.producer()
     runtime.add(producer, ORDERS, BILLS)
@@ -205,7 +205,7 @@ def test_a_transaction_has_only_so_many_partitions():
     assert runtime.end(producer).error_code is ErrorCode.NONE
 
 
-def test_only_so_many_transactions_are_open():
+def test_open_transactions_are_limited():
     runtime = TransactionRuntime(open_transactions_max=1)
     first, second = runtime.producer("a"), runtime.producer("b")
     runtime.add(first, transactional_id="a")
@@ -218,7 +218,7 @@ def test_only_so_many_transactions_are_open():
     assert runtime.add(second, transactional_id="b").error_code is ErrorCode.NONE
 
 
-def test_the_open_transactions_have_only_so_many_partitions_together():
+def test_partitions_of_all_open_transactions_are_limited():
     runtime = TransactionRuntime(open_partitions_max=3)
     first, second = runtime.producer("a"), runtime.producer("b")
     runtime.add(first, ORDERS, BILLS, transactional_id="a")
@@ -231,7 +231,7 @@ def test_the_open_transactions_have_only_so_many_partitions_together():
     assert runtime.add(second, ORDERS, BILLS, transactional_id="b").error_code is ErrorCode.NONE
 
 
-def test_who_waits_for_the_own_markers_is_not_refused_by_the_bound():
+def test_request_waiting_for_its_own_markers_is_not_rejected_by_the_limits():
     runtime = TransactionRuntime(open_transactions_max=1, open_partitions_max=1)
     waiting = runtime.add(prepared(runtime), BILLS)
     runtime.write_markers()

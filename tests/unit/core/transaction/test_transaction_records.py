@@ -63,13 +63,13 @@ def decoded(value, key=KEY):
         (EMPTY_V1, replace(EMPTY, previous_producer_id=ProducerId(5))),
     ],
 )
-def test_what_kafka_writes_is_read_in_every_version(value, entry):
+def test_kafka_records_are_decoded_in_every_version(value, entry):
     assert decoded(value) == TransactionRecord("payments", entry)
 
 
 @pytest.mark.parametrize("value", [VALUE_V0, VALUE_V1])
 @pytest.mark.parametrize("state", range(6))
-def test_where_no_transaction_is_open_partitions_say_nothing(value, state):
+def test_partitions_are_ignored_without_an_open_transaction(value, state):
     written = bytearray.fromhex(value)
     written[16] = state
 
@@ -87,14 +87,14 @@ def test_where_no_transaction_is_open_partitions_say_nothing(value, state):
         (replace(EMPTY, previous_producer_id=ProducerId(5)), EMPTY_V1),
     ],
 )
-def test_what_is_written_is_what_kafka_writes(entry, value):
+def test_encoding_matches_kafka(entry, value):
     record = TransactionRecord("payments", entry)
 
     assert record.encode_key().hex() == KEY
     assert record.encode_value().hex() == value
 
 
-def test_the_epoch_that_may_be_retried_stands_in_a_tag_of_its_own():
+def test_last_producer_epoch_has_its_own_tag():
     record = TransactionRecord("payments", replace(ONGOING, last_producer_epoch=ProducerEpoch(6)))
 
     value = record.encode_value().hex()
@@ -102,7 +102,7 @@ def test_the_epoch_that_may_be_retried_stands_in_a_tag_of_its_own():
     assert decoded(value) == record
 
 
-def test_no_value_says_that_the_id_is_no_more():
+def test_tombstone_deletes_the_id():
     record = TransactionRecord("payments", None)
 
     assert record.encode_value() is None
@@ -110,7 +110,7 @@ def test_no_value_says_that_the_id_is_no_more():
 
 
 @pytest.mark.parametrize("value", [b"anything", None])
-def test_a_key_of_another_kind_is_kept_as_it_is(value):
+def test_unknown_key_is_preserved(value):
     record = decode_record(b"\x00\x01whatever", value)
 
     assert record == UnknownRecord(b"\x00\x01whatever", value)
@@ -118,7 +118,7 @@ def test_a_key_of_another_kind_is_kept_as_it_is(value):
 
 
 @pytest.mark.parametrize("state", [-1, 6, 7, 8])
-def test_a_state_that_is_never_written_is_refused(state):
+def test_invalid_state_is_rejected(state):
     value = bytearray.fromhex(VALUE_V1)
     value[16:17] = state.to_bytes(1, "big", signed=True)
 
@@ -127,19 +127,19 @@ def test_a_state_that_is_never_written_is_refused(state):
 
 
 @pytest.mark.parametrize("key", ["", "00", "0000", "00000008706179"])
-def test_a_key_that_is_cut_short_is_refused(key):
+def test_truncated_key_is_rejected(key):
     with pytest.raises(DecodeError):
         decode_record(bytes.fromhex(key), None)
 
 
 @pytest.mark.parametrize("value", ["", "00", "0002" + VALUE_V1[4:], "ffff" + VALUE_V1[4:]])
-def test_a_value_of_no_version_that_is_known_is_refused(value):
+def test_unknown_value_version_is_rejected(value):
     with pytest.raises(DecodeError):
         decoded(value)
 
 
 @pytest.mark.parametrize("value", [VALUE_V0, VALUE_V1_WITH_TAGS, EMPTY_V1])
-def test_a_value_that_is_cut_short_is_refused(value):
+def test_truncated_value_is_rejected(value):
     whole = bytes.fromhex(value)
     for size in range(len(whole)):
         with pytest.raises(DecodeError):

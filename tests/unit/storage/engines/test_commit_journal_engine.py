@@ -1,4 +1,4 @@
-"""The durability engine over a commit journal: one sync for a round, which is there for all partitions or for none."""
+"""The commit journal engine commits a round with one sync, atomically across partitions."""
 
 import errno
 
@@ -66,7 +66,7 @@ def journal_path(number=1):
 
 
 def journaled(filesystem, number=1):
-    """The rounds in a file of the journal."""
+    """Return the rounds in a commit journal file."""
     content = filesystem._filesystem.read_file(journal_path(number))
     return list(find_rounds(content, decode_file_header(content, number=number)))
 
@@ -76,11 +76,11 @@ def syncs(filesystem):
 
 
 def big_write(rounds, other, **fields):
-    """A round of two partitions, with new segments and several documents in each."""
+    """Build a round of two partitions, each with new segments and several commit files."""
     return [rounds.write(*rounds.three_groups(), **fields), other.write(*other.three_groups(), **fields)]
 
 
-def test_it_is_atomic_across_partitions():
+def test_engine_is_atomic_across_partitions():
     assert JournalEngine.is_atomic_across_partitions
 
 
@@ -88,7 +88,7 @@ def test_it_is_atomic_across_partitions():
 
 
 @pytest.mark.parametrize("count", [1, 2, 7])
-def test_a_round_is_one_sync_whatever_the_number_of_its_partitions_segments_and_documents(engine, filesystem, count):
+def test_round_takes_one_sync_regardless_of_its_size(engine, filesystem, count):
     partitions = [Rounds(directory=f"/data/topic=many-part={index}", name=f"many-{index}") for index in range(count)]
     for each in partitions:
         filesystem.make_directories(f"{each.directory}/_delta_log")
@@ -99,13 +99,13 @@ def test_a_round_is_one_sync_whatever_the_number_of_its_partitions_segments_and_
     assert syncs(filesystem) == [("sync_data", journal_path())]
 
 
-def test_the_first_round_of_a_file_syncs_its_header_and_its_name_first(engine, filesystem, rounds):
+def test_first_round_of_a_file_syncs_the_header_and_directory_first(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group())])
 
     assert syncs(filesystem) == [("sync", journal_path()), ("sync_directory", JOURNAL), ("sync_data", journal_path())]
 
 
-def test_documents_get_names_only_after_the_sync_of_the_journal(engine, filesystem, rounds, other):
+def test_commit_files_are_published_only_after_the_commit_journal_sync(engine, filesystem, rounds, other):
     engine.commit(big_write(rounds, other))
 
     steps = [
@@ -121,7 +121,7 @@ def test_documents_get_names_only_after_the_sync_of_the_journal(engine, filesyst
     assert "create" not in filesystem.names()[steps[2] :]
 
 
-def test_a_record_of_the_journal_has_all_that_the_round_has(engine, filesystem, rounds, other):
+def test_record_holds_the_whole_round(engine, filesystem, rounds, other):
     writes = big_write(rounds, other)
     engine.commit(writes)
     engine.commit([rounds.write(rounds.group())])
@@ -143,7 +143,7 @@ def test_a_record_of_the_journal_has_all_that_the_round_has(engine, filesystem, 
     assert content == b""
 
 
-def test_a_round_that_need_not_be_durable_leaves_no_trace_in_the_journal(engine, filesystem, rounds):
+def test_unsynced_round_bypasses_the_commit_journal(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group(), durable=False)])
 
     assert filesystem.list_names(JOURNAL) == []
@@ -159,7 +159,7 @@ def runs_of_20_are_long(monkeypatch):
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", 20)
 
 
-def test_long_runs_are_synced_before_the_journal_which_says_only_where_they_are(
+def test_direct_write_is_synced_first_and_logged_only_by_position(
     runs_of_20_are_long, engine, filesystem, rounds, other
 ):
     clean(engine, filesystem, rounds, other)
@@ -178,7 +178,7 @@ def test_long_runs_are_synced_before_the_journal_which_says_only_where_they_are(
     assert len(journaled(filesystem)[-1].content) == sum(sizes)
 
 
-def test_a_long_run_in_a_new_segment_has_its_name_synced_too(runs_of_20_are_long, engine, filesystem, rounds):
+def test_direct_write_to_a_new_segment_syncs_the_directory(runs_of_20_are_long, engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
     engine.commit([rounds.write(rounds.group(20, new_segment=True))])
@@ -187,7 +187,7 @@ def test_a_long_run_in_a_new_segment_has_its_name_synced_too(runs_of_20_are_long
     assert syncs(filesystem)[1] == ("sync_directory", DIRECTORY)
 
 
-def test_a_long_run_in_a_segment_that_an_earlier_round_made_has_its_name_synced_once(
+def test_direct_write_to_a_segment_from_an_earlier_round_syncs_the_directory_once(
     runs_of_20_are_long, engine, filesystem, rounds
 ):
     clean(engine, filesystem, rounds)
@@ -208,7 +208,7 @@ def test_a_long_run_in_a_segment_that_an_earlier_round_made_has_its_name_synced_
 
 
 def named_later(engine, writes, outcomes):
-    """A document of one partition could not get its name, and nobody else was touched; when there is room, it can."""
+    """Check that one partition failed to publish, that no other was affected, and that a retry succeeds."""
     (refused,) = [outcome for outcome in outcomes if outcome != Stored()]
     assert isinstance(refused, PublishFailed)
     write = writes[outcomes.index(refused)]
@@ -218,8 +218,8 @@ def named_later(engine, writes, outcomes):
 
 
 @pytest.mark.parametrize("long_from", [5, 1_000])
-def test_a_round_refused_at_any_write_leaves_nothing_of_any_partition(monkeypatch, long_from):
-    """Where they belong together, and until it is in the journal; from there on it is committed, with names or not."""
+def test_tied_round_that_fails_at_any_write_leaves_nothing(monkeypatch, long_from):
+    """This holds until the round is in the commit journal. After that it is committed, published or not."""
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", long_from)
     refused = 0
     for step in range(STEPS_MAX):
@@ -254,7 +254,7 @@ def test_a_round_refused_at_any_write_leaves_nothing_of_any_partition(monkeypatc
 
 @pytest.mark.parametrize("long_from", [5, 1_000])
 @pytest.mark.parametrize("place", [0, 1])
-def test_a_partition_that_is_refused_at_any_write_refuses_no_other(monkeypatch, long_from, place):
+def test_untied_write_that_fails_at_any_step_fails_alone(monkeypatch, long_from, place):
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", long_from)
     refused = 0
     for step in range(STEPS_MAX):
@@ -288,7 +288,7 @@ def test_a_partition_that_is_refused_at_any_write_refuses_no_other(monkeypatch, 
 
 
 @pytest.mark.parametrize("place", [0, 1])
-def test_a_part_that_the_rest_belongs_to_refuses_the_whole_round(engine, filesystem, rounds, other, place):
+def test_failed_tied_write_fails_the_whole_round(engine, filesystem, rounds, other, place):
     clean(engine, filesystem, rounds, other)
     before, journal = content_of(filesystem), filesystem.read_file(journal_path())
     parts = [rounds, other]
@@ -307,7 +307,7 @@ def test_a_part_that_the_rest_belongs_to_refuses_the_whole_round(engine, filesys
     assert filesystem.read_file(journal_path()) == journal
 
 
-def test_a_round_of_which_everything_is_refused_is_not_in_the_journal(engine, filesystem, rounds, other):
+def test_round_whose_writes_all_fail_is_not_logged(engine, filesystem, rounds, other):
     clean(engine, filesystem, rounds, other)
     journal = filesystem.read_file(journal_path())
 
@@ -322,7 +322,7 @@ def test_a_round_of_which_everything_is_refused_is_not_in_the_journal(engine, fi
     assert filesystem.read_file(journal_path()) == journal
 
 
-def test_a_part_of_a_record_that_was_refused_is_cut_off(engine, filesystem, rounds):
+def test_partly_written_record_is_truncated(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
     end = end_of_rounds(filesystem._filesystem.read_file(journal_path()))
     file = filesystem._filesystem.open(journal_path())
@@ -346,8 +346,8 @@ def test_a_part_of_a_record_that_was_refused_is_cut_off(engine, filesystem, roun
 # --- the zeros for rounds that are to come -------------------------------------------------------------------------
 
 
-def test_a_round_replaces_zeros_and_makes_the_file_no_longer(engine, filesystem, rounds):
-    """Of a file that gets longer the file system has to note that, and more with it, in each sync."""
+def test_round_overwrites_zeros_without_growing_the_file(engine, filesystem, rounds):
+    """Syncing a file that has grown also commits file system metadata, which is slower."""
     clean(engine, filesystem, rounds)
     sizes = []
     for _ in range(200):
@@ -360,7 +360,7 @@ def test_a_round_replaces_zeros_and_makes_the_file_no_longer(engine, filesystem,
     assert len(journaled(filesystem)) == 201
 
 
-def test_no_more_than_a_mebibyte_of_zeros_is_written_at_once(engine, filesystem, rounds):
+def test_preallocation_is_at_most_one_mebibyte(engine, filesystem, rounds):
     for _ in range(60):
         engine.commit([rounds.write(rounds.group(60_000))])
 
@@ -369,9 +369,7 @@ def test_no_more_than_a_mebibyte_of_zeros_is_written_at_once(engine, filesystem,
 
 
 @pytest.mark.parametrize("half_of_them", [False, True])
-def test_a_disk_that_has_room_for_a_round_and_not_for_the_zeros_takes_the_round(
-    engine, filesystem, rounds, half_of_them
-):
+def test_round_succeeds_when_there_is_no_room_to_preallocate(engine, filesystem, rounds, half_of_them):
     file = filesystem._filesystem
 
     def full(operation):
@@ -391,9 +389,7 @@ def test_a_disk_that_has_room_for_a_round_and_not_for_the_zeros_takes_the_round(
 
 
 @pytest.mark.parametrize("kind", ["create", "write_at"])
-def test_a_file_of_the_journal_that_cannot_be_begun_refuses_the_round_and_can_be_begun_later(
-    engine, filesystem, rounds, kind
-):
+def test_failed_file_creation_fails_the_round_and_can_be_retried(engine, filesystem, rounds, kind):
     def refuse(operation):
         if operation.name == kind and operation.path.startswith(JOURNAL):
             raise FULL
@@ -410,7 +406,7 @@ def test_a_file_of_the_journal_that_cannot_be_begun_refuses_the_round_and_can_be
     assert content_of(filesystem) == content_with({}, *write.groups)
 
 
-def test_a_file_that_could_neither_be_begun_nor_removed_is_in_nobodys_way(engine, filesystem, rounds):
+def test_undeletable_half_created_file_does_not_block_later_rounds(engine, filesystem, rounds):
     def refuse(operation):
         if operation.name in {"write_at", "remove"} and operation.path.startswith(JOURNAL):
             raise BROKEN
@@ -427,7 +423,7 @@ def test_a_file_that_could_neither_be_begun_nor_removed_is_in_nobodys_way(engine
 
 
 @pytest.mark.parametrize("path_end", [".log", ".journal"])
-def test_what_cannot_be_cut_off_is_as_final_as_a_failed_sync(engine, filesystem, rounds, other, path_end):
+def test_failed_rollback_acts_like_a_failed_sync(engine, filesystem, rounds, other, path_end):
     clean(engine, filesystem, rounds, other)
 
     def refuse(operation):
@@ -443,8 +439,8 @@ def test_what_cannot_be_cut_off_is_as_final_as_a_failed_sync(engine, filesystem,
 # --- a failed sync -----------------------------------------------------------------------------------------------
 
 
-def test_a_failed_sync_at_any_step_is_final_for_all_partitions(monkeypatch):
-    """Nobody is told anything good, no document has got its name, and no sync is tried again."""
+def test_failed_sync_at_any_step_fails_all_partitions(monkeypatch):
+    """No write succeeds, no commit file is published, and no sync is retried."""
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", 20)
     for step in range(STEPS_MAX):
         filesystem, rounds, other = watched_filesystem(), Rounds(), other_rounds()
@@ -470,8 +466,8 @@ def test_a_failed_sync_at_any_step_is_final_for_all_partitions(monkeypatch):
 # --- names that are taken ----------------------------------------------------------------------------------------
 
 
-def test_a_partition_whose_name_is_taken_is_not_in_the_journal(engine, filesystem, rounds, other):
-    """The next start would put it in the place of the other document, or rather: never open the partition again."""
+def test_write_with_a_foreign_version_is_not_logged(engine, filesystem, rounds, other):
+    """Replay would find a conflicting commit file and keep the partition offline permanently."""
     clean(engine, filesystem, rounds, other)
     group, write = rounds.group(), other.write(other.group())
     filesystem.open(f"{DELTA_LOG}/{group.commit.name}", create=True)
@@ -484,10 +480,8 @@ def test_a_partition_whose_name_is_taken_is_not_in_the_journal(engine, filesyste
     assert content_of(filesystem) == content_with(before, *write.groups)
 
 
-def test_where_a_name_is_taken_from_what_the_rest_belongs_to_nothing_of_the_round_is_stored(
-    engine, filesystem, rounds, other
-):
-    """A transaction would end without its marker in the partition that stops."""
+def test_foreign_version_in_a_tied_write_fails_the_whole_round(engine, filesystem, rounds, other):
+    """Otherwise a transaction would end without its marker in the offline partition."""
     clean(engine, filesystem, rounds, other)
     group = rounds.group()
     filesystem.open(f"{DELTA_LOG}/{group.commit.name}", create=True)
@@ -500,7 +494,7 @@ def test_where_a_name_is_taken_from_what_the_rest_belongs_to_nothing_of_the_roun
     assert (content_of(filesystem), filesystem.read_file(journal_path())) == (before, journal)
 
 
-def test_a_round_of_nobody_but_partitions_that_stop_is_not_in_the_journal(engine, filesystem, rounds):
+def test_round_with_only_foreign_versions_is_not_logged(engine, filesystem, rounds):
     group = rounds.group()
     filesystem.open(f"{DELTA_LOG}/{group.commit.name}", create=True)
     filesystem.clear()
@@ -510,7 +504,7 @@ def test_a_round_of_nobody_but_partitions_that_stop_is_not_in_the_journal(engine
     assert filesystem.names(*WRITES) == []
 
 
-def test_a_name_that_is_taken_at_the_last_moment_stops_the_partition_and_no_other(engine, filesystem, rounds, other):
+def test_late_foreign_version_stops_only_its_partition(engine, filesystem, rounds, other):
     group = rounds.group()
 
     def intrude(operation):
@@ -526,7 +520,7 @@ def test_a_name_that_is_taken_at_the_last_moment_stops_the_partition_and_no_othe
 # --- files that end and go ---------------------------------------------------------------------------------------
 
 
-def test_a_file_ends_and_the_next_one_goes_on_with_the_sequence(engine, filesystem, rounds):
+def test_next_file_continues_the_sequence(engine, filesystem, rounds):
     for _ in range(2):
         engine.commit([rounds.write(rounds.group())])
     part = engine.end_file()
@@ -540,7 +534,7 @@ def test_a_file_ends_and_the_next_one_goes_on_with_the_sequence(engine, filesyst
     assert decode_file_header(headers[0], number=1).salt != decode_file_header(headers[1], number=2).salt
 
 
-def test_a_file_is_full_when_it_is_long_enough(monkeypatch, engine, rounds):
+def test_file_is_full_at_its_target_size(monkeypatch, engine, rounds):
     monkeypatch.setattr(engine_module, "JOURNAL_FILE_BYTES", 1_000)
     assert (engine.is_file_empty, engine.is_file_full) == (True, False)
     engine.commit([rounds.write(rounds.group())])
@@ -552,13 +546,13 @@ def test_a_file_is_full_when_it_is_long_enough(monkeypatch, engine, rounds):
 
 
 def settled(engine, filesystem, part):
-    """What letting a file go did."""
+    """Settle a file and return the file system operations."""
     filesystem.clear()
     engine.settle(part)
     return filesystem.operations
 
 
-def test_all_that_a_file_holds_is_synced_before_the_file_goes_and_that_is_synced_too(engine, filesystem, rounds, other):
+def test_settle_syncs_the_data_then_deletes_the_file_and_syncs_the_directory(engine, filesystem, rounds, other):
     engine.commit(big_write(rounds, other))
 
     done = settled(engine, filesystem, engine.end_file())
@@ -574,8 +568,8 @@ def test_all_that_a_file_holds_is_synced_before_the_file_goes_and_that_is_synced
     assert filesystem.list_names(JOURNAL) == []
 
 
-def test_what_has_gone_meanwhile_is_passed_over(engine, filesystem, rounds, other):
-    """A segment was removed, a document packed, a topic deleted: whoever did that has seen to it."""
+def test_settle_skips_deleted_files(engine, filesystem, rounds, other):
+    """Removing a segment, packing a version or deleting a topic makes its own change durable."""
     engine.commit(big_write(rounds, other))
     filesystem.remove(SEGMENT)
     filesystem.remove(f"{DELTA_LOG}/{1:020d}.json")
@@ -586,7 +580,7 @@ def test_what_has_gone_meanwhile_is_passed_over(engine, filesystem, rounds, othe
     assert filesystem.list_names(JOURNAL) == []
 
 
-def test_a_topic_that_is_deleted_while_its_directory_is_about_to_be_synced_is_passed_over(engine, filesystem, rounds):
+def test_settle_skips_a_topic_deleted_just_before_its_directory_sync(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group())])
     part = engine.end_file()
 
@@ -600,7 +594,7 @@ def test_a_topic_that_is_deleted_while_its_directory_is_about_to_be_synced_is_pa
     assert filesystem._filesystem.list_names(JOURNAL) == []
 
 
-def test_a_failed_sync_while_a_file_goes_is_final_and_the_file_stays():
+def test_failed_sync_during_settle_is_fatal_and_keeps_the_file():
     for step in range(STEPS_MAX):
         filesystem, rounds = watched_filesystem(), Rounds()
         engine = journal_engine(filesystem)
@@ -616,7 +610,7 @@ def test_a_failed_sync_while_a_file_goes_is_final_and_the_file_stays():
         assert (filesystem._filesystem.list_names(JOURNAL) == []) == (step == 7)
 
 
-def test_what_is_in_many_files_is_synced_with_one_flush_before_the_file_goes(monkeypatch, engine, filesystem, rounds):
+def test_settle_uses_one_file_system_sync_for_many_files(monkeypatch, engine, filesystem, rounds):
     monkeypatch.setattr(engine_module, "SYNCED_ONE_BY_ONE_MAX", 4)
     engine.commit([rounds.write(*rounds.three_groups())])
     part = engine.end_file()
@@ -626,7 +620,7 @@ def test_what_is_in_many_files_is_synced_with_one_flush_before_the_file_goes(mon
     assert done == [("sync_all", ROOT, 0), ("remove", journal_path(), 0), ("sync_directory", JOURNAL, 0)]
 
 
-def test_a_failed_flush_is_final_and_the_file_stays(monkeypatch, engine, filesystem, rounds):
+def test_failed_file_system_sync_is_fatal_and_keeps_the_file(monkeypatch, engine, filesystem, rounds):
     monkeypatch.setattr(engine_module, "SYNCED_ONE_BY_ONE_MAX", 4)
     engine.commit([rounds.write(*rounds.three_groups())])
     part = engine.end_file()
@@ -638,8 +632,8 @@ def test_a_failed_flush_is_final_and_the_file_stays(monkeypatch, engine, filesys
     assert filesystem.list_names(JOURNAL) == [print_journal_name(1)]
 
 
-def test_bytes_in_one_file_and_their_version_in_the_next(engine, filesystem, rounds):
-    """Where versions follow later."""
+def test_data_and_its_version_can_be_in_different_files(engine, filesystem, rounds):
+    """This happens when the publisher writes the version later."""
     group = rounds.group()
     engine.commit([rounds.write(GroupWrite(group.segments, None))])
     first_part = engine.end_file()
@@ -654,11 +648,7 @@ def test_bytes_in_one_file_and_their_version_in_the_next(engine, filesystem, rou
 
 
 class TellingFilesystem(CountingFilesystem):
-    """A directory tells of what could not be written back since it was opened, and of nothing before, as Linux does.
-
-    Attributes:
-        failures: how many writes did not reach the disk.
-    """
+    """As on Linux, a directory handle reports only write-back errors since it was opened. `failures` counts them."""
 
     failures = 0
 
@@ -675,7 +665,7 @@ class TellingFilesystem(CountingFilesystem):
         return tree
 
 
-def test_a_flush_of_everything_tells_of_all_that_failed_since_the_engine_was_made(monkeypatch, rounds):
+def test_file_system_sync_reports_every_error_since_the_engine_was_created(monkeypatch, rounds):
     monkeypatch.setattr(engine_module, "SYNCED_ONE_BY_ONE_MAX", 0)
     filesystem = TellingFilesystem(MemoryFilesystem())
     for directory in (DELTA_LOG, JOURNAL):

@@ -1,4 +1,4 @@
-"""What a reader makes of the end of a file of the commit journal: zeros for rounds to come, and what a crash tore."""
+"""The reader distinguishes preallocated zeros from a torn write at the end of a commit journal file."""
 
 import logging
 
@@ -28,9 +28,7 @@ def written(rounds: int = 3) -> MemoryFilesystem:
 
 
 @pytest.mark.parametrize("torn", [0, 1, 40, 5_000])
-def test_what_a_crash_tore_is_told_and_the_zeros_for_rounds_to_come_are_not(
-    torn: int, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_torn_write_is_logged_but_preallocated_zeros_are_not(torn: int, caplog: pytest.LogCaptureFixture) -> None:
     filesystem = written()
     end = end_of_rounds(filesystem.read_file(PATH))
     assert filesystem.file_size(PATH) > end + torn

@@ -1,4 +1,4 @@
-"""What a start puts back from the commit journal, and what it leaves as it is."""
+"""What commit journal replay restores at startup, and what it leaves unchanged."""
 
 from random import Random
 from uuid import UUID
@@ -54,14 +54,14 @@ def journal_path(number):
 
 
 def redone(filesystem):
-    """What is there when the journal has been put back."""
+    """Replay the commit journal and return the resulting files."""
     content = copy_of(filesystem)
     redo_journal(content, ROOT)
     return files_below(content)
 
 
 def table_files(files):
-    """Segments and documents that have their names."""
+    """Return the segments and the published commit files."""
     endings = (".log", ".json")
     return {path: content for path, content in files.items() if path.endswith(endings) and "/." not in path}
 
@@ -69,7 +69,7 @@ def table_files(files):
 # --- done twice --------------------------------------------------------------------------------------------------
 
 
-def test_without_a_journal_there_is_nothing_to_do():
+def test_replay_without_a_commit_journal_does_nothing():
     with DataDirectory(is_journaled=False) as disk:
         before = files_below(disk.filesystem)
         found = redo_journal(disk.filesystem, ROOT)
@@ -78,13 +78,13 @@ def test_without_a_journal_there_is_nothing_to_do():
     assert files_below(disk.filesystem) == before
 
 
-def test_where_nothing_was_lost_nothing_changes():
+def test_replay_changes_nothing_if_nothing_was_lost():
     filesystem = written()
 
     assert redone(filesystem) == files_below(filesystem)
 
 
-def test_the_next_file_and_the_next_round_follow_those_that_are_there():
+def test_replay_returns_the_next_file_and_sequence_numbers():
     filesystem = written(versions=3, unpublished=2)
 
     found = redo_journal(filesystem, ROOT)
@@ -96,7 +96,7 @@ def test_the_next_file_and_the_next_round_follow_those_that_are_there():
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_done_twice_it_is_as_done_once(seed):
+def test_replay_is_idempotent(seed):
     filesystem = FailingFilesystem(sector_bytes=64)
     written(filesystem, versions=4, unpublished=seed % 3)
     content = filesystem.after_power_cut(Random(seed))
@@ -111,8 +111,8 @@ def test_done_twice_it_is_as_done_once(seed):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_broken_off_anywhere_it_is_as_never_begun(seed):
-    """At every step, with whatever a power cut leaves of it then."""
+def test_replay_interrupted_at_any_step_can_be_repeated(seed):
+    """Cut the power at every step of the replay."""
     filesystem = FailingFilesystem(sector_bytes=64)
     written(filesystem, versions=3, unpublished=1)
     content = filesystem.after_power_cut(Random(seed))
@@ -136,7 +136,7 @@ def test_broken_off_anywhere_it_is_as_never_begun(seed):
 # --- what a power cut takes --------------------------------------------------------------------------------------
 
 
-def test_bytes_that_were_lost_are_back_wherever_the_loss_begins():
+def test_replay_restores_data_truncated_at_any_position():
     filesystem = written()
     whole = filesystem.read_file(SEGMENT)
     for size in range(len(whole)):
@@ -145,14 +145,14 @@ def test_bytes_that_were_lost_are_back_wherever_the_loss_begins():
         assert redone(content) == files_below(filesystem)
 
 
-def test_bytes_that_became_zeros_are_back():
+def test_replay_restores_zeroed_data():
     filesystem = written()
     replace_file(filesystem, SEGMENT, bytes(filesystem.file_size(SEGMENT)))
 
     assert opened_values(filesystem) == values_of_rounds(3, 2)
 
 
-def test_a_segment_that_was_lost_is_back():
+def test_replay_restores_a_lost_segment():
     filesystem = written()
     expected = files_below(filesystem)
     filesystem.remove(SEGMENT)
@@ -161,7 +161,7 @@ def test_a_segment_that_was_lost_is_back():
 
 
 @pytest.mark.parametrize("version", [1, 2, 3])
-def test_a_document_that_was_lost_emptied_or_torn_is_back(version):
+def test_replay_restores_a_lost_empty_or_torn_commit_file(version):
     filesystem = written()
     expected = files_below(filesystem)
     document = filesystem.read_file(commit_path(version))
@@ -173,8 +173,8 @@ def test_a_document_that_was_lost_emptied_or_torn_is_back(version):
         assert redone(content) == expected
 
 
-def test_a_document_that_has_two_names_when_it_is_torn_is_back():
-    """A power cut between the two halves of a publication leaves the temporary name beside the other."""
+def test_replay_restores_a_torn_commit_file_that_still_has_its_temporary_name():
+    """A power cut between the link and the unlink of a publication leaves both names."""
     filesystem = written()
     expected = files_below(filesystem)
     aside = f"{DELTA_LOG}/.{2:020d}.json.tmp"
@@ -190,7 +190,7 @@ def test_a_document_that_has_two_names_when_it_is_torn_is_back():
 
 
 @pytest.mark.parametrize("lost", [(1,), (2,), (3,), (1, 3), (1, 2, 3)])
-def test_names_that_were_lost_in_between_are_back(lost):
+def test_replay_fills_gaps_between_commit_files(lost):
     filesystem = written()
     expected = files_below(filesystem)
     for version in lost:
@@ -202,7 +202,7 @@ def test_names_that_were_lost_in_between_are_back(lost):
 # --- what no version names yet -----------------------------------------------------------------------------------
 
 
-def test_committed_bytes_without_a_version_get_one_when_their_partition_is_opened():
+def test_committed_data_without_a_version_gets_one_on_open():
     filesystem = written(versions=3, unpublished=2)
     with journaled(filesystem) as disk:
         partition = disk.open()
@@ -212,7 +212,7 @@ def test_committed_bytes_without_a_version_get_one_when_their_partition_is_opene
     assert values_of(partition) == values_of_rounds(3, 2)
 
 
-def test_a_committed_round_without_any_version_gets_the_first_one():
+def test_first_committed_round_gets_the_first_version_on_open():
     filesystem = written(versions=0, unpublished=7, config=SHORT_SEGMENTS)
     with journaled(filesystem, config=SHORT_SEGMENTS) as disk:
         partition = disk.open()
@@ -221,8 +221,8 @@ def test_a_committed_round_without_any_version_gets_the_first_one():
     assert (partition.table.version, values_of(partition)) == (1, values_of_rounds(0, 7))
 
 
-def test_bytes_that_the_journal_does_not_have_are_cut_off():
-    """Their round was never told of: the crash came before it was in the journal."""
+def test_data_missing_from_the_commit_journal_is_truncated():
+    """The crash came before the round reached the commit journal, so it was never acknowledged."""
     filesystem = written()
     end = filesystem.file_size(SEGMENT)
     written_on = batch_of(b"never told of")
@@ -231,7 +231,7 @@ def test_bytes_that_the_journal_does_not_have_are_cut_off():
     assert opened_values(filesystem) == values_of_rounds(3, 2)
 
 
-def test_of_a_round_that_is_torn_in_the_journal_nothing_is_there():
+def test_torn_round_is_discarded_entirely():
     filesystem = written()
     end = end_of_rounds(filesystem.read_file(journal_path(1)))
     filesystem.open(journal_path(1)).truncate(end - 40)
@@ -239,8 +239,8 @@ def test_of_a_round_that_is_torn_in_the_journal_nothing_is_there():
     assert opened_values(filesystem) == values_of_rounds(3, 1)
 
 
-def test_bytes_that_the_journal_has_and_that_cannot_be_put_back_keep_the_partition_closed():
-    """The segment began in a file of the journal that has gone since; somebody has removed it."""
+def test_unrestorable_data_keeps_the_partition_offline():
+    """The segment was deleted externally, and the commit journal file with its beginning no longer exists."""
     disk = journaled(checkpoint_interval=1_000)
     partition = disk.make()
     published(disk, partition, *batches_of(1))
@@ -253,7 +253,7 @@ def test_bytes_that_the_journal_has_and_that_cannot_be_put_back_keep_the_partiti
         again.open()
 
 
-def test_bytes_that_are_not_all_there_keep_the_partition_closed():
+def test_incomplete_data_keeps_the_partition_offline():
     disk = journaled(checkpoint_interval=1_000)
     partition = disk.make()
     published(disk, partition, *batches_of(1))
@@ -280,7 +280,7 @@ def runs_of_two_batches_are_long(monkeypatch):
     monkeypatch.setattr(journal_engine, "DIRECT_BYTES_MIN", 100)
 
 
-def test_a_long_run_that_is_damaged_keeps_its_partition_closed_and_no_other(every_run_is_long):
+def test_corrupt_direct_write_keeps_only_its_partition_offline(every_run_is_long):
     disk = journaled(checkpoint_interval=1_000)
     partition, other = disk.make(), disk.make(OTHER)
     for each in (partition, other):
@@ -296,8 +296,8 @@ def test_a_long_run_that_is_damaged_keeps_its_partition_closed_and_no_other(ever
             again.open()
 
 
-def test_a_long_run_behind_a_short_one_that_began_the_segment_survives_a_power_cut(runs_of_two_batches_are_long):
-    """The name of the segment must be durable with the run, whichever round gave it."""
+def test_direct_write_to_a_segment_created_by_a_small_write_survives_a_power_cut(runs_of_two_batches_are_long):
+    """The direct write must make the segment's directory entry durable, whichever round created it."""
     filesystem = FailingFilesystem()
     disk = journaled(filesystem, config=TopicConfig())
     partition = disk.make()
@@ -310,8 +310,8 @@ def test_a_long_run_behind_a_short_one_that_began_the_segment_survives_a_power_c
     assert opened_values(filesystem.after_power_cut()) == [b"short", b"long", b"long"]
 
 
-def test_what_was_refused_of_a_long_run_does_not_hide_the_segment_behind_it(every_run_is_long):
-    """Its bytes were synced before the journal was full, and a power cut brings them back."""
+def test_failed_direct_write_does_not_hide_the_next_segment(every_run_is_long):
+    """Its data was synced before the commit journal write failed, so a power cut brings it back."""
     filesystem = FailingFilesystem()
     disk = journaled(filesystem, config=TopicConfig(segment_ms=10))
     partition = disk.make()
@@ -331,7 +331,7 @@ def test_what_was_refused_of_a_long_run_does_not_hide_the_segment_behind_it(ever
 
 
 def trimmed():
-    """A partition whose oldest segments have been removed, and their files too, while the journal has them still."""
+    """A partition whose oldest segments are removed and deleted while the commit journal still has their data."""
     disk = journaled(config=SHORT_SEGMENTS)
     partition = disk.make()
     published(disk, partition, *batches_of(12))
@@ -344,7 +344,7 @@ def trimmed():
     return disk, partition
 
 
-def test_a_removed_segment_stays_away():
+def test_removed_segment_is_not_restored():
     disk, partition = trimmed()
     state = state_of(partition)
     disk.close()
@@ -354,7 +354,7 @@ def test_a_removed_segment_stays_away():
         assert state_of(again.open()) == state
 
 
-def test_a_removed_segment_with_long_runs_stays_away(runs_of_two_batches_are_long):
+def test_removed_segment_with_direct_writes_is_not_restored(runs_of_two_batches_are_long):
     disk = journaled()
     partition = disk.make()
     disk.commit(partition, batch_of(b"short"))
@@ -377,7 +377,7 @@ def test_a_removed_segment_with_long_runs_stays_away(runs_of_two_batches_are_lon
         assert state_of(again.open()) == state
 
 
-def test_what_is_packed_stays_packed():
+def test_packed_versions_are_not_restored():
     disk = journaled(checkpoint_interval=3)
     published(disk, disk.make(), *batches_of(14))
     disk.close()
@@ -388,7 +388,7 @@ def test_what_is_packed_stays_packed():
     assert redone(disk.filesystem) == files_below(disk.filesystem)
 
 
-def test_a_version_whose_own_file_came_back_empty_when_it_was_packed_is_mended():
+def test_packed_version_with_an_empty_commit_file_is_repaired():
     disk = journaled(checkpoint_interval=3)
     published(disk, disk.make(), *batches_of(14))
     disk.close()
@@ -397,7 +397,7 @@ def test_a_version_whose_own_file_came_back_empty_when_it_was_packed_is_mended()
     assert opened_values(disk.filesystem) == values_of_rounds(14)
 
 
-def test_what_was_vacuumed_stays_away():
+def test_vacuumed_versions_are_not_restored():
     disk = journaled(checkpoint_interval=3)
     published(disk, disk.make(), *batches_of(14))
     disk.close()
@@ -410,7 +410,7 @@ def test_what_was_vacuumed_stays_away():
 # --- topics ------------------------------------------------------------------------------------------------------
 
 
-def test_a_topic_that_was_deleted_stays_away():
+def test_deleted_topic_is_not_restored():
     disk = journaled()
     published(disk, disk.make(), *batches_of(2))
     disk.remove()
@@ -423,7 +423,7 @@ def test_a_topic_that_was_deleted_stays_away():
 @pytest.mark.parametrize(
     "known_by", ["its creation", "a checkpoint", "its creation, which is damaged, or a checkpoint"]
 )
-def test_a_topic_that_was_deleted_and_made_again_is_untouched(known_by):
+def test_recreated_topic_is_untouched(known_by):
     disk = journaled(checkpoint_interval=2)
     published(disk, disk.make(), *batches_of(5))
     disk.remove()
@@ -440,7 +440,7 @@ def test_a_topic_that_was_deleted_and_made_again_is_untouched(known_by):
         assert values_of(again.open(ORDERS, second)) == [b"of the second"] * 3
 
 
-def test_where_it_cannot_be_told_whose_a_directory_is_nothing_is_put_into_it_and_it_stays_closed():
+def test_directory_with_an_unknown_owner_is_skipped_and_stays_offline():
     filesystem = written()
     replace_file(filesystem, commit_path(0), b"{}")
     filesystem.open(SEGMENT).truncate(10)
@@ -455,7 +455,7 @@ def test_where_it_cannot_be_told_whose_a_directory_is_nothing_is_put_into_it_and
 # --- what does not fit -------------------------------------------------------------------------------------------
 
 
-def test_another_document_under_the_name_of_a_version_keeps_its_partition_closed_and_no_other():
+def test_conflicting_commit_file_keeps_only_its_partition_offline():
     filesystem = written()
     stranger = written(versions=3, unpublished=0)
     with DataDirectory(stranger, config=CONFIG, **SETTINGS) as disk:  # the same offsets at another time
@@ -472,7 +472,7 @@ def test_another_document_under_the_name_of_a_version_keeps_its_partition_closed
     assert filesystem.read_file(commit_path(2)) != before
 
 
-def test_a_missing_delta_log_keeps_its_partition_closed_and_no_other():
+def test_missing_delta_log_keeps_only_its_partition_offline():
     disk = journaled()
     for key in (ORDERS, OTHER):
         published(disk, disk.make(key), *batches_of(2))
@@ -488,7 +488,7 @@ def test_a_missing_delta_log_keeps_its_partition_closed_and_no_other():
 
 
 def several_files():
-    """A partition whose rounds are in three files of the journal."""
+    """A partition whose rounds span three commit journal files."""
     disk = journaled(checkpoint_interval=1_000)
     partition = disk.make()
     for batch in batches_of(3):
@@ -498,7 +498,7 @@ def several_files():
     return disk.filesystem
 
 
-def test_all_files_are_put_back_in_order():
+def test_files_are_replayed_in_order():
     filesystem = several_files()
     expected = files_below(filesystem)
     for version in (1, 2, 3):
@@ -508,14 +508,14 @@ def test_all_files_are_put_back_in_order():
     assert redone(filesystem) == expected
 
 
-def test_the_first_files_may_have_gone():
+def test_oldest_files_may_be_missing():
     filesystem = several_files()
     filesystem.remove(journal_path(1))
 
     assert redo_journal(filesystem, ROOT).files == [2, 3]
 
 
-def test_a_file_that_is_missing_in_between_is_damage():
+def test_gap_between_files_is_corruption():
     filesystem = several_files()
     filesystem.remove(journal_path(2))
 
@@ -524,7 +524,7 @@ def test_a_file_that_is_missing_in_between_is_damage():
     assert caught.value.hint
 
 
-def test_a_file_that_lost_its_last_round_is_damage_if_another_follows():
+def test_lost_last_round_is_corruption_if_another_file_follows():
     filesystem = several_files()
     end = end_of_rounds(filesystem.read_file(journal_path(2)), number=2)
     filesystem.open(journal_path(2)).truncate(end - 100)
@@ -533,7 +533,7 @@ def test_a_file_that_lost_its_last_round_is_damage_if_another_follows():
         redo_journal(filesystem, ROOT)
 
 
-def test_a_damaged_record_with_good_ones_behind_is_damage_and_the_file_is_named():
+def test_corrupt_record_before_intact_ones_is_reported_with_its_file():
     filesystem = FailingFilesystem(written())
     filesystem.flip_bit(journal_path(1), HEADER_BYTES + 25, 3)
 
@@ -542,7 +542,7 @@ def test_a_damaged_record_with_good_ones_behind_is_damage_and_the_file_is_named(
 
 
 @pytest.mark.parametrize("bit", range(0, HEADER_BYTES * 8, 7))
-def test_a_damaged_header_before_rounds_is_damage(bit):
+def test_corrupt_header_before_rounds_is_corruption(bit):
     filesystem = FailingFilesystem(written())
     filesystem.flip_bit(journal_path(1), bit // 8, bit % 8)
 
@@ -551,7 +551,7 @@ def test_a_damaged_header_before_rounds_is_damage(bit):
     assert caught.value.hint
 
 
-def test_a_file_under_another_name_is_damage():
+def test_renamed_file_is_corruption():
     filesystem = several_files()
     filesystem.rename(journal_path(3), journal_path(4))
 
@@ -560,8 +560,8 @@ def test_a_file_under_another_name_is_damage():
 
 
 @pytest.mark.parametrize("left", [b"", b"exlj", bytes(HEADER_BYTES)])
-def test_a_last_file_whose_header_was_never_synced_is_empty_and_may_stay_there(left):
-    """The crash came while the file was being made; so it may, in the next one."""
+def test_last_file_with_an_unsynced_header_is_treated_as_empty(left):
+    """The crash came while the file was being created. The same can happen to the next file."""
     filesystem = several_files()
     replace_file(filesystem, journal_path(4), left)
 
@@ -576,7 +576,7 @@ def test_a_last_file_whose_header_was_never_synced_is_empty_and_may_stay_there(l
     assert opened_values(filesystem)[-1] == b"after the first crash"
 
 
-def test_a_first_file_without_a_header_may_be_followed_by_any():
+def test_first_file_without_a_header_allows_any_next_sequence():
     filesystem = several_files()
     replace_file(filesystem, journal_path(2), b"")
     filesystem.remove(journal_path(1))
@@ -584,7 +584,7 @@ def test_a_first_file_without_a_header_may_be_followed_by_any():
     assert redo_journal(filesystem, ROOT).next_sequence == 7
 
 
-def test_foreign_names_in_the_directory_of_the_journal_are_passed_over():
+def test_unrelated_files_in_the_directory_are_ignored():
     filesystem = written()
     for name in ("notes.txt", "1.journal", f"{0:020d}.journal", f"{10**20 - 1}.journal", f"{1:020d}.journal.tmp"):
         replace_file(filesystem, f"{JOURNAL}/{name}", b"not of the journal")

@@ -1,4 +1,4 @@
-"""Files of the commit journal end and go beside what goes on, on a real event loop."""
+"""The cleaner ends and deletes commit journal files while rounds continue, on a real event loop."""
 
 import asyncio
 import errno
@@ -30,7 +30,7 @@ from tests.support.partitions import (
 
 
 class Upkept:
-    """A partition whose rounds go through a journal that is looked after."""
+    """A partition with a commit journal and its cleaner."""
 
     def __init__(self):
         self.filesystem = FailingFilesystem()
@@ -62,7 +62,7 @@ class Upkept:
         self.partition = self.disk.make()
 
     async def append(self, *batches, to=None):
-        """Each in a round of its own."""
+        """Append each batch in its own round."""
         partition = to or self.partition
         for batch in batches:
             ask = Ask(partition.append(decode_header(batch), memoryview(batch), now_ms=self.clock.now_ms()))
@@ -71,7 +71,7 @@ class Upkept:
                 await asyncio.sleep(0)
 
     async def look(self):
-        """Looks once, and waits until what that began has ended."""
+        """Run one check, and wait for the cleanup that it starts."""
         self.upkeep.look()
         if self.upkeep._running is not None:
             await asyncio.wait([self.upkeep._running])
@@ -81,12 +81,12 @@ class Upkept:
         return sorted(self.filesystem.after_kill().list_names(JOURNAL))
 
     def left(self, key=ORDERS):
-        """What a start finds after a power cut."""
+        """Return the values that a restart finds after a power cut."""
         with DataDirectory(self.filesystem.after_power_cut(), is_journaled=True) as disk:
             return values_of(disk.open(key))
 
     async def age(self):
-        """Lets the present file go, if it may."""
+        """Make the current file old enough to be deleted, and run the cleaner."""
         await self.look()
         self.clock.time_ms += FILE_AGE_MS_MAX
         await self.look()
@@ -111,7 +111,7 @@ def names(*numbers):
 VALUES = [b"%020d" % number for number in range(3)]
 
 
-async def test_a_file_stays_until_it_is_old_or_long(upkept):
+async def test_file_is_kept_until_it_is_old_or_full(upkept):
     await upkept.append(*batches_of(3))
     await upkept.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX - 1
@@ -120,7 +120,7 @@ async def test_a_file_stays_until_it_is_old_or_long(upkept):
     assert upkept.files == names(1)
 
 
-async def test_an_old_file_goes_and_all_that_it_held_is_in_its_place(upkept):
+async def test_old_file_is_deleted_after_its_data_is_synced(upkept):
     await upkept.append(*batches_of(3))
     await upkept.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
@@ -131,7 +131,7 @@ async def test_an_old_file_goes_and_all_that_it_held_is_in_its_place(upkept):
     assert upkept.failed_syncs == []
 
 
-async def test_a_file_is_as_old_as_its_first_look_not_as_the_time_before_it(upkept):
+async def test_file_age_starts_at_the_first_check_that_finds_data(upkept):
     upkept.clock.time_ms += 10 * FILE_AGE_MS_MAX
     await upkept.look()
     await upkept.append(batch_of(b"first"))
@@ -140,7 +140,7 @@ async def test_a_file_is_as_old_as_its_first_look_not_as_the_time_before_it(upke
     assert upkept.files == names(1)
 
 
-async def test_a_long_file_goes_however_young_it_is(upkept, monkeypatch):
+async def test_full_file_is_deleted_regardless_of_age(upkept, monkeypatch):
     monkeypatch.setattr(journal_engine, "JOURNAL_FILE_BYTES", 200)
     await upkept.append(*batches_of(3))
     await upkept.look()
@@ -149,7 +149,7 @@ async def test_a_long_file_goes_however_young_it_is(upkept, monkeypatch):
     assert upkept.left() == VALUES
 
 
-async def test_without_rounds_no_file_is_made(upkept):
+async def test_no_file_is_created_without_rounds(upkept):
     for _ in range(3):
         upkept.clock.time_ms += FILE_AGE_MS_MAX
         await upkept.look()
@@ -157,8 +157,8 @@ async def test_without_rounds_no_file_is_made(upkept):
     assert upkept.files == []
 
 
-async def test_a_file_does_not_go_before_all_that_it_holds_has_its_version(upkept):
-    """Else nothing would tell a start that the bytes are committed."""
+async def test_file_is_kept_until_all_its_data_has_a_version(upkept):
+    """Otherwise recovery could not know that the data is committed."""
     upkept.rounds._publisher.state = PublisherState.SCHEDULED  # No timer is set, so no publication starts.
     await upkept.append(*batches_of(2))
     await upkept.look()
@@ -176,7 +176,7 @@ async def test_a_file_does_not_go_before_all_that_it_holds_has_its_version(upkep
     assert upkept.left() == VALUES[:2]
 
 
-async def test_while_one_file_cannot_go_others_do_not_end_before_their_time(upkept):
+async def test_stuck_file_does_not_end_later_files_early(upkept):
     await upkept.append(*batches_of(2))
     await upkept.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
@@ -195,7 +195,7 @@ async def test_while_one_file_cannot_go_others_do_not_end_before_their_time(upke
     assert upkept.left() == [*VALUES[:2], b"more", b"and more"]
 
 
-async def test_a_failed_sync_is_told_and_never_tried_again(upkept):
+async def test_failed_sync_is_reported_and_never_retried(upkept):
     await upkept.append(*batches_of(3))
     await upkept.look()
     await upkept.rounds.published()
@@ -215,7 +215,7 @@ async def test_a_failed_sync_is_told_and_never_tried_again(upkept):
     assert upkept.left() == VALUES
 
 
-async def test_looks_at_any_moment_of_the_end_take_nothing_from_a_partition_that_stands_still(upkept):
+async def test_check_during_shutdown_never_loses_data_of_a_stalled_partition(upkept):
     upkept.filesystem.fail("write_at", path_pattern="*/_delta_log/*", times=None)
     await upkept.append(*batches_of(3))
 
@@ -228,7 +228,7 @@ async def test_looks_at_any_moment_of_the_end_take_nothing_from_a_partition_that
     await finishing
 
 
-async def test_at_the_end_no_file_is_left_and_the_tables_are_whole(upkept):
+async def test_shutdown_leaves_no_file_and_complete_tables(upkept):
     await upkept.append(*batches_of(3))
     await upkept.rounds.flush()
     await upkept.upkeep.finish()
@@ -239,7 +239,7 @@ async def test_at_the_end_no_file_is_left_and_the_tables_are_whole(upkept):
         assert (values_of(partition), partition.table.next_offset) == (VALUES, 3)
 
 
-async def test_at_the_end_what_is_under_way_is_waited_for(upkept):
+async def test_shutdown_waits_for_a_running_cleanup(upkept):
     await upkept.append(*batches_of(2))
     upkept.upkeep.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
@@ -252,7 +252,7 @@ async def test_at_the_end_what_is_under_way_is_waited_for(upkept):
     assert upkept.left() == [*VALUES[:2], b"while a file goes"]
 
 
-async def test_rounds_go_on_while_files_go(upkept, monkeypatch):
+async def test_rounds_continue_during_cleanup(upkept, monkeypatch):
     monkeypatch.setattr(journal_engine, "JOURNAL_FILE_BYTES", 300)
     batches = batches_of(40)
     for batch in batches:
@@ -272,7 +272,7 @@ OTHER = TopicPartition("another", 0)
 
 
 async def stopped(upkept):
-    """The partition has stopped, with three rounds that have no version, and another one goes on."""
+    """Take the partition offline with three unpublished rounds, and return a second, healthy partition."""
     other = upkept.disk.make(OTHER)
     upkept.rounds._publisher.state = PublisherState.SCHEDULED  # No timer is set, so no publication starts.
     await upkept.append(*batches_of(3))
@@ -281,7 +281,7 @@ async def stopped(upkept):
     return other
 
 
-async def test_a_partition_that_has_stopped_keeps_its_rounds_and_no_file(upkept):
+async def test_offline_partition_is_carried_over_and_the_file_is_deleted(upkept):
     other = await stopped(upkept)
     values = []
     for number in range(1, 4):
@@ -296,7 +296,7 @@ async def test_a_partition_that_has_stopped_keeps_its_rounds_and_no_file(upkept)
     assert upkept.failed_syncs == []
 
 
-async def test_what_is_kept_makes_no_file_long_or_old(upkept, monkeypatch):
+async def test_carried_data_does_not_count_towards_size_or_age(upkept, monkeypatch):
     await stopped(upkept)
     await upkept.age()
     monkeypatch.setattr(journal_engine, "JOURNAL_FILE_BYTES", 200)
@@ -308,7 +308,7 @@ async def test_what_is_kept_makes_no_file_long_or_old(upkept, monkeypatch):
     assert upkept.left() == VALUES
 
 
-async def test_what_is_kept_goes_into_as_many_records_as_it_takes(upkept, monkeypatch):
+async def test_carried_data_is_split_into_several_records(upkept, monkeypatch):
     monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 100)
     await stopped(upkept)
     for _ in range(2):
@@ -318,8 +318,8 @@ async def test_what_is_kept_goes_into_as_many_records_as_it_takes(upkept, monkey
     assert upkept.left() == VALUES
 
 
-async def test_what_is_kept_outlives_a_power_cut_at_any_step(upkept, monkeypatch):
-    """Also where only a part of it has been written once more: what it says first is not the end of it."""
+async def test_carried_data_survives_a_power_cut_at_any_step(upkept, monkeypatch):
+    """A partial copy must not move the committed end back."""
     monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 1)
     await stopped(upkept)
     cuts = []
@@ -337,7 +337,7 @@ async def test_what_is_kept_outlives_a_power_cut_at_any_step(upkept, monkeypatch
     assert upkept.left() == VALUES
 
 
-async def test_what_was_never_opened_is_kept_too(upkept):
+async def test_unopened_partition_is_carried_over(upkept):
     await upkept.append(*batches_of(3))
     upkept.unopened = [upkept.partition.directory.removeprefix(f"{ROOT}/")]
     await upkept.age()
@@ -351,7 +351,7 @@ async def test_what_was_never_opened_is_kept_too(upkept):
     assert upkept.files == []
 
 
-async def test_where_there_is_no_room_for_what_is_kept_the_file_stays_until_there_is(upkept):
+async def test_file_is_kept_while_the_disk_has_no_room_for_the_carryover(upkept):
     await stopped(upkept)
     upkept.filesystem.fail("write_at", path_pattern=f"{JOURNAL}/*", times=1)
     await upkept.age()
@@ -365,7 +365,7 @@ async def test_where_there_is_no_room_for_what_is_kept_the_file_stays_until_ther
 
 
 @pytest.mark.parametrize("kept_before", [1, 2])
-async def test_what_has_been_kept_is_not_kept_again_when_the_rest_could_not_be(upkept, monkeypatch, kept_before):
+async def test_partial_carryover_is_not_repeated_on_retry(upkept, monkeypatch, kept_before):
     monkeypatch.setattr(journal_remainder, "CARRYOVER_RECORD_BYTES", 1)
     other = await stopped(upkept)
     await upkept.append(batch_of(b"b"), to=other)
@@ -391,7 +391,7 @@ async def test_what_has_been_kept_is_not_kept_again_when_the_rest_could_not_be(u
     assert (upkept.left(), upkept.left(OTHER)) == (VALUES, [b"b"])
 
 
-async def test_what_has_been_kept_is_not_kept_again_while_its_file_cannot_be_removed(upkept):
+async def test_carryover_is_not_repeated_while_the_file_cannot_be_deleted(upkept):
     await stopped(upkept)
     upkept.filesystem.fail("remove", path_pattern=f"{JOURNAL}/*", times=2)
     sizes = []
@@ -404,7 +404,7 @@ async def test_what_has_been_kept_is_not_kept_again_while_its_file_cannot_be_rem
     assert upkept.left() == VALUES
 
 
-async def test_at_the_end_only_what_is_kept_is_left(upkept):
+async def test_shutdown_leaves_only_carried_data(upkept):
     other = await stopped(upkept)
     await upkept.append(batch_of(b"b"), to=other)
     await upkept.rounds.flush()

@@ -1,4 +1,4 @@
-"""Rounds on a real event loop: one at a time, what arrives meanwhile is the next, a failed one is final."""
+"""The commit scheduler on a real event loop: ordering, publication, backpressure and failures."""
 
 import asyncio
 import threading
@@ -23,7 +23,7 @@ PATIENCE_S = 20
 
 
 class GatedEngine:
-    """Carries rounds out when a test lets it, as the test says."""
+    """An engine whose rounds a test can hold, and whose outcomes it can choose."""
 
     is_atomic_across_partitions = False
 
@@ -59,7 +59,7 @@ class GatedEngine:
 
 
 class Served:
-    """Partitions whose rounds a committer runs on this loop."""
+    """Partitions with a commit scheduler on the running loop."""
 
     def __init__(self, filesystem, flush_mode):
         self.failed_syncs = []
@@ -93,7 +93,7 @@ class Served:
 
 @pytest.fixture
 async def serve():
-    """Makes a `Served` of a flush mode; closed at the end."""
+    """Return a factory for `Served` objects, which are closed after the test."""
     made = []
 
     def make(flush_mode=FlushMode.COMMIT, filesystem=None):
@@ -106,7 +106,7 @@ async def serve():
 
 
 async def until(condition):
-    """Lets the loop turn until something holds; the test's own timeout is the limit."""
+    """Run the loop until the condition holds. The test's timeout is the only limit."""
     while not condition():  # noqa: ASYNC110  the loop under test is what turns
         await asyncio.sleep(0)
 
@@ -120,7 +120,7 @@ async def some_turns():
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_what_is_appended_is_committed_and_published(serve, flush_mode):
+async def test_append_is_committed_and_published(serve, flush_mode):
     served = serve(flush_mode)
     orders, others = served.make(), served.make("others")
     asks = [served.append(partition, batch) for partition in (orders, others) for batch in batches_of(3)]
@@ -132,7 +132,7 @@ async def test_what_is_appended_is_committed_and_published(serve, flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_who_gathers_for_a_round_may_wait_for_another_one_though_nothing_was_written(serve, flush_mode):
+async def test_gather_callback_can_request_another_round_when_nothing_was_written(serve, flush_mode):
     served = serve(flush_mode)
     gathered = []
 
@@ -147,7 +147,7 @@ async def test_who_gathers_for_a_round_may_wait_for_another_one_though_nothing_w
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_what_nobody_waits_for_goes_along_with_the_next_round(serve, flush_mode):
+async def test_deferred_write_joins_the_next_round(serve, flush_mode):
     served = serve(flush_mode)
     partition = served.make()
     asks = []
@@ -161,7 +161,7 @@ async def test_what_nobody_waits_for_goes_along_with_the_next_round(serve, flush
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_what_nobody_waits_for_has_a_round_of_its_own_where_none_comes(serve, flush_mode):
+async def test_deferred_write_gets_its_own_round_after_the_delay(serve, flush_mode):
     served = serve(flush_mode)
     partition = served.make()
     asks = []
@@ -174,7 +174,7 @@ async def test_what_nobody_waits_for_has_a_round_of_its_own_where_none_comes(ser
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_who_begins_to_wait_brings_about_the_round_also_while_another_one_runs(serve, monkeypatch, is_running):
+async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve, monkeypatch, is_running):
     monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
@@ -192,7 +192,7 @@ async def test_who_begins_to_wait_brings_about_the_round_also_while_another_one_
     assert len(served.engine.rounds) == 1 + is_running
 
 
-async def test_who_asks_for_nothing_is_not_left_behind_by_a_flush(serve, monkeypatch):
+async def test_flush_includes_deferred_writes(serve, monkeypatch):
     monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
@@ -202,7 +202,7 @@ async def test_who_asks_for_nothing_is_not_left_behind_by_a_flush(serve, monkeyp
     assert values_of(partition) == [b"patient"]
 
 
-async def test_who_cannot_gather_keeps_nobody_from_the_round(serve, caplog):
+async def test_failing_gather_callback_does_not_block_the_round(serve, caplog):
     served = serve()
     partition = served.make()
 
@@ -219,7 +219,7 @@ async def test_who_cannot_gather_keeps_nobody_from_the_round(serve, caplog):
     assert "ZeroDivisionError" in caplog.text
 
 
-async def test_a_partition_that_cannot_give_its_part_stops_and_who_waits_is_told(serve, monkeypatch):
+async def test_partition_that_fails_to_build_its_write_goes_offline_and_fails_its_waiters(serve, monkeypatch):
     served = serve()
     broken, sound = served.make(), served.make("others")
 
@@ -234,7 +234,7 @@ async def test_a_partition_that_cannot_give_its_part_stops_and_who_waits_is_told
     assert "ZeroDivisionError" in broken.failure
 
 
-async def test_a_partition_that_cannot_give_its_version_stops_and_the_others_are_published(serve, monkeypatch):
+async def test_partition_that_fails_to_build_its_version_goes_offline_and_others_are_published(serve, monkeypatch):
     served = serve(FlushMode.NONE)
     broken, sound = served.make(), served.make("others")
 
@@ -262,7 +262,7 @@ async def test_leading_partition_is_written_first(serve):
     assert served.engine.rounds[0] == [f"{TRANSACTION_STATE}-0", "orders-0", f"{CONSUMER_OFFSETS}-0"]
 
 
-async def test_the_appends_of_one_turn_are_one_round(serve):
+async def test_appends_in_one_loop_iteration_share_a_round(serve):
     served = serve()
     orders, others = served.make(), served.make("others")
     for batch in batches_of(3):
@@ -274,7 +274,7 @@ async def test_the_appends_of_one_turn_are_one_round(serve):
     assert served.metrics.snapshot()["exactlog_rounds_total"] == 1
 
 
-async def test_what_arrives_during_a_round_is_the_next_one(serve):
+async def test_appends_during_a_round_form_the_next_round(serve):
     served = serve()
     served.engine.is_gated = True
     partition = served.make()
@@ -293,7 +293,7 @@ async def test_what_arrives_during_a_round_is_the_next_one(serve):
     assert partition.table.version == 2
 
 
-async def test_the_loop_goes_on_while_a_round_is_in_flight(serve):
+async def test_event_loop_keeps_running_while_a_round_is_in_flight(serve):
     served = serve()
     served.engine.is_gated = True
     served.append(served.make(), batch_of(b"a"))
@@ -303,10 +303,8 @@ async def test_the_loop_goes_on_while_a_round_is_in_flight(serve):
     await served.committer.flush()
 
 
-async def test_a_refused_round_never_lets_two_rounds_of_a_partition_overlap(serve):
-    """What a refused partition drops, what others have waiting and what comes next must not end in two rounds at once:
-    the second one's batches would be acknowledged when the first one ends.
-    """
+async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve):
+    """With two rounds in flight, the second one's batches would be acknowledged when the first one ends."""
     served = serve()
     served.engine.is_gated = True
     refused, other = served.make("refused"), served.make("other")
@@ -339,7 +337,7 @@ async def test_a_refused_round_never_lets_two_rounds_of_a_partition_overlap(serv
     assert values_of(other) == [b"second", b"third", b"fourth"]
 
 
-async def test_a_refused_partition_fails_alone(serve):
+async def test_write_error_fails_only_its_partition(serve):
     served = serve()
     orders, others = served.make(), served.make("others")
     served.engine.outcome_of = lambda write: StorageRefused("full", 0) if write.name == "orders-0" else None
@@ -354,7 +352,7 @@ async def test_a_refused_partition_fails_alone(serve):
     assert again.offset == 0
 
 
-async def test_a_partition_that_breaks_an_invariant_stops_alone(serve, monkeypatch, caplog):
+async def test_broken_invariant_stops_only_its_partition(serve, monkeypatch, caplog):
     served = serve()
     broken, other = served.make("broken"), served.make("other")
 
@@ -376,7 +374,7 @@ async def test_a_partition_that_breaks_an_invariant_stops_alone(serve, monkeypat
 # --- what is final -----------------------------------------------------------------------------------------------
 
 
-async def test_after_a_failed_sync_nobody_is_told_anything_and_no_round_runs(serve):
+async def test_failed_sync_stops_all_acknowledgements_and_rounds(serve):
     served = serve()
     orders, others = served.make(), served.make("others")
     served.engine.outcome_of = lambda write: SyncFailed("the disk is gone") if write.name == "others-0" else None
@@ -391,7 +389,7 @@ async def test_after_a_failed_sync_nobody_is_told_anything_and_no_round_runs(ser
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_an_engine_that_fails_in_a_way_nobody_foresaw_is_as_final(serve, flush_mode, caplog):
+async def test_unexpected_engine_error_acts_like_a_failed_sync(serve, flush_mode, caplog):
     served = serve(flush_mode)
 
     def fail(write):
@@ -406,7 +404,7 @@ async def test_an_engine_that_fails_in_a_way_nobody_foresaw_is_as_final(serve, f
     assert ask.told is None
 
 
-async def test_a_stopped_committer_tells_nobody_how_the_round_in_flight_ended(serve):
+async def test_stopped_committer_discards_the_outcome_of_the_running_round(serve):
     served = serve()
     served.engine.is_gated = True
     ask = served.append(served.make(), batch_of(b"a"))
@@ -422,7 +420,7 @@ async def test_a_stopped_committer_tells_nobody_how_the_round_in_flight_ended(se
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-async def test_without_syncs_a_round_is_over_in_the_same_turn(serve, flush_mode):
+async def test_unsynced_round_finishes_in_the_same_loop_iteration(serve, flush_mode):
     served = serve(flush_mode)
     partition = served.make()
     ask = served.append(partition, batch_of(b"a"))
@@ -436,7 +434,7 @@ async def test_without_syncs_a_round_is_over_in_the_same_turn(serve, flush_mode)
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-async def test_a_publication_the_disk_refuses_is_tried_again_and_holds_nobody_up(serve, flush_mode, monkeypatch):
+async def test_failed_publication_is_retried_without_blocking_writes(serve, flush_mode, monkeypatch):
     monkeypatch.setattr("exactlog.storage.group_commit.publisher.RETRY_DELAY_MS", 0)
     served = serve(flush_mode)
     orders = served.make()
@@ -459,7 +457,7 @@ async def test_a_publication_the_disk_refuses_is_tried_again_and_holds_nobody_up
     assert served.metrics.snapshot()["exactlog_delta_commits_total"] == 1
 
 
-async def test_versions_are_published_one_at_a_time(serve):
+async def test_publications_never_overlap(serve):
     served = serve(FlushMode.NONE)
     partition = served.make()
     for batch in batches_of(20):
@@ -471,7 +469,7 @@ async def test_versions_are_published_one_at_a_time(serve):
     assert partition.table.version < 5
 
 
-async def test_interval_syncs_when_its_timer_says_so_and_at_the_end(serve):
+async def test_interval_mode_syncs_on_its_timer_and_on_flush(serve):
     filesystem = CountingFilesystem(MemoryFilesystem())
     served = serve(FlushMode.INTERVAL, filesystem)
     partition = served.make()
@@ -493,7 +491,7 @@ async def test_interval_syncs_when_its_timer_says_so_and_at_the_end(serve):
     assert filesystem.names("sync_data") == ["sync_data"]
 
 
-async def test_a_slow_sync_is_not_overtaken_by_the_next(serve):
+async def test_interval_syncs_never_overlap(serve):
     served = serve(FlushMode.INTERVAL)
     partition = served.make()
     served.append(partition, batch_of(b"a"))
@@ -511,7 +509,7 @@ async def test_a_slow_sync_is_not_overtaken_by_the_next(serve):
     await served.committer.flush()
 
 
-async def test_a_failed_interval_sync_is_final(serve):
+async def test_failed_interval_sync_is_fatal(serve):
     served = serve(FlushMode.INTERVAL)
     partition = served.make()
     served.append(partition, batch_of(b"a"))
@@ -523,7 +521,7 @@ async def test_a_failed_interval_sync_is_final(serve):
     assert served.failed_syncs == ["the disk is gone"]
 
 
-async def test_a_topic_deleted_before_its_sync_was_due_harms_nobody(serve):
+async def test_interval_sync_skips_a_deleted_topic(serve):
     served = serve(FlushMode.INTERVAL)
     partition = served.make()
     served.append(partition, batch_of(b"a"))
@@ -541,7 +539,7 @@ async def test_a_topic_deleted_before_its_sync_was_due_harms_nobody(serve):
 # --- bounds ------------------------------------------------------------------------------------------------------
 
 
-async def test_reading_pauses_while_too_many_bytes_wait_and_goes_on_when_half_is_stored(serve):
+async def test_backpressure_pauses_above_the_limit_and_resumes_at_half(serve):
     served = serve()
     served.engine.is_gated = True
     partition = served.make()
@@ -566,7 +564,7 @@ async def test_reading_pauses_while_too_many_bytes_wait_and_goes_on_when_half_is
     assert calls == ["pause", "resume"]
 
 
-async def test_what_waited_in_a_partition_that_cannot_close_its_version_waits_no_longer(serve, monkeypatch):
+async def test_backpressure_releases_the_bytes_of_a_partition_that_fails_to_close_its_version(serve, monkeypatch):
     served = serve()
     partition = served.make()
     events = []
@@ -584,7 +582,7 @@ async def test_what_waited_in_a_partition_that_cannot_close_its_version_waits_no
     assert events == ["pause", "resume"]
 
 
-async def test_flushing_with_nothing_to_do_returns_at_once(serve):
+async def test_flush_returns_immediately_when_idle(serve):
     served = serve(FlushMode.INTERVAL)
     await served.committer.flush()
     served.committer.sync()
@@ -592,8 +590,8 @@ async def test_flushing_with_nothing_to_do_returns_at_once(serve):
     assert served.engine.rounds == []
 
 
-async def test_an_outcome_for_a_loop_that_is_gone_is_dropped():
-    """A kill: the thread ends its round, the loop is closed, nobody is left to tell."""
+async def test_outcome_is_dropped_when_the_loop_is_closed():
+    """After a kill, the I/O thread finishes its round although the loop is closed."""
     disk = DataDirectory()
     loop = asyncio.new_event_loop()
     committer = RoundCommitter(
@@ -624,7 +622,7 @@ async def test_an_outcome_for_a_loop_that_is_gone_is_dropped():
 # --- waiting for the versions of what is committed ------------------------------------------------------------------
 
 
-async def test_who_waits_for_versions_waits_until_all_that_is_committed_has_one(serve):
+async def test_published_waits_until_all_committed_data_has_a_version(serve):
     served = serve(FlushMode.NONE)
     partition = served.make()
     ask = served.append(partition, batch_of(b"a"))
@@ -637,7 +635,7 @@ async def test_who_waits_for_versions_waits_until_all_that_is_committed_has_one(
     assert await served.committer.published() == [], "there is nothing more"
 
 
-async def test_nobody_waits_for_the_versions_of_a_topic_that_is_deleted(serve):
+async def test_published_skips_deleted_topics(serve):
     served = serve(FlushMode.NONE)
     partition, other = served.make(), served.make("another")
     asks = [served.append(each, batch_of(b"a")) for each in (partition, other)]
@@ -650,7 +648,7 @@ async def test_nobody_waits_for_the_versions_of_a_topic_that_is_deleted(serve):
     await retiring
 
 
-async def test_a_partition_that_has_stopped_is_told_of_each_time(serve):
+async def test_published_reports_an_offline_partition_on_every_call(serve):
     served = serve(FlushMode.NONE)
     partition = served.make()
     ask = served.append(partition, batch_of(b"a"))
@@ -661,7 +659,7 @@ async def test_a_partition_that_has_stopped_is_told_of_each_time(serve):
     assert await served.committer.published() == [partition]
 
 
-async def test_a_partition_whose_version_the_disk_refuses_is_told_of_until_it_has_it(serve):
+async def test_published_reports_a_stalled_partition_until_its_retry_succeeds(serve):
     files = FailingFilesystem()
     served = serve(FlushMode.NONE, files)
     partition, other = served.make(), served.make("another")
@@ -676,7 +674,7 @@ async def test_a_partition_whose_version_the_disk_refuses_is_told_of_until_it_ha
     assert (partition.table.next_offset, other.table.next_offset) == (1, 1)
 
 
-async def test_work_between_rounds_returns_behind_the_end_of_the_round_before_it(serve, monkeypatch):
+async def test_between_rounds_returns_after_the_previous_round_is_applied(serve, monkeypatch):
     served = serve()
     partition = served.make()
     served.engine.is_gated = True

@@ -1,4 +1,4 @@
-"""The thread of the rounds: one piece of work after the other, until it is stopped."""
+"""The I/O thread runs tasks one at a time until it is stopped."""
 
 import threading
 
@@ -7,7 +7,7 @@ import pytest
 from exactlog.storage.group_commit.io_thread import IoThread
 
 
-def test_work_is_done_in_order_on_one_thread_and_stopping_waits_for_it():
+def test_tasks_run_in_order_on_one_thread_and_stop_waits_for_them():
     thread, done = IoThread(), []
     for number in range(100):
         thread.submit(lambda number=number: done.append((number, threading.current_thread().name)))
@@ -16,7 +16,7 @@ def test_work_is_done_in_order_on_one_thread_and_stopping_waits_for_it():
     assert done == [(number, "exactlog-round") for number in range(100)]
 
 
-def test_what_is_submitted_later_is_refused():
+def test_submit_after_stop_raises():
     thread, done = IoThread(), []
     thread.submit(lambda: done.append("before"))
     thread.stop()
@@ -27,7 +27,7 @@ def test_what_is_submitted_later_is_refused():
     assert done == ["before"]
 
 
-def test_work_that_breaks_is_told_and_the_next_is_done(caplog):
+def test_failing_task_is_logged_and_the_next_one_runs(caplog):
     thread, done = IoThread(), []
 
     def break_down():
@@ -41,5 +41,5 @@ def test_work_that_breaks_is_told_and_the_next_is_done(caplog):
     assert "SystemExit" in caplog.text
 
 
-def test_one_that_was_never_used_stops_at_once():
+def test_unused_thread_stops_immediately():
     IoThread().stop()

@@ -1,4 +1,4 @@
-"""A round is started when a burst of requests is over: after turns of the loop in which nothing more has come."""
+"""A synced round starts when a burst of requests is over, that is, after several idle loop iterations."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from exactlog.storage.group_commit.linger import BURST_S_MAX, QUIET_TURNS, Linge
 
 
 class StepLoop:
-    """A loop whose turns and whose time a test makes."""
+    """A fake event loop whose iterations and clock the test controls."""
 
     def __init__(self):
         self.now = 0.0
@@ -28,7 +28,7 @@ class StepLoop:
 
 
 class Waiting:
-    """A quiet turn that is waited for, and the turn in which it came."""
+    """A `Linger`, and the loop iteration in which it ended."""
 
     def __init__(self):
         self.loop = StepLoop()
@@ -46,7 +46,7 @@ class Waiting:
         self.loop.turn()
 
 
-def test_what_one_read_has_brought_waits_for_the_next_turn_alone():
+def test_single_read_waits_one_loop_iteration():
     waiting = Waiting()
     waiting.quiet_turn.begin_read()
     waiting.quiet_turn.has_appended = True
@@ -59,7 +59,7 @@ def test_what_one_read_has_brought_waits_for_the_next_turn_alone():
     assert waiting.came == [1]
 
 
-def test_what_nobody_has_read_waits_for_the_next_turn_alone():
+def test_append_without_a_read_waits_one_loop_iteration():
     waiting = Waiting()
     waiting.quiet_turn.wait()
 
@@ -68,7 +68,7 @@ def test_what_nobody_has_read_waits_for_the_next_turn_alone():
     assert waiting.came == [1]
 
 
-def test_after_answers_some_turns_go_by_for_what_they_bring_about():
+def test_wait_after_a_round_lasts_several_loop_iterations():
     waiting = Waiting()
     waiting.quiet_turn.wait_after_burst()
 
@@ -78,7 +78,7 @@ def test_after_answers_some_turns_go_by_for_what_they_bring_about():
     assert waiting.came == [QUIET_TURNS]
 
 
-def test_somebody_alone_is_not_alone_once_another_one_comes():
+def test_second_client_extends_the_wait():
     waiting = Waiting()
     waiting.quiet_turn.wait()
     waiting.read(appends=True)
@@ -90,7 +90,7 @@ def test_somebody_alone_is_not_alone_once_another_one_comes():
 
 
 @given(st.lists(st.lists(st.booleans(), max_size=4), max_size=20))
-def test_it_comes_when_for_some_turns_no_read_has_brought_anything(turns):
+def test_wait_ends_after_several_idle_iterations(turns):
     waiting = Waiting()
     waiting.quiet_turn.wait_after_burst()
     busy = [any(reads) for reads in turns] + [False] * QUIET_TURNS
@@ -104,7 +104,7 @@ def test_it_comes_when_for_some_turns_no_read_has_brought_anything(turns):
     assert waiting.came == [expected]
 
 
-def test_a_burst_without_end_is_waited_for_no_longer_than_so_long():
+def test_endless_burst_is_cut_off_at_the_deadline():
     waiting = Waiting()
     waiting.quiet_turn.wait()
     for _ in range(10):
@@ -115,7 +115,7 @@ def test_a_burst_without_end_is_waited_for_no_longer_than_so_long():
     assert waiting.came == [4]
 
 
-def test_on_a_real_loop_it_comes_though_nothing_is_ever_read():
+def test_wait_ends_on_a_real_loop_without_any_read():
     async def come():
         came = asyncio.Event()
         Linger(asyncio.get_running_loop(), came.set).wait_after_burst()

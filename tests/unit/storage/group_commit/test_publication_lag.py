@@ -1,4 +1,4 @@
-"""What is committed and in no delta version is bounded in bytes, whether or not the disk takes versions."""
+"""The amount of committed but unpublished data is bounded, whether or not commit files can be written."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def produce(disk, rounds, partition, sequence):
     return ask
 
 
-def test_versions_keep_up_with_a_writer_though_no_time_passes(disk):
+def test_publication_keeps_up_with_a_writer_without_timers(disk):
     rounds, partition = SteppedCommitter(disk), disk.make()
 
     for sequence in range(40):
@@ -40,7 +40,7 @@ def test_versions_keep_up_with_a_writer_though_no_time_passes(disk):
 
 
 @pytest.mark.parametrize("operation", ["write_at", "link"])
-def test_producers_are_refused_while_too_much_waits_for_versions_that_the_disk_refuses(disk, operation):
+def test_appends_are_rejected_while_too_much_data_cannot_be_published(disk, operation):
     rounds, partition = SteppedCommitter(disk), disk.make()
     with disk.filesystem.fail(operation, path_pattern=f"{DELTA_LOG}/*", times=None):
         produce(disk, rounds, partition, 0)
@@ -59,7 +59,7 @@ def test_producers_are_refused_while_too_much_waits_for_versions_that_the_disk_r
     assert [produce(disk, rounds, partition, sequence).offset for sequence in range(4, 10)] == [*range(5, 11)]
 
 
-def test_a_refusal_is_forgotten_with_the_change_that_was_refused(disk):
+def test_publication_error_is_cleared_with_the_failed_change(disk):
     rounds, partition = SteppedCommitter(disk), disk.make()
     produce(disk, rounds, partition, 0)
     rounds.run_all()
@@ -74,7 +74,7 @@ def test_a_refusal_is_forgotten_with_the_change_that_was_refused(disk):
     assert [produce(disk, rounds, partition, sequence).offset for sequence in range(1, 9)] == [*range(1, 9)]
 
 
-async def test_what_has_no_version_when_its_topic_is_deleted_never_gets_one(disk):
+async def test_deleted_topic_is_never_published(disk):
     rounds, partition = SteppedCommitter(disk), disk.make()
     produce(disk, rounds, partition, 0)
     await partition.retire()
@@ -86,7 +86,7 @@ async def test_what_has_no_version_when_its_topic_is_deleted_never_gets_one(disk
     assert (told, disk.filesystem.steps) == ([ErrorCode.KAFKA_STORAGE_ERROR], steps)
 
 
-def test_a_round_that_waits_for_a_publication_is_refused_where_that_stops_one_of_its_partitions():
+def test_waiting_round_fails_if_the_publication_takes_one_of_its_partitions_offline():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         rounds = SteppedCommitter(disk)
         orders, state = disk.make(), disk.make(TopicPartition(TRANSACTION_STATE, 0))

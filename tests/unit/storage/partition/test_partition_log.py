@@ -1,4 +1,4 @@
-"""A partition's head, committed and published ends, and what its producers are told when."""
+"""The pending, committed and published positions of a partition, and when its writers are notified."""
 
 import asyncio
 import errno
@@ -46,7 +46,7 @@ def partition(disk):
 
 
 def refuse_round(disk):
-    """A round whose every partition is refused, nothing of it written."""
+    """Fail the next round for every partition without writing anything."""
     round_ = disk.take_round()
     disk.complete_round(round_, [REFUSED] * len(round_))
 
@@ -62,7 +62,7 @@ def operations_of(disk, version):
 # --- what is decided and what is committed -----------------------------------------------------------------------
 
 
-def test_a_batch_is_neither_answered_nor_seen_before_its_round_is_stored(disk, partition):
+def test_batch_is_neither_acknowledged_nor_readable_before_its_round_is_stored(disk, partition):
     ask = disk.append(partition, batch_of(b"a", b"b"))
     round_ = disk.take_round()
     outcomes = disk.engine.commit([write for _, write in round_])
@@ -77,7 +77,7 @@ def test_a_batch_is_neither_answered_nor_seen_before_its_round_is_stored(disk, p
     assert values_of(partition) == [b"a", b"b"]
 
 
-def test_what_arrives_while_a_round_is_in_flight_is_the_next_one(disk, partition):
+def test_appends_during_a_round_form_the_next_round(disk, partition):
     first = disk.append(partition, batch_of(b"a"))
     round_ = disk.take_round()
     second = disk.append(partition, batch_of(b"b"))
@@ -92,7 +92,7 @@ def test_what_arrives_while_a_round_is_in_flight_is_the_next_one(disk, partition
     assert values_of(partition) == [b"a", b"b"]
 
 
-def test_all_batches_of_a_round_are_one_version(disk, partition):
+def test_batches_of_a_round_become_one_version(disk, partition):
     for batch in batches_of(5):
         disk.append(partition, batch)
     disk.run_round()
@@ -101,7 +101,7 @@ def test_all_batches_of_a_round_are_one_version(disk, partition):
     assert operations_of(disk, 1) == [("00000000000000000000.log", 0, 4)]
 
 
-def test_batches_carry_their_offsets_and_the_leader_epoch_in_their_bytes(disk):
+def test_stored_batches_carry_their_offsets_and_leader_epoch(disk):
     disk.restart(leader_epoch=7)
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
@@ -113,14 +113,14 @@ def test_batches_carry_their_offsets_and_the_leader_epoch_in_their_bytes(disk):
     assert crc_is_valid(content)
 
 
-def test_nothing_in_flight_is_told_at_once(partition):
+def test_waiter_is_called_immediately_when_nothing_is_pending(partition):
     told = []
     partition.when_committed(told.append)
 
     assert told == [ErrorCode.NONE]
 
 
-def test_answers_are_given_in_the_order_of_their_appends(disk, partition):
+def test_waiters_are_called_in_append_order(disk, partition):
     told = []
     for name, batch in zip("abc", batches_of(3), strict=True):
         partition.append(decode_header(batch), memoryview(batch), now_ms=FIRST_MS)
@@ -133,7 +133,7 @@ def test_answers_are_given_in_the_order_of_their_appends(disk, partition):
 # --- resends and refusals wait for what they rest on -------------------------------------------------------------
 
 
-def test_the_resend_of_a_batch_in_flight_is_not_acknowledged_early(disk, partition):
+def test_resend_of_an_in_flight_batch_is_not_acknowledged_early(disk, partition):
     first = disk.append(partition, sequenced(1, 0, b"a", b"b"))
     round_ = disk.take_round()
 
@@ -147,7 +147,7 @@ def test_the_resend_of_a_batch_in_flight_is_not_acknowledged_early(disk, partiti
     assert disk.take_round() == []
 
 
-def test_the_resend_of_a_batch_whose_round_fails_fails_with_it_and_may_be_sent_again(disk, partition):
+def test_resend_of_a_failed_batch_fails_too_and_can_be_retried(disk, partition):
     first = disk.append(partition, sequenced(1, 0, b"a"))
     again = disk.append(partition, sequenced(1, 0, b"a"))
     refuse_round(disk)
@@ -160,7 +160,7 @@ def test_the_resend_of_a_batch_whose_round_fails_fails_with_it_and_may_be_sent_a
     assert values_of(partition) == [b"a"]
 
 
-def test_five_batches_in_flight_whose_answers_were_lost_keep_their_offsets(disk, partition):
+def test_five_in_flight_batches_keep_their_offsets_when_resent(disk, partition):
     sent = [disk.append(partition, sequenced(1, number * 2, b"%d" % number, b"x")) for number in range(5)]
     disk.run_round()
 
@@ -171,7 +171,7 @@ def test_five_batches_in_flight_whose_answers_were_lost_keep_their_offsets(disk,
     assert partition.high_watermark == 10
 
 
-def test_a_refusal_that_rests_on_what_is_in_flight_waits_for_it(disk, partition):
+def test_rejection_based_on_pending_writes_waits_for_their_commit(disk, partition):
     disk.append(partition, sequenced(1, 0, b"a"))
     round_ = disk.take_round()
 
@@ -183,8 +183,8 @@ def test_a_refusal_that_rests_on_what_is_in_flight_waits_for_it(disk, partition)
     assert gap.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_a_refusal_that_rests_on_what_then_fails_is_never_told(disk, partition):
-    """It would say that the batch before it is there."""
+def test_rejection_based_on_failed_writes_is_never_reported(disk, partition):
+    """The rejection would imply that the preceding batch was stored."""
     disk.append(partition, sequenced(1, 0, b"a", epoch=3))
     zombie = disk.append(partition, sequenced(1, 0, b"z", epoch=2))
     assert zombie.outcome.error_code == ErrorCode.INVALID_PRODUCER_EPOCH
@@ -195,7 +195,7 @@ def test_a_refusal_that_rests_on_what_then_fails_is_never_told(disk, partition):
     assert disk.append(partition, sequenced(1, 0, b"z", epoch=2)).outcome == Appended(0, -1)
 
 
-def test_a_refusal_with_nothing_in_flight_is_told_at_once(disk, partition):
+def test_rejection_is_reported_immediately_when_nothing_is_pending(disk, partition):
     refused = disk.append(partition, sequenced(1, 3, b"gap"))
 
     assert refused.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -203,7 +203,7 @@ def test_a_refusal_with_nothing_in_flight_is_told_at_once(disk, partition):
     assert disk.take_round() == []
 
 
-def test_a_producer_unknown_to_a_log_that_has_held_records_may_begin_anywhere(disk, partition):
+def test_unknown_producer_may_start_at_any_sequence_in_a_used_log(disk, partition):
     disk.append(partition, batch_of(b"a"))
 
     assert disk.append(partition, sequenced(1, 7, b"b")).outcome == Appended(1, -1)
@@ -212,7 +212,7 @@ def test_a_producer_unknown_to_a_log_that_has_held_records_may_begin_anywhere(di
 # --- rounds that fail --------------------------------------------------------------------------------------------
 
 
-def test_a_failed_round_fails_everything_after_it_and_head_goes_back(disk, partition):
+def test_failed_round_fails_later_writes_and_resets_the_pending_state(disk, partition):
     disk.commit(partition, sequenced(1, 0, b"a"))
     before = state_of(partition)
     in_flight = disk.append(partition, sequenced(1, 1, b"b"))
@@ -229,7 +229,7 @@ def test_a_failed_round_fails_everything_after_it_and_head_goes_back(disk, parti
     assert disk.append(partition, sequenced(1, 1, b"b")).outcome == Appended(1, -1)
 
 
-def test_a_full_disk_leaves_no_trace_and_appends_work_again_when_there_is_room():
+def test_full_disk_leaves_no_trace_and_appends_resume_with_free_space():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem) as disk:
         partition = disk.make()
@@ -253,7 +253,7 @@ def test_a_full_disk_leaves_no_trace_and_appends_work_again_when_there_is_room()
         assert state_of(disk.open()) == before
 
 
-def test_of_a_round_that_is_refused_half_way_the_first_groups_are_committed():
+def test_partly_failed_round_commits_its_first_groups():
     with DataDirectory(config=TopicConfig(segment_bytes=200)) as disk:
         partition = disk.make()
         asks = []
@@ -277,7 +277,7 @@ def test_of_a_round_that_is_refused_half_way_the_first_groups_are_committed():
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_bytes_on_their_way_are_accounted_for_whatever_becomes_of_them(flush_mode):
+def test_pending_bytes_are_released_for_every_outcome(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         disk.append(partition, batch_of(b"stored"))
@@ -296,7 +296,7 @@ def test_bytes_on_their_way_are_accounted_for_whatever_becomes_of_them(flush_mod
         assert disk.uncommitted_bytes == 0
 
 
-def test_a_failed_sync_never_reaches_a_partition(disk, partition):
+def test_failed_sync_outcome_violates_an_invariant(disk, partition):
     disk.append(partition, batch_of(b"a"))
     disk.take_round()
 
@@ -304,7 +304,7 @@ def test_a_failed_sync_never_reaches_a_partition(disk, partition):
         partition.complete_write(SyncFailed("the disk is gone"), now_ms=FIRST_MS)
 
 
-def test_a_foreign_version_stops_its_partition_alone_and_both_are_named(disk, partition, caplog):
+def test_foreign_version_stops_only_its_partition_and_names_both_writers(disk, partition, caplog):
     other = disk.make(OTHERS)
     disk.commit(partition, batch_of(b"a"))
     stranger = decode_commit(disk.filesystem.read_file(f"{DELTA_LOG}/{1:020d}.json"), path_hint="x").commit
@@ -331,8 +331,8 @@ def _fields(commit):
     return {name: getattr(commit, name) for name in commit.__struct_fields__}
 
 
-def test_our_own_version_under_the_name_is_our_earlier_success(disk, partition):
-    """The name was linked, and its success was not seen."""
+def test_existing_commit_file_of_our_own_counts_as_success(disk, partition):
+    """An earlier link succeeded, but its result was not seen."""
     ask = disk.append(partition, batch_of(b"a"))
     ((_, write),) = round_ = disk.take_round()
     disk.engine.commit([write])
@@ -346,7 +346,7 @@ def test_our_own_version_under_the_name_is_our_earlier_success(disk, partition):
 # --- segments ----------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_that_does_not_fit_begins_a_segment():
+def test_batch_that_does_not_fit_rolls_the_segment():
     with DataDirectory(config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(7, size=40))
@@ -359,7 +359,7 @@ def test_a_batch_that_does_not_fit_begins_a_segment():
         assert values_of(partition, 3) == [b"%040d" % number for number in range(3, 7)]
 
 
-def test_a_batch_larger_than_a_segment_gets_one_for_itself():
+def test_batch_larger_than_a_segment_gets_its_own():
     with DataDirectory(config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"small"), batch_of(b"x" * 1_000), batch_of(b"small"))
@@ -368,7 +368,7 @@ def test_a_batch_larger_than_a_segment_gets_one_for_itself():
         assert values_of(partition) == [b"small", b"x" * 1_000, b"small"]
 
 
-def test_a_round_over_several_segments_is_one_version_with_an_add_for_each():
+def test_round_over_several_segments_is_one_version_with_an_add_for_each():
     with DataDirectory(config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
         for batch in batches_of(5, size=40):
@@ -387,7 +387,7 @@ def test_a_round_over_several_segments_is_one_version_with_an_add_for_each():
         assert state_of(disk.open()) == before
 
 
-def test_a_segment_whose_first_round_was_refused_is_not_there():
+def test_segment_is_not_created_if_its_first_round_fails():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem, config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
@@ -416,7 +416,7 @@ def loose(request):
         yield directory
 
 
-def test_without_syncs_a_batch_is_committed_when_it_is_written_and_its_version_follows(loose):
+def test_unsynced_batch_is_committed_on_write_and_published_later(loose):
     partition = loose.make()
     asks = [loose.append(partition, batch) for batch in batches_of(3)]
     loose.run_round()
@@ -432,7 +432,7 @@ def test_without_syncs_a_batch_is_committed_when_it_is_written_and_its_version_f
     assert loose.publish(partition) is None
 
 
-def test_a_version_holds_all_that_was_committed_since_the_last_one():
+def test_version_covers_everything_committed_since_the_last_one():
     with DataDirectory(flush_mode=FlushMode.NONE, config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
         for batch in batches_of(5, size=40):
@@ -450,7 +450,7 @@ def test_a_version_holds_all_that_was_committed_since_the_last_one():
         assert state_of(disk.open()) == before, "data_crc, too, is that of all the bytes"
 
 
-def test_what_is_committed_while_a_version_is_published_is_the_next_one(loose):
+def test_data_committed_during_a_publication_forms_the_next_version(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     write = partition.take_publication(now_ms=FIRST_MS)
@@ -464,7 +464,7 @@ def test_what_is_committed_while_a_version_is_published_is_the_next_one(loose):
     assert values_of(partition) == [b"a", b"b", b"c"]
 
 
-def test_a_checkpoint_is_of_its_version_even_when_more_is_committed_meanwhile():
+def test_checkpoint_matches_its_version_despite_later_commits():
     with DataDirectory(flush_mode=FlushMode.NONE, checkpoint_interval=1) as disk:
         partition = disk.make()
         disk.commit(partition, sequenced(1, 0, b"a"))
@@ -481,7 +481,7 @@ def test_a_checkpoint_is_of_its_version_even_when_more_is_committed_meanwhile():
 
 
 @pytest.mark.parametrize(("min_interval_ms", "written"), [(0, [1, 2, 3]), (1, [1])])
-def test_a_checkpoint_under_way_keeps_no_due_one_from_being_written_where_all_are_asked_for(min_interval_ms, written):
+def test_running_checkpoint_does_not_skip_a_due_one_when_all_are_required(min_interval_ms, written):
     with DataDirectory(checkpoint_interval=1, checkpoint_min_interval_ms=min_interval_ms) as disk:
         partition = disk.make()
         disk.background.is_held = True
@@ -493,7 +493,7 @@ def test_a_checkpoint_under_way_keeps_no_due_one_from_being_written_where_all_ar
         assert [n for n in range(4) if f"{n:020d}.checkpoint.json" in names] == written
 
 
-def test_a_round_refused_while_a_version_is_published_leaves_the_version_alone(loose):
+def test_failed_round_does_not_affect_a_running_publication(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     write = partition.take_publication(now_ms=FIRST_MS)
@@ -509,7 +509,7 @@ def test_a_round_refused_while_a_version_is_published_leaves_the_version_alone(l
     assert state_of(loose.open()) == before
 
 
-def test_a_version_that_cannot_be_published_yet_is_handed_out_again_while_work_goes_on(loose):
+def test_failed_publication_is_retried_while_appends_continue(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     partition.take_publication(now_ms=FIRST_MS)
@@ -526,7 +526,7 @@ def test_a_version_that_cannot_be_published_yet_is_handed_out_again_while_work_g
     assert operations_of(loose, 2) == [("00000000000000000000.log", 1, 1)]
 
 
-def test_what_was_committed_and_never_published_survives_a_crash(loose):
+def test_committed_unpublished_data_survives_a_crash(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     partition.take_publication(now_ms=FIRST_MS)
@@ -537,7 +537,7 @@ def test_what_was_committed_and_never_published_survives_a_crash(loose):
     assert values_of(loose.open()) == [b"a"]
 
 
-def test_a_foreign_version_is_met_at_publication_too(loose):
+def test_publication_detects_a_foreign_version(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     partition.take_publication(now_ms=FIRST_MS)
@@ -549,7 +549,7 @@ def test_a_foreign_version_is_met_at_publication_too(loose):
     assert loose.publish(partition) is None
 
 
-def test_interval_syncs_every_segment_written_since_the_last_time_and_new_names():
+def test_interval_sync_covers_written_segments_and_new_directory_entries():
     with DataDirectory(flush_mode=FlushMode.INTERVAL, config=TopicConfig(segment_bytes=250)) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(3, size=40))
@@ -571,7 +571,7 @@ def test_interval_syncs_every_segment_written_since_the_last_time_and_new_names(
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.COMMIT, FlushMode.NONE])
-def test_other_modes_have_nothing_to_sync_later(flush_mode):
+def test_other_flush_modes_need_no_interval_sync(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(3))
@@ -592,7 +592,7 @@ async def some_turns():
         await asyncio.sleep(0)
 
 
-async def test_a_retired_partition_lets_rounds_in_flight_end_and_takes_no_more(disk, partition):
+async def test_retire_waits_for_in_flight_rounds_and_takes_no_more(disk, partition):
     in_flight = disk.append(partition, batch_of(b"a"))
     round_ = disk.take_round()
     forming = disk.append(partition, batch_of(b"b"))
@@ -612,7 +612,7 @@ async def test_a_retired_partition_lets_rounds_in_flight_end_and_takes_no_more(d
     assert disk.run_round() == []
 
 
-async def test_a_retired_partition_waits_for_its_publication_and_its_sync():
+async def test_retire_waits_for_publication_and_sync():
     with DataDirectory(flush_mode=FlushMode.INTERVAL) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"a"))
@@ -634,7 +634,7 @@ async def test_a_retired_partition_waits_for_its_publication_and_its_sync():
         assert partition.take_sync() is None, "its files are about to go: a sync of them would fail, which is final"
 
 
-async def test_a_retired_partition_refuses_what_still_comes(disk, partition):
+async def test_retired_partition_rejects_appends(disk, partition):
     await partition.retire()
 
     refused = disk.append(partition, batch_of(b"a"))
@@ -646,7 +646,7 @@ async def test_a_retired_partition_refuses_what_still_comes(disk, partition):
 # --- the rest ----------------------------------------------------------------------------------------------------
 
 
-def test_append_time_is_stamped_and_a_resend_gets_the_first_one():
+def test_log_append_time_is_stamped_and_repeated_for_a_resend():
     with DataDirectory(config=TopicConfig(message_timestamp_type="LogAppendTime")) as disk:
         partition = disk.make()
         disk.clock.time_ms = FIRST_MS + 500
@@ -662,7 +662,7 @@ def test_append_time_is_stamped_and_a_resend_gets_the_first_one():
         assert crc_is_valid(content)
 
 
-def test_watchers_are_called_when_the_committed_end_moves_or_the_partition_stops(disk, partition):
+def test_watchers_are_called_on_commit_and_on_failure(disk, partition):
     calls = []
 
     def watcher():
@@ -681,7 +681,7 @@ def test_watchers_are_called_when_the_committed_end_moves_or_the_partition_stops
     assert calls == [1, 1]
 
 
-def test_committed_bytes_only_grow(disk, partition):
+def test_committed_size_never_decreases(disk, partition):
     disk.commit(partition, batch_of(b"a"))
     first = partition.committed.size_bytes
     disk.append(partition, batch_of(b"b"))
@@ -690,7 +690,7 @@ def test_committed_bytes_only_grow(disk, partition):
     assert partition.committed.size_bytes == first == partition.segments[0].size
 
 
-def test_a_silent_producer_is_forgotten_and_one_that_writes_is_not(disk, partition):
+def test_idle_producer_expires_and_active_one_does_not(disk, partition):
     disk.commit(partition, sequenced(1, 0, b"old", timestamp_ms=FIRST_MS), sequenced(2, 0, b"x", timestamp_ms=FIRST_MS))
     disk.commit(partition, sequenced(2, 1, b"y", timestamp_ms=FIRST_MS + 900))
 
@@ -701,7 +701,7 @@ def test_a_silent_producer_is_forgotten_and_one_that_writes_is_not(disk, partiti
 
 
 @pytest.mark.parametrize("limit", [1, 100, 150, 200, 100_000])
-def test_a_read_gives_whole_batches_within_its_limit_and_at_least_one_if_asked(disk, partition, limit):
+def test_read_returns_whole_batches_within_the_limit_and_at_least_one_if_requested(disk, partition, limit):
     disk.commit(partition, *batches_of(10))
     size = partition.segments[0].size // 10
 
@@ -712,7 +712,7 @@ def test_a_read_gives_whole_batches_within_its_limit_and_at_least_one_if_asked(d
     assert decode_header(content).base_offset == 4
 
 
-def test_a_read_ends_before_the_offset_it_is_told(disk, partition):
+def test_read_stops_before_the_end_offset(disk, partition):
     disk.commit(partition, *batches_of(10))
 
     content = partition.committed.read(2, end_offset=5, bytes_max=100_000, at_least_one_batch=True)
