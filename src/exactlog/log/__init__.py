@@ -1,4 +1,4 @@
-"""A partition as an ACID table, without a broker: public API.
+"""The public API for using a partition as an ACID table, without a broker.
 
     with open_partition("data/topic=orders-part=0") as orders:
         match orders.append([b"paid"], expected_version=7, txn_id="order-17"):
@@ -6,7 +6,7 @@
             case Conflicted(actual=actual): ...
         for record in orders.read(0, as_of_version=7): ...
 
-Explained in docs/table.md.
+See docs/tables.md.
 """
 
 from exactlog.core.codec.compression import Compression

@@ -1,7 +1,7 @@
-"""Compacting the partitions of a data directory that no broker runs on.
+"""Offline key compaction of the partitions in a data directory.
 
-Whoever compacts holds the lock of the directory, for as long as a `CompactionRun` lasts; a partition of it may then be
-compacted here or in any other process. Each partition is done by itself: a crash leaves it as it was, or compacted.
+A `CompactionRun` holds the directory's lock. While it does, this process or any other may compact the partitions. Each
+partition is compacted on its own and atomically: after a crash it is either unchanged or compacted.
 """
 
 import os
@@ -46,18 +46,18 @@ _COMPACT = "compact"
 
 
 class CompactionPlace(Struct, frozen=True):
-    """One partition to be compacted, and all that another process needs to open it.
+    """A partition to compact, with everything that another process needs to open it.
 
     Attributes:
         root: the data directory.
-        name: of the partition's directory.
-        topic, partition, topic_id, config: as the catalog says, or the table itself.
-        leader_epoch: of this run.
-        node_id: whose the versions are.
+        name: the name of the partition's directory.
+        topic, partition, topic_id, config: from the catalog, or from the table's metadata if there is no catalog.
+        leader_epoch: the epoch of this run.
+        node_id: the node id to record in new versions.
         boot_epoch: see `note_boot`.
-        tail: what a commit journal has of it.
-        is_trial: whether nothing is to be changed.
-        holder: who has the lock of the data directory; None where there is no lock.
+        tail: the partition's records in the commit journal.
+        is_trial: whether this is a dry run.
+        holder: the process that holds the data directory's lock, or None if no lock is used.
     """
 
     root: str
@@ -75,14 +75,14 @@ class CompactionPlace(Struct, frozen=True):
 
 
 class CompactedPartition(Struct, frozen=True, kw_only=True):
-    """What became of one partition, or would.
+    """The result of compacting one partition, or the predicted result of a dry run.
 
     Attributes:
         version: the newest delta version afterwards.
-        segments_before, segments, bytes_before, bytes: how many there were, and are in the table now.
-        records_removed: how many records went, transaction markers among them.
-        passes: how often the log was gone through; see `KeyOffsets`.
-        is_dry_run: whether nothing was changed.
+        segments_before, segments, bytes_before, bytes: the table's segment count and size, before and after.
+        records_removed: the number of records removed, including transaction markers.
+        passes: the number of passes over the log; see `KeyOffsets`.
+        is_dry_run: whether the partition was left unchanged.
     """
 
     topic: str
@@ -98,23 +98,23 @@ class CompactedPartition(Struct, frozen=True, kw_only=True):
 
 
 class CompactionRun:
-    """Holds a data directory while partitions of it are compacted; a context.
+    """A context manager that locks a data directory while its partitions are compacted.
 
     Args:
-        root: the data directory, or the one that the partition is in.
-        names: the directories of partitions to look at.
-        topics: whose partitions are compacted; all whose `cleanup.policy` has `compact` by default.
-        is_dry_run: whether nothing is to be changed.
-        filesystem: None for the operating system's. On any other one no lock is taken, and no catalog looked for.
+        root: the data directory.
+        names: the partition directories to consider.
+        topics: the topics to compact. Defaults to all whose `cleanup.policy` includes `compact`.
+        is_dry_run: whether to leave everything unchanged.
+        filesystem: None for the operating system's. Any other file system has no lock and no catalog.
 
     Attributes:
         places: the partitions to compact.
 
     Raises:
-        DirectoryLockedError: a broker, or another process, has it.
-        NotFoundError: there is no such topic.
-        ConfigError: a topic that was named is not one to be compacted.
-        DamageError: the catalog cannot be read, or a broker's commit journal.
+        DirectoryLockedError: a broker or another process holds the lock.
+        NotFoundError: a named topic does not exist.
+        ConfigError: a named topic is not a compacted topic.
+        DamageError: the catalog or the commit journal cannot be read.
     """
 
     def __init__(
@@ -151,12 +151,12 @@ class CompactionRun:
         self.close()
 
     def close(self) -> None:
-        """Lets go of the directory."""
+        """Unlock the data directory."""
         if self._lock is not None:
             self._lock.release()
 
     def _is_known(self, name: str) -> bool:
-        """Whether a broker would serve it; others are left alone."""
+        """Return whether a broker would serve this directory. Other directories are skipped."""
         parsed = parse_partition_directory_name(name)
         if parsed is None or self._catalog is None:
             return parsed is not None
@@ -198,18 +198,18 @@ def compact_partition(
     filesystem: Filesystem | None = None,
     clock: Clock | None = None,
 ) -> CompactedPartition:
-    """Compacts one partition while somebody holds its directory; blocks.
+    """Compact one partition while a `CompactionRun` holds its data directory. Blocks.
 
     Args:
-        place: of a `CompactionRun` that lasts.
-        keys_max: how many keys are known at a time.
+        place: a partition of a `CompactionRun` that is still open.
+        keys_max: the maximum number of keys held in memory per pass.
         filesystem: None for the operating system's.
-        clock: None for the operating system's.
+        clock: None for the system clock.
 
     Raises:
-        DamageError: it cannot be opened, or its bytes are not what was written; it is as it was.
-        UnavailableError: the disk refuses, somebody else compacts it, or the directory is held by somebody else by now;
-            it is as it was, or as an earlier pass left it.
+        DamageError: the partition cannot be opened or is corrupt. It is unchanged.
+        UnavailableError: a write failed, another process is compacting the partition, or the data directory has a new
+            owner. Only the passes that were already published take effect.
         PartitionStoppedError: a sync failed.
     """
     disk = OsFilesystem() if filesystem is None else filesystem
@@ -226,24 +226,24 @@ def compact_partition(
             return _Opened(disk, place, journal, clock).compact(keys_max, check=hold.check)
     except FileNotFoundError as error:
         raise NotFoundError(
-            f"{error.filename} is not there", hint="all machines of a cluster must have the data directory mounted"
+            f"{error.filename} does not exist", hint="mount the data directory on every machine of the cluster"
         ) from error
 
 
 def compact_topics(
     path: str | Path, *, topics: Collection[str] = (), dry_run: bool = False
 ) -> tuple[CompactedPartition, ...]:
-    """Compacts topics by key whose `cleanup.policy` has `compact`: of a data directory, or one partition of it.
+    """Compact, by key, the topics whose `cleanup.policy` includes `compact`.
 
     Args:
-        path: no broker may be running on it.
-        topics: whose partitions; all that are to be compacted by default.
-        dry_run: only say what would be done.
+        path: a data directory or one partition directory. No broker may be running on it.
+        topics: the topics to compact. Defaults to all compacted topics.
+        dry_run: report the result without changing anything.
 
     Raises:
-        NotFoundError, DirectoryLockedError, ConfigError: as `CompactionRun`; nothing was done.
-        DamageError, UnavailableError, PartitionStoppedError: the first partition that could not be compacted; the
-            others were.
+        NotFoundError, DirectoryLockedError, ConfigError: as for `CompactionRun`. Nothing was changed.
+        DamageError, UnavailableError, PartitionStoppedError: the error of the first partition that failed. The other
+            partitions were still compacted.
     """
     if isinstance(topics, str) or not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
         raise InvalidArgumentError(f"topics must be a list of topic names, not {topics!r}")
@@ -261,24 +261,24 @@ def compact_topics(
 
 
 def partitions_at(path: Path) -> tuple[str, list[str]]:
-    """The data directory that is meant, and the names of the partitions to look at: all, or the one at the path.
+    """Return the data directory and the partition names for a data directory or a single partition directory.
 
     Raises:
-        NotFoundError: there is none.
+        NotFoundError: the path holds no partition.
     """
     place = path.resolve()
     is_partition = (place / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(place.name) is not None
     names = [place.name] if is_partition else [table.name for table in find_tables(place)] if place.is_dir() else []
     if not names or not place.is_dir():
         raise NotFoundError(
-            f"{path} is no partition and no data directory",
-            hint="A partition directory is named topic=NAME-part=N; a data directory holds some of them.",
+            f"{path} is neither a partition directory nor a data directory",
+            hint="A partition directory is named topic=NAME-part=N. A data directory contains partition directories.",
         )
     return os.fspath(place.parent if is_partition else place), names
 
 
 class _Opened:
-    """One partition, opened by itself."""
+    """One partition, opened for compaction with its own engine and file cache."""
 
     def __init__(self, filesystem: Filesystem, place: CompactionPlace, journal: RedoneJournal, clock: Clock) -> None:
         self._filesystem = filesystem
@@ -321,7 +321,7 @@ class _Opened:
         )
 
     def compact(self, keys_max: int, *, check: Callable[[], None] = lambda: None) -> CompactedPartition:
-        """Compacts it; `check` raises where nothing may be published any more."""
+        """Compact the partition and close it. `check` raises if publishing is no longer allowed."""
         place, config = self._place, self._place.config
         files = SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
         rules = CompactionRules(
@@ -339,7 +339,7 @@ class _Opened:
             self._writer.close()
             self._engine.close()
         if isinstance(outcome, Unavailable):
-            raise UnavailableError(outcome.reason, hint="it is as it was: see to the disk, then run it again")
+            raise UnavailableError(outcome.reason, hint="no records were lost; check the disk, then run it again")
         after = outcome.table
         return CompactedPartition(
             topic=place.topic,
@@ -356,7 +356,7 @@ class _Opened:
 
 
 def _is_compacted(place: TablePlace) -> bool:
-    """Whether it is compacted by key: what coordinators keep is kept small by themselves."""
+    """Return whether the topic is compacted by key. The coordinators trim internal topics themselves."""
     return _COMPACT in place.config.cleanup_policy and not is_internal(place.topic_partition.topic)
 
 
@@ -365,12 +365,12 @@ def _refuse_others(places: Collection[TablePlace], topics: Collection[str]) -> N
     for topic in sorted(topics):
         place = by_topic.get(topic)
         if place is None:
-            raise NotFoundError(f"there is no topic {topic} here")
+            raise NotFoundError(f"topic {topic} was not found at this path")
         if not _is_compacted(place):
             policy = ",".join(place.config.cleanup_policy)
             raise ConfigError(
                 f"topic {topic} is not compacted: its cleanup.policy is {policy}",
-                hint=f"`exactlog topic alter {topic} -c cleanup.policy=compact`, while its broker runs",
+                hint=f"start the broker and run `exactlog topic alter {topic} -c cleanup.policy=compact`",
             )
 
 
@@ -379,4 +379,4 @@ def _size_of(table: TableSnapshot) -> int:
 
 
 def _note_nothing(partition: PartitionLog, size_bytes: int) -> None:
-    """Nobody collects partitions for a round: whoever compacts carries it out."""
+    """Ignore the dirty notification: there is no group commit, and the compacting thread commits directly."""

@@ -1,4 +1,4 @@
-"""A partition under the names of seed 000 §3.2 (`Store`)."""
+"""A `Store`-style interface to a partition: begin a transaction, then commit or abort it."""
 
 from collections.abc import Iterable
 from types import TracebackType
@@ -12,7 +12,7 @@ from exactlog.log.table_writer import Outcome
 
 
 class DeltaStore:
-    """The delta log of a partition: the same calls, and the same errors, as `Partition` has.
+    """A thin wrapper around `Partition`, with the same behaviour and errors.
 
     Leaving its context closes the partition.
     """
@@ -21,29 +21,29 @@ class DeltaStore:
         self.partition = partition
 
     def current_version(self) -> int:
-        """The newest delta version."""
+        """Return the newest delta version."""
         return self.partition.current_version()
 
     def begin_transaction(self, records: Iterable[RecordLike] = ()) -> Transaction:
-        """A transaction, with records or to be filled by its `append`; nobody sees them before it is committed."""
+        """Begin a transaction with these records. Its `append` adds more. They are invisible until it commits."""
         return self.partition.append_transactional(records)
 
     def commit(self, transaction: Transaction, **options: Unpack[AppendOptions]) -> Outcome:
-        """Makes the transaction the next version, if it holds what is expected; see `Transaction.commit`."""
+        """Commit the transaction as the next version if its conditions hold. See `Transaction.commit`."""
         self._check_own(transaction)
         return transaction.commit(**options)
 
     def abort(self, transaction: Transaction) -> None:
-        """Drops the transaction; see `Transaction.abort`."""
+        """Discard the transaction. See `Transaction.abort`."""
         self._check_own(transaction)
         transaction.abort()
 
     def load_state(self) -> TableSnapshot:
-        """The table as of its newest version."""
+        """Return a snapshot of the table at its newest version."""
         return self.partition.load_state()
 
     def maybe_checkpoint(self) -> bool:
-        """Writes a checkpoint, if one has been due since the last; whether it did."""
+        """Write a checkpoint if one is overdue, and return whether one was written."""
         return self.partition.maybe_checkpoint()
 
     def __enter__(self) -> Self:
@@ -60,4 +60,4 @@ class DeltaStore:
                 f"expected a transaction from begin_transaction, not {type(transaction).__name__}"
             )
         if transaction.partition is not self.partition:
-            raise InvalidArgumentError("the transaction was begun on another partition")
+            raise InvalidArgumentError("the transaction belongs to another partition")

@@ -1,9 +1,10 @@
-"""Who owns a data directory: one process at a time, and within it everybody who has opened one of its partitions.
+"""Ownership of a data directory, shared by all writable handles in one process.
 
-The lock is taken with the first partition that a process opens for writing, and let go of with the last that it closes.
-Handles on one partition share its log: each has a claim on it. A handle that is dropped takes its claim with it.
+The process locks the directory when it opens its first partition for writing, and unlocks it when it closes the last.
+All handles on a partition share one writer, and each holds a claim on it. Garbage collection of a handle drops its
+claim.
 
-What a broker has left in a commit journal is put back in its place first; the journal stays for its next start.
+A commit journal that a broker left behind is replayed first. Its files stay for the broker's next startup.
 """
 
 import os
@@ -43,10 +44,10 @@ _FIRST_EPOCH: Final = 0
 
 
 class Claim:
-    """One handle's hold on a partition, and through it on the data directory, until `let_go`, or until it is dropped.
+    """One handle's reference to a partition, which keeps the partition open and the data directory locked.
 
     Attributes:
-        writer: of the partition.
+        writer: the partition's shared writer.
     """
 
     def __init__(self, owner: "DirectoryOwner", name: str, writer: TableWriter) -> None:
@@ -55,23 +56,22 @@ class Claim:
         self._name = name
 
     def let_go(self) -> None:
-        """Ends it. The last one of a partition closes that, the last one of a data directory unlocks it."""
+        """Release the claim. A partition's last claim closes it, and a data directory's last claim unlocks it."""
         with _owned.lock:
             if self._owner.ownership.is_ours:
                 self._owner.drop(self._name, self)
 
 
 class DirectoryOwner:
-    """This process's hold on one data directory, and the partitions of it that are open for writing.
+    """This process's lock on one data directory, and the partitions that are open for writing in it.
 
     Args:
-        root: the data directory; made if it is missing.
-        filesystem: None for the operating system's. Nobody else is on any other one: no lock is taken there, and no
-            catalog looked for.
+        root: the data directory. It is created if it is missing.
+        filesystem: None for the operating system's. Any other file system is private, so it has no lock and no catalog.
 
     Raises:
-        DirectoryLockedError: another process owns it.
-        DamageError: its catalog cannot be read, or a broker's commit journal.
+        DirectoryLockedError: another process owns the directory.
+        DamageError: the catalog or the commit journal cannot be read.
     """
 
     def __init__(self, root: str, filesystem: Filesystem | None) -> None:
@@ -86,17 +86,17 @@ class DirectoryOwner:
             self._catalog = read_catalog(root) if filesystem is None else None
             self._journal = redo_journal(self._filesystem, root)
         except BaseException:
-            self._unlock()  # now: whoever keeps the error keeps this object too
+            self._unlock()  # do not wait for garbage collection: the traceback keeps this object alive
             raise
         self._open_files = OpenFiles(self._filesystem, files_max=OPEN_FILES_MAX)
         self._engine = FilesEngine(self._filesystem, self._open_files)
 
     def claim(self, name: str) -> Claim:
-        """A hold on the partition in the directory of that name, which is opened, or made, if it must be.
+        """Claim the partition with this directory name, opening or creating it if necessary.
 
         Raises:
-            InvalidArgumentError, NotFoundError: no partition can have that name here.
-            DamageError: it cannot be opened without losing what was acknowledged.
+            InvalidArgumentError, NotFoundError: a partition with this name cannot be opened here.
+            DamageError: opening it would lose acknowledged records.
             PartitionStoppedError: a sync failed in this data directory.
         """
         try:
@@ -112,7 +112,7 @@ class DirectoryOwner:
             self._close_if_unused()
 
     def drop(self, name: str, claim: Claim) -> None:
-        """Ends a claim."""
+        """Remove a claim, and close whatever is no longer claimed."""
         self._writers[name][1].discard(claim)
         self._close_dropped()
         self._close_if_unused()
@@ -206,12 +206,12 @@ class _Owned:
         self.forget_all()
 
     def forget_all(self) -> None:
-        """Owns nothing: as a fork does, whatever its parent owns."""
+        """Reset to owning nothing. A forked child does not inherit its parent's directories."""
         self.lock = threading.Lock()
         self._owners: WeakValueDictionary[tuple[int, str], DirectoryOwner] = WeakValueDictionary()
 
     def owner_of(self, root: str, filesystem: Filesystem | None) -> DirectoryOwner:
-        """The owner of a data directory, which is from now on this process."""
+        """Return this process's owner of a data directory, locking the directory if necessary."""
         key = (id(filesystem), root)
         owner = self._owners.get(key)
         if owner is None:
@@ -219,7 +219,7 @@ class _Owned:
         return owner
 
     def forget(self, owner: DirectoryOwner) -> None:
-        """A data directory is not owned any more."""
+        """Remove an owner that has unlocked its directory."""
         for key in [key for key, known in self._owners.items() if known is owner]:
             del self._owners[key]
 
@@ -229,17 +229,17 @@ os.register_at_fork(after_in_child=_owned.forget_all)
 
 
 def claim_partition(root: str, name: str, filesystem: Filesystem | None) -> Claim:
-    """A hold on a partition of a data directory; raises as `DirectoryOwner` and its `claim` do."""
+    """Claim a partition of a data directory. Raises as `DirectoryOwner` and its `claim` do."""
     with _owned.lock:
         return _owned.owner_of(root, filesystem).claim(name)
 
 
 def _note_nothing(partition: PartitionLog, size_bytes: int) -> None:
-    """Nobody collects partitions for a round: whoever appends carries it out."""
+    """Ignore the dirty notification: there is no group commit, and the appending thread commits directly."""
 
 
 def _make_directories_durably(filesystem: Filesystem, path: str) -> None:
-    """Makes a directory and its parents, so that none of their names can be lost."""
+    """Create a directory and its parents, and sync each new name."""
     missing = []
     while not filesystem.exists(path):
         missing.append(path)

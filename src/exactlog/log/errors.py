@@ -1,36 +1,36 @@
-"""What can go wrong with a table besides the outcomes of an append, which are values."""
+"""The errors of the table API. Conflicts and other outcomes of an append are returned, not raised."""
 
 from exactlog.core.model.errors import ExactlogError
 
 
 class InvalidArgumentError(ExactlogError, ValueError):
-    """A call that cannot be meant: nothing was done, and the same call will never work."""
+    """An argument is invalid. Nothing was written, and retrying the same call will fail again."""
 
     code = "invalid-argument"
 
 
 class ReadOnlyError(ExactlogError):
-    """A partition that was opened to be read only is asked to change."""
+    """A write was attempted on a partition that was opened read-only."""
 
     code = "read-only"
 
 
 class PartitionClosedError(ExactlogError):
-    """A partition is used after it was closed, or in another process than the one that opened it."""
+    """A partition was used after it was closed, or a writable one was used in a forked child."""
 
     code = "partition-closed"
 
 
 class PartitionStoppedError(ExactlogError):
-    """The partition, or its whole data directory, has stopped: what is on disk is no longer known.
+    """The partition or its whole data directory has stopped, because the state on disk is unknown.
 
-    Every call says so from then on, with the first reason. Close it and open it again: recovery finds what is good.
+    Every later call raises this error with the original reason. Close and reopen the partition to run recovery.
     """
 
     code = "partition-stopped"
 
 
 class TransactionEndedError(ExactlogError):
-    """A transaction is used after it was committed or aborted."""
+    """A transaction was used after it was committed or aborted."""
 
     code = "transaction-ended"

@@ -1,4 +1,4 @@
-"""Background work without a background: carried out at once, by whoever asks for it."""
+"""Runs background tasks synchronously on the calling thread, for use without an event loop."""
 
 import logging
 from collections.abc import Callable
@@ -12,30 +12,29 @@ T = TypeVar("T")
 
 
 class InlineBackground:
-    """One lane for all: nothing ever runs beside anything else.
+    """A `Background` that is its own single lane.
 
-    Work that the disk refuses is given up: what it would have made is made again by recovery. After a failed sync
-    nothing more is done.
+    A task that fails with an I/O error is abandoned, because recovery can recreate its output. After a failed sync, the
+    continuation does not run.
     """
 
     def __init__(self, *, on_sync_failed: Callable[[str], None]) -> None:
         self._on_sync_failed = on_sync_failed
 
     def lane(self) -> "InlineBackground":
-        """The lane."""
         return self
 
     def submit(self, work: Callable[[], T], then: Callable[[T | None], None]) -> None:
-        """Carries `work` out, then `then` with its result; with None when it failed."""
+        """Run `work`, then call `then` with its result, or with None if it failed."""
         try:
             result = work()
         except SyncFailedError as error:
             self._on_sync_failed(str(error))
         except OSError as error:
-            _logger.error("a checkpoint or an index could not be written and is given up: %s", error)
+            _logger.error("could not write a checkpoint or an index; recovery will rebuild it: %s", error)
             then(None)
         else:
             then(result)
 
     async def wait(self) -> None:
-        """Nothing is ever running."""
+        """Return immediately, because no task outlives `submit`."""

@@ -1,4 +1,4 @@
-"""What a caller may give to be appended, copied at once into records of our own."""
+"""Validates and copies the records that a caller appends."""
 
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
@@ -13,10 +13,10 @@ from exactlog.core.record.batch_validation import InvalidRecords, validate_produ
 from exactlog.log.errors import InvalidArgumentError
 
 Content: TypeAlias = bytes | bytearray | memoryview | str
-"""Bytes; a text stands for its UTF-8."""
+"""A key, value or header value. A `str` is encoded as UTF-8."""
 
 RecordLike: TypeAlias = NewRecord | Content | tuple[Content | None, Content | None]
-"""A record; or its value alone; or its key and its value."""
+"""A `NewRecord`, a value alone, or a `(key, value)` pair."""
 
 _TIMESTAMP_MS_MAX = 2**63 - 1
 _RECORD_OVERHEAD_MAX = 36  # the attributes byte, the timestamp delta and five 32-bit varints
@@ -24,14 +24,14 @@ _HEADER_OVERHEAD_MAX = 10  # two 32-bit varints
 
 
 def copy_records(records: Iterable[RecordLike]) -> tuple[NewRecord, ...]:
-    """The same records, of bytes that nobody else can change.
+    """Copy records into immutable bytes, so that the caller can reuse its buffers.
 
     Raises:
-        InvalidArgumentError: one is not a record.
+        InvalidArgumentError: `records` is not an iterable of records.
     """
     if isinstance(records, bytes | bytearray | memoryview | str | Mapping | NewRecord) or not _is_iterable(records):
         raise InvalidArgumentError(
-            f"the records are a {type(records).__name__}, which is not a list of records",
+            f"records must be a list of records, not {type(records).__name__}",
             hint="put a single record into a list",
         )
     return tuple(_copy_record(record, index) for index, record in enumerate(records))
@@ -40,10 +40,10 @@ def copy_records(records: Iterable[RecordLike]) -> tuple[NewRecord, ...]:
 def build_stamped_batch(
     records: Iterable[NewRecord], config: TopicConfig, *, compression: Compression, now_ms: TimestampMs
 ) -> tuple[BatchHeader, bytearray]:
-    """The records as one batch such as the topic takes; a record without a timestamp gets the time of now.
+    """Build one batch that is valid for the topic. Records without a timestamp get `now_ms`.
 
     Raises:
-        InvalidArgumentError: the topic's configuration does not allow it; the message says which key.
+        InvalidArgumentError: the topic's configuration forbids the batch. The message names the key.
     """
     stamped = [
         record
@@ -56,12 +56,12 @@ def build_stamped_batch(
     try:
         batch = build_batch(stamped, compression=compression)
     except ValueError as error:
-        raise InvalidArgumentError(f"the records cannot be written: {error}") from error
+        raise InvalidArgumentError(f"the records cannot be encoded: {error}") from error
     verdict = validate_produced(
         batch, batch_bytes_max=config.max_message_bytes, is_compacted="compact" in config.cleanup_policy
     )
     if isinstance(verdict, InvalidRecords):
-        raise InvalidArgumentError(f"the records are refused: {verdict.message}")
+        raise InvalidArgumentError(f"the records were rejected: {verdict.message}")
     _check_timestamps(stamped, config, now_ms=now_ms)
     return verdict.header, batch
 
@@ -90,8 +90,8 @@ def _check_timestamps(records: list[NewRecord], config: TopicConfig, *, now_ms: 
     for record in records:
         if not earliest <= record.timestamp_ms <= latest:
             raise InvalidArgumentError(
-                f"timestamp {record.timestamp_ms} is not from {earliest} to {latest}, as the topic asks "
-                "(message.timestamp.before.max.ms, message.timestamp.after.max.ms)",
+                f"timestamp {record.timestamp_ms} is outside the range {earliest} to {latest} that the "
+                "topic allows (message.timestamp.before.max.ms, message.timestamp.after.max.ms)",
                 hint="timestamps are in milliseconds since 1970",
             )
 
@@ -108,10 +108,10 @@ def _copy_record(record: RecordLike, index: int) -> NewRecord:
             case tuple((key, value)):
                 return NewRecord(_copy_nullable(value), _copy_nullable(key))
     except (TypeError, ValueError) as error:
-        raise InvalidArgumentError(f"record {index} is not a record: {error}") from error
+        raise InvalidArgumentError(f"record {index} is invalid: {error}") from error
     raise InvalidArgumentError(
-        f"record {index} is a {type(record).__name__}",
-        hint="a record is a NewRecord, a value of bytes or str, or a pair of a key and a value",
+        f"record {index} has the unsupported type {type(record).__name__}",
+        hint="a record is a NewRecord, a bytes or str value, or a (key, value) tuple",
     )
 
 
@@ -124,7 +124,7 @@ def _copy(content: object) -> bytes:
         return content.encode()
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
-    raise TypeError(f"a {type(content).__name__} is neither bytes nor str")
+    raise TypeError(f"expected bytes or str, not {type(content).__name__}")
 
 
 def _is_iterable(records: object) -> bool:
@@ -137,7 +137,7 @@ def _copy_header(header: object) -> tuple[str, bytes | None]:
         raise TypeError("headers must be a list of (name, value) pairs")
     name, value = header
     if not isinstance(name, str):
-        raise TypeError(f"the name of a header is a str, not a {type(name).__name__}")
+        raise TypeError(f"a header name must be a str, not {type(name).__name__}")
     name.encode()
     return name, _copy_nullable(value)
 

@@ -1,4 +1,4 @@
-"""A partition as a table: append, read now or as of any version, commit a transaction or drop it."""
+"""A partition as a table: conditional appends, local transactions, and reads as of any version."""
 
 import os
 import threading
@@ -34,7 +34,7 @@ _NUMBER_MAX: Final = 2**63 - 1
 
 
 class AppendOptions(TypedDict, total=False):
-    """What may be said of an append, and so of the commit of a transaction: see `Partition.append`."""
+    """The keyword arguments of `Partition.append` and `Transaction.commit`."""
 
     expected_version: int | None
     txn_id: str | None
@@ -47,28 +47,30 @@ class AppendOptions(TypedDict, total=False):
 def open_partition(
     path: str | os.PathLike[str], *, read_only: bool = False, filesystem: Filesystem | None = None
 ) -> "Partition":
-    """Opens the partition in a directory `topic=NAME-part=NUMBER`; one that is not there yet is made.
+    """Open the partition in a directory named `topic=NAME-part=NUMBER`, creating it if it does not exist.
 
-    To write, the process takes the lock of the data directory, the parent of that directory: once, however many
-    partitions it opens and however often. Where a broker has left a catalog in it, only what that knows can be opened.
-    With `read_only` no lock is taken and nothing is written, so that a broker or another process may be at work in it.
+    Opening for writing locks the data directory, which is the parent of `path`. A process takes that lock once, however
+    many handles it opens. If a broker has created a catalog there, existing partitions can be opened, but only a broker
+    can create new ones.
+
+    With `read_only`, nothing is locked or written, so a broker or another process may be writing concurrently.
 
     Args:
-        path: of the partition's directory.
-        read_only: whether only to read.
-        filesystem: where the files are; the operating system's by default. On another one no lock is taken.
+        path: the partition's directory.
+        read_only: whether to open the partition for reading only.
+        filesystem: defaults to the operating system's. No lock is taken on any other file system.
 
     Raises:
-        DirectoryLockedError: another process owns the data directory; names it.
-        InvalidArgumentError: that is not the name of a partition's directory.
-        NotFoundError: there is nothing to read, or the catalog does not know the partition.
-        DamageError: it cannot be opened; names the file, the version and what to do.
-        OSError: the operating system refuses.
+        DirectoryLockedError: another process owns the data directory. The error names that process.
+        InvalidArgumentError: the path does not end in a valid partition directory name.
+        NotFoundError: the partition does not exist and cannot be created.
+        DamageError: the partition is corrupt. The error names the file and the version.
+        OSError: a file could not be read or written.
     """
     given = to_path(path)
     parse_directory_name(given.name)
     if type(filesystem) is OsFilesystem:
-        filesystem = None  # which means just that one, with its lock
+        filesystem = None  # an explicit OsFilesystem must take the lock too
     root = os.path.realpath(given.parent) if filesystem is None else str(given.parent)
     directory, disk = f"{root}/{given.name}", OsFilesystem() if filesystem is None else filesystem
     if read_only:
@@ -79,10 +81,12 @@ def open_partition(
 
 
 class Partition:
-    """A partition that is open, to be closed with `close` or by leaving its context. Any thread may use it.
+    """An open partition. It is thread-safe. Close it with `close` or use it as a context manager.
 
-    Every method raises `PartitionClosedError` after that. Those of a partition that was opened for writing raise
-    `PartitionStoppedError` once a failed sync, or an operation broken off, has left it unknown what is on disk.
+    After it is closed, its methods raise `PartitionClosedError`. A writable partition raises `PartitionStoppedError`
+    after a failed sync or an interrupted operation, because the state on disk is then unknown.
+
+    In a forked child, a writable partition raises `PartitionClosedError` and a read-only one keeps working.
     """
 
     def __init__(self, directory: str, filesystem: Filesystem, claim: Claim | None) -> None:
@@ -100,17 +104,17 @@ class Partition:
 
     @property
     def is_read_only(self) -> bool:
-        """Whether it was opened only to be read."""
+        """Whether the partition was opened with `read_only`."""
         return self._claim is None
 
-    # --- what there is ------------------------------------------------------------------------------------------
+    # --- reading --------------------------------------------------------------------------------------------------
 
     def current_version(self) -> int:
-        """The newest delta version; the first, which only makes the table, is 0."""
+        """Return the newest delta version. Version 0 creates the table and has no records."""
         return self.load_state().version
 
     def load_state(self) -> TableSnapshot:
-        """The table as of its newest version: segments, origins, next offset and the rest; it never changes."""
+        """Return an immutable snapshot of the newest version: segments, origins, next offset and metadata."""
         self._check_open()
         if self._claim is not None:
             return self._claim.writer.snapshot()
@@ -127,22 +131,23 @@ class Partition:
         isolation: Isolation = "read_committed",
         include_control: bool = False,
     ) -> Iterator[Record]:
-        """The records from an offset on, as of the newest version there is now or an earlier one.
+        """Iterate over the records of the newest version, or of an earlier one.
 
         Args:
-            from_offset: the first one; where it has been removed already, the first one that is left.
-            to_offset: where to stop, exclusive.
-            as_of_version: as that delta version left the table.
-            as_of_timestamp: as it was at that time, in milliseconds since 1970.
-            isolation: with `read_committed`, records of aborted transactions are left out, and so is all from the first
-                one on that was open as of that version, for ever; `read_uncommitted` shows everything.
-            include_control: whether the markers that end transactions come too, which are no data.
+            from_offset: the first offset. If it has been deleted, reading starts at the log start offset.
+            to_offset: the exclusive end offset.
+            as_of_version: read the table as of this delta version.
+            as_of_timestamp: read the table as of this time, in milliseconds since the Unix epoch.
+            isolation: `read_committed` skips aborted transactions and stops at the version's last stable offset, even
+                if the open transaction has ended since. `read_uncommitted` returns everything.
+            include_control: whether to return transaction markers too.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version cannot be read.
-            OffsetOutOfRangeError: records that the version had have been removed since; names the first one left.
-            InvalidArgumentError: a negative number, both a version and a time, an unknown isolation.
-            DamageError: the bytes are not what was committed.
+            VersionExpiredError, VersionUnknownError: the version has been vacuumed or does not exist yet.
+            OffsetOutOfRangeError: records of that version have since been deleted. The error names the oldest offset.
+            InvalidArgumentError: a number is negative, the isolation is unknown, or both a version and a time are
+                given.
+            DamageError: the stored data is corrupt.
         """
         self._check_open()
         level = _check_isolation(isolation)
@@ -153,7 +158,9 @@ class Partition:
             as_of_timestamp=as_of_timestamp,
         )
         if as_of_version is not None and as_of_timestamp is not None:
-            raise InvalidArgumentError("as_of_version and as_of_timestamp exclude each other", hint="give one of them")
+            raise InvalidArgumentError(
+                "as_of_version and as_of_timestamp cannot be used together", hint="pass only one of them"
+            )
         if self._claim is not None:
             self._claim.writer.check()
         with self._reading:
@@ -168,7 +175,7 @@ class Partition:
         return self._one_by_one(records, self._reading)
 
     def _newest_table(self) -> TableReader:
-        """The reader, at the newest published version."""
+        """Return the reader, refreshed to the newest published version. The caller holds the read lock."""
         if self._table is None:
             self._table = TableReader(self._filesystem, self.directory)
         else:
@@ -176,7 +183,7 @@ class Partition:
         return self._table
 
     def _one_by_one(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
-        """The same, each read while nobody else uses the reader."""
+        """Yield the records, holding the read lock while each one is read. A fork replaces the lock."""
         while True:
             if lock is not self._reading:
                 raise PartitionClosedError(
@@ -190,7 +197,7 @@ class Partition:
                 return
             yield record
 
-    # --- changing it --------------------------------------------------------------------------------------------
+    # --- writing --------------------------------------------------------------------------------------------------
 
     def append(
         self,
@@ -203,27 +210,29 @@ class Partition:
         expected_origin_seq: int | None = None,
         compression: Compression = Compression.NONE,
     ) -> Outcome:
-        """Appends all records or none, in one delta version; what this returns is on disk.
+        """Append records atomically, as one delta version. They are durable when this returns `Committed`.
 
         Args:
-            records: one or more; each a `NewRecord`, a value, or a pair of a key and a value. They are copied at once;
-                one without a timestamp gets the time of now.
-            expected_version: the newest version as the caller knows it: with any other one it is a conflict.
-            txn_id: an id of the caller's own: who comes again with it, and the same records, gets the first result (of
-                the last 10,000 ids).
-            origin_id: a writer that numbers its appends; any number but the id of this node.
-            origin_seq: the number of this append, from 1 on; the next one by default. None is ever added twice.
-            expected_origin_seq: the last number of this origin, as the caller knows it (0: none): with any other one it
-                is a conflict, whatever other writers have appended.
-            compression: of all of them together.
+            records: one or more records, each a `NewRecord`, a value, or a `(key, value)` pair. They are copied
+                immediately. A record without a timestamp gets the current time.
+            expected_version: append only if this is the newest version.
+            txn_id: an idempotency key. A retry with the same key and records returns the first result. The last 10,000
+                keys are remembered.
+            origin_id: identifies a writer that numbers its appends. It must differ from the node id.
+            origin_seq: the writer's number for this append, starting at 1. Defaults to the next number. No number is
+                appended twice.
+            expected_origin_seq: append only if this is the origin's last number (0 for none). Appends of other writers
+                do not cause a conflict.
+            compression: the codec for the whole batch.
 
         Returns:
-            `Committed`, or why nothing was appended: `Conflicted`; `PayloadDiffers` (the same id with other records);
-            `Superseded` (the origin has gone on to a higher number); `Unavailable` (the disk refuses; try again).
+            `Committed`, or the reason why nothing was appended: `Conflicted` (an expectation failed), `PayloadDiffers`
+                (the same id was used with other records), `Superseded` (the origin has reached a higher number), or
+                `Unavailable` (a disk write failed; retry).
 
         Raises:
-            InvalidArgumentError: no records, or what no append can have.
-            ReadOnlyError: the partition was opened to be read.
+            InvalidArgumentError: there are no records, or an argument has the wrong type or size.
+            ReadOnlyError: the partition was opened read-only.
         """
         writer = self._writer()
         _check_numbers(
@@ -236,7 +245,7 @@ class Partition:
         compression = _check_compression(compression)
         copied = copy_records(records)
         if not copied:
-            raise InvalidArgumentError("there is nothing to append", hint="an append has at least one record")
+            raise InvalidArgumentError("there are no records to append", hint="pass at least one record")
         header, batch = build_stamped_batch(copied, writer.config, compression=compression, now_ms=writer.now_ms())
         terms = AppendTerms(
             expected_version=expected_version,
@@ -249,50 +258,50 @@ class Partition:
         return writer.append(header, batch, terms)
 
     def append_transactional(self, records: Iterable[RecordLike] = ()) -> "Transaction":
-        """A transaction with these records so far; nobody sees them before it is committed.
+        """Begin a transaction with these records. They are invisible until it commits.
 
         Raises:
-            InvalidArgumentError: one of them is not a record.
-            ReadOnlyError: the partition was opened to be read.
+            InvalidArgumentError: a record is invalid.
+            ReadOnlyError: the partition was opened read-only.
         """
         self._writer()
         return Transaction(self, copy_records(records))
 
     def delete_records_before(self, offset: int) -> TableSnapshot | Unavailable:
-        """Takes all records below an offset away, for good; the table then.
+        """Permanently delete all records below an offset, and return the resulting snapshot.
 
-        Their files go later, when nobody can need them any more: with a later call, which may make a version of its own
-        for that, one that changes nothing. Where the records are gone already, nothing else happens.
+        The segment files are removed by a later call, once recovery can no longer need them. That call may publish an
+        empty version for the purpose. Records that are already deleted are not an error.
 
         Raises:
-            InvalidArgumentError: the offset is negative, or above the end.
-            ReadOnlyError: the partition was opened to be read.
+            InvalidArgumentError: the offset is negative or past the end of the log.
+            ReadOnlyError: the partition was opened read-only.
         """
         writer = self._writer()
         _check_number("offset", offset)
         return writer.move_log_start(offset)
 
     def maybe_checkpoint(self) -> bool:
-        """Writes a checkpoint, if one has been due since the last; whether it did.
+        """Write a checkpoint if one is overdue, and return whether one was written.
 
-        Appends write most of them already: one is due at every tenth version, and left out while the last is younger
-        than a second, or larger than all commits since.
+        Appends write most checkpoints themselves. One is due at every tenth version, but an append skips it if the
+        previous checkpoint is less than a second old or is larger than all commits since.
 
         Raises:
-            ReadOnlyError: the partition was opened to be read.
+            ReadOnlyError: the partition was opened read-only.
         """
         return self._writer().checkpoint_if_due()
 
     def _writer(self) -> TableWriter:
         self._check_open()
         if self._claim is None:
-            raise ReadOnlyError(f"{self.directory} was opened to be read only", hint="open it without read_only")
+            raise ReadOnlyError(f"{self.directory} was opened read-only", hint="open it without read_only")
         return self._claim.writer
 
     # --- closing ------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Closes it; the last partition of a data directory that a process closes unlocks it. Twice is fine."""
+        """Close the handle. Closing the process's last writable handle in a data directory unlocks it. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
             if self._claim is not None:
@@ -328,10 +337,10 @@ os.register_at_fork(after_in_child=_reset_readers_after_fork)
 
 
 class Transaction:
-    """Records that become one delta version together, or never were; to be used by one thread at a time.
+    """Buffers records in memory and appends them as one delta version. It is not thread-safe.
 
-    It ends when it is committed or aborted. A commit that comes to something else than `Committed` appends nothing and
-    ends nothing: commit it again on other terms, or abort it.
+    A transaction ends when it is committed or aborted. A commit that does not return `Committed` appends nothing and
+    leaves the transaction open: commit again with other conditions, or abort.
     """
 
     def __init__(self, partition: Partition, records: tuple[NewRecord, ...]) -> None:
@@ -340,21 +349,21 @@ class Transaction:
         self._end: str | None = None
 
     def append(self, records: Iterable[RecordLike]) -> None:
-        """Adds records to it; they are copied at once.
+        """Add records to the transaction. They are copied immediately.
 
         Raises:
-            InvalidArgumentError: one that is not a record.
-            TransactionEndedError: it was committed or aborted before.
+            InvalidArgumentError: a record is invalid.
+            TransactionEndedError: the transaction was already committed or aborted.
         """
         self._check_not_ended()
         self._records += copy_records(records)
 
     def commit(self, **options: Unpack[AppendOptions]) -> Outcome:
-        """Appends all its records at once, as `Partition.append` does; a transaction without any is refused.
+        """Append the buffered records with `Partition.append`. An empty transaction is rejected.
 
         Raises:
-            InvalidArgumentError, ReadOnlyError: as `Partition.append`; the transaction goes on.
-            TransactionEndedError: it was committed or aborted before.
+            InvalidArgumentError, ReadOnlyError: as for `Partition.append`. The transaction stays open.
+            TransactionEndedError: the transaction was already committed or aborted.
         """
         self._check_not_ended()
         outcome = self.partition.append(self._records, **options)
@@ -363,10 +372,10 @@ class Transaction:
         return outcome
 
     def abort(self) -> None:
-        """Drops its records; they were never anywhere else than here.
+        """Discard the buffered records. Nothing was written to disk.
 
         Raises:
-            TransactionEndedError: it was committed or aborted before.
+            TransactionEndedError: the transaction was already committed or aborted.
         """
         self._check_not_ended()
         self._end = "aborted"
@@ -374,13 +383,13 @@ class Transaction:
 
     def _check_not_ended(self) -> None:
         if self._end is not None:
-            raise TransactionEndedError(f"the transaction was {self._end}", hint="begin another one")
+            raise TransactionEndedError(f"the transaction was already {self._end}", hint="begin a new transaction")
 
 
 def _check_isolation(isolation: object) -> IsolationLevel:
     level = _ISOLATIONS.get(isolation) if isinstance(isolation, str) else None
     if level is None:
-        raise InvalidArgumentError(f"isolation {isolation!r} is none of {', '.join(_ISOLATIONS)}")
+        raise InvalidArgumentError(f"isolation must be one of {', '.join(_ISOLATIONS)}, not {isolation!r}")
     return level
 
 
@@ -408,8 +417,8 @@ def _check_txn_id(txn_id: object) -> None:
     if txn_id is None:
         return
     if not isinstance(txn_id, str):
-        raise InvalidArgumentError(f"txn_id is a {type(txn_id).__name__}, not a str")
+        raise InvalidArgumentError(f"txn_id must be a str, not {type(txn_id).__name__}")
     try:
         txn_id.encode()
     except UnicodeEncodeError as error:
-        raise InvalidArgumentError(f"txn_id {txn_id!r} cannot be written: {error}") from error
+        raise InvalidArgumentError(f"txn_id {txn_id!r} cannot be encoded as UTF-8: {error}") from error

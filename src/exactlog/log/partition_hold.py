@@ -1,8 +1,8 @@
-"""One partition in the hands of one process, while another one holds the lock of the data directory.
+"""A lock on one partition, for a process that works on behalf of the data directory's owner.
 
-Tasks of a job compact partitions while its driver has the lock. A driver may die and its tasks go on for a moment; a
-task may be begun a second time while the first still runs. So each holds its partition, by a lock that goes with the
-process, and looks before it publishes whether the data directory is still its driver's.
+Spark tasks compact partitions while their driver holds the data directory's lock. A task can briefly outlive its
+driver, and a second attempt of a task can start while the first still runs. Each task therefore locks its partition,
+and checks before each publication that its driver is still the directory's owner.
 """
 
 import fcntl
@@ -17,30 +17,30 @@ from exactlog.storage.fs.directory_lock import read_owner
 
 
 class DirectoryHolder(Struct, frozen=True):
-    """Who holds the lock of a data directory, as that says of itself."""
+    """The process recorded in a data directory's lock file."""
 
     pid: int
     host: str
 
 
 def holder_of(root: str) -> DirectoryHolder | None:
-    """Who took the lock of a data directory last; None where nobody ever did."""
+    """Return the process that locked the data directory last, or None if it was never locked."""
     owner = read_owner(root)
     pid, host = owner.get("pid"), owner.get("host")
     return DirectoryHolder(pid, host) if isinstance(pid, int) and isinstance(host, str) else None
 
 
 class PartitionHold:
-    """Holds a partition's directory; a context.
+    """A context manager that locks a partition's directory.
 
     Args:
         root: the data directory.
-        name: of the partition's directory.
-        holder: who must have the lock of the data directory.
+        name: the name of the partition's directory.
+        holder: the process that must own the data directory.
 
     Raises:
-        UnavailableError: another process holds the partition.
-        OSError: there is no such directory here.
+        UnavailableError: another process has locked the partition.
+        OSError: the directory cannot be opened on this machine.
     """
 
     def __init__(self, root: str, name: str, holder: DirectoryHolder) -> None:
@@ -52,19 +52,19 @@ class PartitionHold:
         except BlockingIOError:
             os.close(self._descriptor)
             raise UnavailableError(
-                f"{root}/{name} is in the hands of another process", hint="run it again when that has ended"
+                f"{root}/{name} is locked by another process", hint="retry when that process has finished"
             ) from None
 
     def check(self) -> None:
-        """Sees to it that the data directory is still held by whom it was.
+        """Check that no other process has taken over the data directory.
 
         Raises:
-            UnavailableError: it is not.
+            UnavailableError: the directory has a new owner.
         """
         if holder_of(self._root) != self._holder:
             raise UnavailableError(
-                f"{self._root} is not held by process {self._holder.pid} on {self._holder.host} any more",
-                hint="run it again when nobody else uses the directory",
+                f"{self._root} is no longer locked by process {self._holder.pid} on {self._holder.host}",
+                hint="retry when no other process uses the directory",
             )
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Which table a directory is: as the catalog beside it says, or where there is none, as the table itself does."""
+"""Identifies the table in a directory, from the catalog or from the table's own metadata."""
 
 import os
 from collections.abc import Mapping
@@ -26,11 +26,11 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic
 from exactlog.storage.settings import FLUSH_MODE_KEY
 
 DEFAULTS: Final = BrokerConfig()
-"""What a broker without any configuration does, and a table without a broker too."""
+"""The default broker configuration, which also applies to tables opened without a broker."""
 
 
 class TablePlace(Struct, frozen=True):
-    """A partition as it is to be opened."""
+    """The identity, configuration and leader epoch with which to open a partition."""
 
     topic_partition: TopicPartition
     topic_id: UUID
@@ -39,7 +39,7 @@ class TablePlace(Struct, frozen=True):
 
 
 class CatalogFacts(Struct, frozen=True):
-    """What a catalog says to whoever opens partitions beside it."""
+    """The catalog contents that are needed to open partitions without a broker."""
 
     path: str
     node_id: int
@@ -47,22 +47,22 @@ class CatalogFacts(Struct, frozen=True):
     boot_epoch: LeaderEpoch | None
     """See `note_boot`."""
     topics: Mapping[str, CatalogTopic]
-    """The live ones, by name."""
+    """The live topics by name."""
     topic_ids: frozenset[UUID]
     """The ids of all topics, including those that are being created or deleted."""
 
     def place_of(self, directory_name: str) -> TablePlace:
-        """The partition in a directory of that name.
+        """Look up a partition by its directory name.
 
         Raises:
-            NotFoundError: the catalog does not know it.
+            NotFoundError: the partition is not in the catalog.
         """
         parsed = parse_directory_name(directory_name)
         topic = self._topic_of(parsed, directory_name)
         if topic is None or parsed.partition >= topic.partition_count:
             raise NotFoundError(
-                f"{self.path} has no partition {directory_name}: no broker would serve it",
-                hint="create the topic with a broker on this data directory, or use a directory without a catalog",
+                f"partition {directory_name} is not in the broker's catalog {self.path}",
+                hint="create the topic through a broker on this data directory, or use a directory without a catalog",
             )
         config = _validate(topic.config, f"{self.path}: the configuration of topic {topic.name}")
         return TablePlace(TopicPartition(topic.name, parsed.partition), topic.topic_id, config, self.leader_epoch)
@@ -77,14 +77,14 @@ class CatalogFacts(Struct, frozen=True):
 
 
 def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | None:
-    """The catalog of a data directory, for a new owner of it: the owner epoch is one higher. None without a catalog.
+    """Read a data directory's catalog as its new owner, advancing the owner epoch. Return None if there is none.
 
     Args:
-        is_trial: whether the catalog stays as it is, for an owner who keeps nothing.
+        is_trial: leave the catalog unchanged, for a dry run.
 
     Raises:
-        DamageError: it cannot be read.
-        OSError: the disk refuses.
+        DamageError: the catalog is corrupt.
+        OSError: the catalog could not be read or written.
     """
     path = Path(data_dir, CATALOG_NAME)
     if not path.exists():
@@ -107,10 +107,10 @@ def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | Non
 
 
 def place_of_table(directory_name: str, table: TableSnapshot) -> TablePlace:
-    """The partition in a directory of that name, as its own metadata has it; its leader epoch is one higher.
+    """Identify a partition from its own metadata, with the next leader epoch.
 
     Raises:
-        DamageError: its configuration is not valid.
+        DamageError: its stored configuration is invalid.
     """
     parsed = parse_directory_name(directory_name)
     metadata = table.metadata
@@ -121,16 +121,16 @@ def place_of_table(directory_name: str, table: TableSnapshot) -> TablePlace:
 
 
 def parse_directory_name(name: str) -> PartitionDirectoryName:
-    """The topic and the partition that a directory is named after.
+    """Parse the topic and the partition from a directory name.
 
     Raises:
-        InvalidArgumentError: it is not the name of a partition's directory.
+        InvalidArgumentError: the name does not have the form `topic=NAME-part=NUMBER`.
     """
     parsed = parse_partition_directory_name(name)
     if parsed is None:
         raise InvalidArgumentError(
-            f"{name!r} is not the name of a partition's directory",
-            hint="a partition's directory is called topic=NAME-part=NUMBER, as in data/topic=orders-part=0",
+            f"{name!r} is not a partition directory name",
+            hint="use the form topic=NAME-part=NUMBER, as in data/topic=orders-part=0",
         )
     return parsed
 

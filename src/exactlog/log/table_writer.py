@@ -1,4 +1,4 @@
-"""One partition's log, driven by whoever appends: no event loop, a round for each append on the caller's own thread."""
+"""Writes to one partition without an event loop. Each append is committed on the calling thread."""
 
 import os
 import threading
@@ -32,13 +32,13 @@ from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 
 Outcome = Committed | Conflicted | Superseded | PayloadDiffers | Unavailable
-"""What may come of an append."""
+"""The result of an append."""
 
-_REOPEN: Final = "close it and open it again: recovery finds what is good"
+_REOPEN: Final = "close the partition and reopen it to run recovery"
 
 
 class CompactedTable(Struct, frozen=True):
-    """What compaction did: in how many passes, how many records went, and the table then."""
+    """The result of a compaction, with a snapshot of the table afterwards."""
 
     passes: int
     records_removed: int
@@ -46,10 +46,10 @@ class CompactedTable(Struct, frozen=True):
 
 
 class Ownership:
-    """Whether this process may still write to a data directory.
+    """Tracks whether this process may still write to a data directory.
 
     Attributes:
-        failure: the sync that failed, after which nobody may go on; None while all is well.
+        failure: the reason of the first failed sync, or None. After a failed sync, all writes are rejected.
     """
 
     def __init__(self, root: str) -> None:
@@ -58,37 +58,38 @@ class Ownership:
         self._pid = os.getpid()
 
     def fail(self, reason: str) -> None:
-        """A sync failed: what is on disk is not known any more. The first reason stays."""
+        """Record a failed sync. Only the first reason is kept."""
         if self.failure is None:
             self.failure = reason
 
     @property
     def is_ours(self) -> bool:
-        """Whether this is the process that has the lock, not a fork of it."""
+        """Whether this is the process that took the lock, and not a forked child."""
         return os.getpid() == self._pid
 
     def check(self) -> None:
-        """Sees to it that writing may go on.
+        """Check that writing is still allowed.
 
         Raises:
             PartitionStoppedError: a sync failed.
-            PartitionClosedError: this process is a fork of the one that has the lock.
+            PartitionClosedError: this process is a forked child of the lock's owner.
         """
         if not self.is_ours:
             raise PartitionClosedError(
-                f"{self._root} is owned by process {self._pid}, of which this one is a fork",
+                f"{self._root} was opened for writing by process {self._pid} and cannot be used after a fork",
                 hint="open the partition in one process only; others may read it with read_only=True",
             )
         if self.failure is not None:
             raise PartitionStoppedError(
-                f"{self._root}: a sync failed, so nothing can be promised any more: {self.failure}",
-                hint="close all partitions of the directory, check the disk, mount it anew and open them again: "
-                "recovery finds what is good",
+                f"{self._root}: a sync failed, so writes may not be durable: {self.failure}",
+                hint=(
+                    "close all partitions of the directory, check the disk, remount it, and reopen them to run recovery"
+                ),
             )
 
 
 class TableWriter:
-    """The one writer of a partition in this process. Any thread may call it; they take turns.
+    """The single writer of a partition in this process. A lock serializes calls from different threads.
 
     Attributes:
         config: the topic's configuration.
@@ -114,29 +115,29 @@ class TableWriter:
         self._turn = threading.Lock()
 
     def now_ms(self) -> TimestampMs:
-        """The time, in milliseconds since 1970."""
+        """Return the current time in milliseconds since the Unix epoch."""
         return self._clock.now_ms()
 
     def check(self) -> None:
-        """Sees to it that it is in order.
+        """Check that the writer is usable.
 
         Raises:
-            PartitionStoppedError, PartitionClosedError: it is not.
+            PartitionStoppedError, PartitionClosedError: it has stopped or was closed.
         """
         with self._taking_turns():
             pass
 
     def snapshot(self) -> TableSnapshot:
-        """The table as of the newest version."""
+        """Return a snapshot of the newest version."""
         with self._taking_turns():
             return self._log.table.freeze()
 
     def append(self, header: BatchHeader, batch: bytearray, terms: AppendTerms) -> Outcome:
-        """Appends a valid batch if the terms hold; what came of it is on disk when this returns.
+        """Append a validated batch if its conditions hold. A committed batch is durable when this returns.
 
         Raises:
-            InvalidArgumentError: terms that cannot hold.
-            PartitionStoppedError: this failed in a way that leaves the disk unknown, or it had stopped before.
+            InvalidArgumentError: the conditions are invalid.
+            PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
         with self._taking_turns():
             outcome = self._log.append_on_terms(header, memoryview(batch), terms, now_ms=self._clock.now_ms())
@@ -150,32 +151,34 @@ class TableWriter:
                     return outcome
 
     def move_log_start(self, offset: int) -> TableSnapshot | Unavailable:
-        """Takes all records below an offset away; the table then.
+        """Delete all records below an offset, and return the resulting snapshot.
 
         Raises:
-            InvalidArgumentError: the offset lies above the end.
-            PartitionStoppedError: as `append`.
+            InvalidArgumentError: the offset is past the end of the log.
+            PartitionStoppedError: as for `append`.
         """
         with self._taking_turns():
             self._log.sweep_removed(now_ms=self._clock.now_ms())
             code = self._log.move_log_start(offset)
             refusal = self._carry_out()
             if code is ErrorCode.OFFSET_OUT_OF_RANGE:
-                raise InvalidArgumentError(f"offset {offset} is not from 0 to {self._log.high_watermark}, the end")
+                raise InvalidArgumentError(
+                    f"offset {offset} is past the end of the log, which is {self._log.high_watermark}"
+                )
             return self._log.table.freeze() if refusal is None else Unavailable(refusal)
 
     def compact(
         self, compaction: Compaction, *, check: Callable[[], None] = lambda: None
     ) -> CompactedTable | Unavailable:
-        """Compacts it by key, pass by pass: a version for each that changes something. Blocks.
+        """Compact the partition by key. Each pass that changes something publishes one version. Blocks.
 
         Args:
-            compaction: how.
-            check: called before each version; raises an ExactlogError where none may be published any more.
+            compaction: performs the passes.
+            check: called before each publication. It raises an `ExactlogError` to forbid it.
 
         Raises:
-            DamageError: stored bytes are not what was written; what earlier passes did stays.
-            PartitionStoppedError: as `append`.
+            DamageError: the stored data is corrupt. Earlier passes stay published.
+            PartitionStoppedError: as for `append`.
         """
         passes, removed, start = 0, 0, int(self._log.log_start_offset)
         while True:
@@ -197,7 +200,7 @@ class TableWriter:
             return CompactedTable(passes, removed, self._log.table.freeze())
 
     def _publish_compacted(self, change: TableChange, compaction: Compaction, check: Callable[[], None]) -> str | None:
-        """Publishes what a pass has made, or removes it again and says why."""
+        """Publish a pass's segments. On failure, delete them and return the reason."""
         try:
             check()
         except ExactlogError:
@@ -219,7 +222,7 @@ class TableWriter:
         )
 
     def checkpoint_if_due(self) -> bool:
-        """Writes a checkpoint of the newest version if one is due that has not been written yet; whether it did."""
+        """Checkpoint the newest version if a checkpoint is overdue, and return whether one was written."""
         with self._taking_turns():
             version = self._log.table.version
             due = DeltaVersion(version - version % self._log.settings.checkpoint_interval)
@@ -228,15 +231,15 @@ class TableWriter:
             return is_written
 
     def close(self) -> None:
-        """Ends it; whoever is at it finishes first."""
+        """Close the writer after the current call, if any, has finished."""
         with self._turn:
             self._is_closed = True
             self._open_files.forget_directory(self._log.directory)
 
     @contextmanager
     def _taking_turns(self) -> Iterator[None]:
-        """One caller at a time, as long as the log is in order; one that breaks off leaves it stopped."""
-        self._ownership.check()  # in a fork, whoever has the turn is gone and never ends it
+        """Hold the writer's lock. An unexpected exception stops the partition, because its state may be partial."""
+        self._ownership.check()  # before the lock: in a forked child, its holder no longer exists
         with self._turn:
             self._ownership.check()
             if self._is_closed:
@@ -247,7 +250,7 @@ class TableWriter:
             except ExactlogError:
                 raise
             except BaseException as error:
-                self._log.fail(f"{self._log.topic_partition}: an operation was broken off: {error!r}")
+                self._log.fail(f"{self._log.topic_partition}: an operation was interrupted: {error!r}")
                 raise
 
     def _check_log(self) -> None:
@@ -255,10 +258,10 @@ class TableWriter:
             raise PartitionStoppedError(self._log.failure, hint=_REOPEN)
 
     def _carry_out(self) -> str | None:
-        """Publishes all that is decided; why the disk refused it, or None.
+        """Commit all pending writes. Return None, or the reason why the disk rejected them.
 
         Raises:
-            PartitionStoppedError: what is on disk is not known any more.
+            PartitionStoppedError: the state on disk is unknown.
         """
         told: list[ErrorCode] = []
         refusal = ""
@@ -274,7 +277,7 @@ class TableWriter:
                 case _:
                     pass
             self._log.complete_write(outcome, now_ms=self._clock.now_ms())
-        self._ownership.check()  # of what was carried out along with it, a checkpoint perhaps
+        self._ownership.check()  # a checkpoint that was written inline may have failed to sync
         self._check_log()
         (error,) = told
         return None if error is ErrorCode.NONE else refusal

@@ -1,6 +1,6 @@
-"""The TCP server: it cuts a byte stream into frames and sends answers back in the order of their frames.
+"""The TCP server. It splits a byte stream into frames and sends the responses in request order.
 
-A frame is a 4-byte big-endian size and that many bytes. What is in them is the business of a `FrameHandler`.
+A frame is a 4-byte big-endian size followed by that many bytes. A `FrameHandler` interprets the contents.
 """
 
 from exactlog.network.connection import Connection, FrameHandler, Peer

@@ -1,10 +1,10 @@
-"""One connection: frames in, answers out in the order of their frames, and every bound on both.
+"""One connection: receives frames, sends responses in request order, and applies backpressure.
 
-The handler is called synchronously, frame by frame; it answers at once or later, through the frame's `Reply`. Answers
-wait in a queue until every earlier one has left. Those that are ready when a read has been handled leave in one write,
-and so do those that become ready later within one turn of the event loop.
+The handler is called synchronously for each frame. It responds immediately or later, through the frame's `Reply`. A
+response is queued until all earlier ones have been sent. The responses that are ready at the end of a read are sent in
+one write, and so are those that become ready within one later iteration of the event loop.
 
-Reading pauses while any of a few reasons holds (the bits below). What was received by then waits, not looked at.
+Reading pauses while any of the reasons below applies. Bytes that were already received stay buffered and unparsed.
 """
 
 import asyncio
@@ -20,22 +20,22 @@ from exactlog.network.reply import SIZE_BYTES, SKIPPED, Reply, pack_size
 
 _logger = logging.getLogger(__name__)
 
-# Why nothing is read. Plain integers: they are looked at for every frame.
-_HELD: Final = 1  # by the handler
-_IN_FLIGHT: Final = 2  # too many frames without an answer
-_WAITING_BYTES: Final = 4  # too many bytes of answers that wait for an earlier answer
-_UNWRITTEN_BYTES: Final = 8  # too many bytes that the peer does not take
+# The reasons to pause reading, as bit flags. They are plain integers because they are tested for every frame.
+_HELD: Final = 1  # the handler called `hold`
+_IN_FLIGHT: Final = 2  # too many frames have no response yet
+_WAITING_BYTES: Final = 4  # too many response bytes are queued after an unfinished response
+_UNWRITTEN_BYTES: Final = 8  # the transport's write buffer is full
 _SERVER_WIDE: Final = 16
-_DRAINING: Final = 32  # for good: what is in flight is answered, then the connection closes
-_CLOSING: Final = 64  # for good
-_PARKED_BYTES: Final = 128  # too many bytes of requests that wait in the handler
+_DRAINING: Final = 32  # permanent: respond to the frames in flight, then close
+_CLOSING: Final = 64  # permanent
+_PARKED_BYTES: Final = 128  # too many request bytes are deferred in the handler
 
-_WRITE_AT_ONCE_BYTES: Final = 1024 * 1024  # so many bytes are not collected any further
+_WRITE_AT_ONCE_BYTES: Final = 1024 * 1024  # write immediately when this many response bytes are ready
 _HANDLER_FAILED: Final = "connection %d from %s closed: its handler failed"
 
 
 class Peer(NamedTuple):
-    """The other end."""
+    """The remote address of a connection."""
 
     host: str
     port: int
@@ -45,29 +45,29 @@ class Peer(NamedTuple):
 
 
 class FrameHandler(Protocol):
-    """What a server does with its frames. All calls come from the event loop's thread.
+    """Handles a server's frames. All calls are made on the event loop's thread.
 
-    An exception that leaves a method closes that connection alone; it is logged and counted.
+    If a method raises, the exception is logged and counted, and only that connection is closed.
     """
 
     def connection_opened(self, connection: "Connection") -> None:
-        """A peer has connected."""
+        """Handle a new connection."""
 
     def frame_received(self, connection: "Connection", frame: bytearray, reply: Reply) -> None:
-        """A frame has arrived, here without its size.
+        """Handle a frame, given without its size prefix.
 
-        It belongs to the handler and nobody else writes to it; until this call returns it cannot change its length.
+        The handler owns the buffer, but cannot resize it until this call returns.
         """
 
     def frames_handled(self, connection: "Connection") -> None:
-        """All frames of one read have been handed out: what is answered until this returns leaves in one write."""
+        """Handle the end of one read. All responses given before this returns are sent in one write."""
 
     def connection_closed(self, connection: "Connection") -> None:
-        """The connection is gone, for whatever reason; replies still to come are ignored. Called once."""
+        """Handle the end of a connection. Called exactly once. Later replies are ignored."""
 
 
 class ConnectionOwner(Protocol):
-    """What a connection needs from its server."""
+    """The part of the server that a connection uses."""
 
     @property
     def handler(self) -> FrameHandler: ...
@@ -83,35 +83,35 @@ class ConnectionOwner(Protocol):
     def is_reading_paused(self) -> bool: ...
 
     def admit(self, connection: "Connection") -> bool:
-        """Whether the connection may stay."""
+        """Return whether the server accepts the connection."""
 
     def forget(self, connection: "Connection", reason: str) -> None:
-        """The connection is gone."""
+        """Remove a closed connection."""
 
     def schedule(self, connection: "Connection") -> None:
-        """Call `take_turn` in the next turn of the loop."""
+        """Call the connection's `take_turn` in the next iteration of the event loop."""
 
     def note_paused(self, connection: "Connection") -> None:
-        """The connection waits for `resume_reading` of the server."""
+        """Record that the connection is waiting for the server's `resume_reading`."""
 
     def note_unwritten(self, connection: "Connection") -> None:
-        """The transport holds bytes that the peer has not taken."""
+        """Record that the connection's transport may hold unsent bytes."""
 
     def note_closing(self, connection: "Connection") -> None:
-        """The connection has sent its last answer and waits for the peer to take it."""
+        """Record that the connection has written its last response and is waiting for the peer to read it."""
 
 
 class Connection(asyncio.BufferedProtocol):
-    """A connection as the handler sees it; the rest is for the event loop and for the server.
+    """A client connection. The methods are grouped by caller: handler, `Reply`, event loop and server.
 
     Attributes:
-        id: a number of its own within the server.
-        peer: the other end.
-        session: for the handler, to keep what belongs to this connection.
-        is_closing: whether the end has begun: nothing more is read and answers are ignored.
+        id: unique within the server.
+        peer: the remote address.
+        session: per-connection state that belongs to the handler.
+        is_closing: whether closing has begun. No more frames are read and later responses are ignored.
     """
 
-    # BufferedProtocol alone as a base: with Protocol beside it uvloop would call data_received.
+    # BufferedProtocol must be the only base: if Protocol were one too, uvloop would call data_received.
     __slots__ = (
         "_has_read",
         "_has_turn",
@@ -143,58 +143,58 @@ class Connection(asyncio.BufferedProtocol):
         self.peer = Peer("", 0)
         self.session: Any = None
         self.is_closing = False
-        self.is_noted_unwritten = False  # the server's mark
+        self.is_noted_unwritten = False  # maintained by the server
         self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._receiver = FrameReceiver(owner.receive_buffer, frame_bytes_max=owner.limits.frame_bytes_max)
-        self._replies: deque[Reply] = deque()  # one for each frame whose answer has not been collected, oldest first
-        self._outgoing: list[Part] = []  # collected answers, to be written together
+        self._replies: deque[Reply] = deque()  # one per frame whose response is not yet collected, oldest first
+        self._outgoing: list[Part] = []  # collected responses, to be written together
         self._outgoing_bytes = 0
-        self._unsent_bytes = 0  # of answers given, not yet with the transport
-        self._unsent_bytes_max = min(_WRITE_AT_ONCE_BYTES, owner.limits.pending_bytes_max)  # then something is done
-        self._unwritten_bytes = 0  # with the transport, at the last look
+        self._unsent_bytes = 0  # response bytes not yet passed to the transport
+        self._unsent_bytes_max = min(_WRITE_AT_ONCE_BYTES, owner.limits.pending_bytes_max)  # threshold for `_relieve`
+        self._unwritten_bytes = 0  # size of the transport's write buffer at the last `expire`
         self._parked_bytes = 0
         self._pauses = 0
-        self._reason = ""  # why it closes
+        self._reason = ""  # why the connection is closing
         self._is_admitted = False
         self._is_reading = True
         self._is_parsing = False
         self._has_turn = False
-        self._has_read = False  # since the last look
+        self._has_read = False  # since the last `expire`
         self._quiet_since_ms = now_ms
 
     # --- for the handler -------------------------------------------------------------------------------------
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of answers that the peer has not taken."""
+        """The response bytes that have not yet been sent to the peer."""
         return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
 
     def hold(self) -> None:
-        """Hand out no further frame until `release`. Holding twice counts as once."""
+        """Stop delivering frames until `release`. Calls do not nest."""
         self._pause(_HELD)
 
     def release(self) -> None:
-        """Undo `hold`: frames that waited are handed out in the next turn of the event loop."""
+        """Undo `hold`. Buffered frames are delivered in the next iteration of the event loop."""
         self._unpause(_HELD)
 
     def park(self, byte_count: int) -> None:
-        """A request of so many bytes waits in the handler, until `unpark`: with too many nothing more is read."""
+        """Count a request that the handler has deferred. Reading pauses while too many bytes are deferred."""
         self._parked_bytes += byte_count
         if self._parked_bytes > self._owner.limits.pending_bytes_max:
             self._pause(_PARKED_BYTES)
 
     def unpark(self, byte_count: int) -> None:
-        """Undo `park`, with as many bytes."""
+        """Stop counting a deferred request. Pass the same size as when it was deferred."""
         self._parked_bytes -= byte_count
         if self._parked_bytes <= self._owner.limits.pending_bytes_max // 2:
             self._unpause(_PARKED_BYTES)
 
     def close(self, reason: str) -> None:
-        """Send the answers that are ready and whose turn it is, then close. Every other frame stays unanswered.
+        """Send the responses that are ready and next in order, then close. Other frames get no response.
 
         Args:
-            reason: few, constant, in kebab case: it becomes a label of a metric.
+            reason: a constant in kebab case from a small set, because it becomes a metric label.
         """
         if self._transport is None or self.is_closing:
             return
@@ -205,7 +205,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.close()
 
     def abort(self, reason: str = "aborted") -> None:
-        """Close at once; what has not left does not leave."""
+        """Close immediately and discard unsent responses."""
         if self._transport is None:
             return
         if not self.is_closing:
@@ -215,7 +215,7 @@ class Connection(asyncio.BufferedProtocol):
     # --- for Reply -------------------------------------------------------------------------------------------
 
     def answered(self, size: int) -> None:
-        """A frame of this connection has its answer: so many bytes leave, its size in front of it among them."""
+        """Record that a frame has its response. `size` includes the size prefix."""
         self._unsent_bytes += size
         if not (self._has_turn or self._is_parsing) and self._replies and self._replies[0].parts is not None:
             self._schedule()
@@ -225,8 +225,8 @@ class Connection(asyncio.BufferedProtocol):
     # --- for the event loop ----------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is open."""
-        transport = cast("asyncio.Transport", transport)  # uvloop's has the methods, not the base class
+        """Register with the server and notify the handler."""
+        transport = cast("asyncio.Transport", transport)  # uvloop's transport has the methods but not the base class
         self._transport = transport
         self.peer = Peer(*(transport.get_extra_info("peername") or ("unknown", 0))[:2])
         if not self._owner.admit(self):
@@ -240,12 +240,10 @@ class Connection(asyncio.BufferedProtocol):
             _logger.exception(_HANDLER_FAILED, self.id, self.peer)
             self._fail()
 
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  the loop's own wish is no better than ours
-        """Where to receive to."""
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  the receiver chooses the size
         return self._receiver.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes have arrived."""
         if self._pauses & _CLOSING:
             return
         self._has_read = True
@@ -254,11 +252,11 @@ class Connection(asyncio.BufferedProtocol):
         self._handle_frames()
 
     def eof_received(self) -> None:
-        """The peer will send no more: no client half-closes, so it is gone."""
+        """Close the connection. Kafka clients never half-close, so the peer has disconnected."""
         self.close("closed-by-peer")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed."""
+        """Deregister from the server and notify the handler."""
         if not self.is_closing:
             self._end("closed-by-peer" if exc is None else "lost")
         self._transport = None
@@ -273,17 +271,17 @@ class Connection(asyncio.BufferedProtocol):
             self._fail()
 
     def pause_writing(self) -> None:
-        """The peer does not take what we send."""
+        """Pause reading, because the transport's write buffer is full."""
         self._pause(_UNWRITTEN_BYTES)
 
     def resume_writing(self) -> None:
-        """The peer has taken half of it."""
+        """Resume reading, because the write buffer is down to half."""
         self._unpause(_UNWRITTEN_BYTES)
 
     # --- for the server --------------------------------------------------------------------------------------
 
     def take_turn(self) -> None:
-        """Write what has become ready, then take up reading again if nothing stands against it."""
+        """Write the responses that are ready, then resume reading if no reason to pause remains."""
         self._has_turn = False
         self._flush()
         if self._owner.is_reading_paused:
@@ -292,16 +290,16 @@ class Connection(asyncio.BufferedProtocol):
             self._resume_reading()
 
     def resume_server_wide(self) -> None:
-        """The server reads again."""
+        """End the server-wide pause for this connection."""
         self._unpause(_SERVER_WIDE)
 
     def drain(self) -> None:
-        """Handle nothing more; close as soon as every frame handed out has its answer."""
+        """Stop delivering frames, and close when every delivered frame has its response."""
         self._pause(_DRAINING)
         self._flush()
 
     def expire(self, *, now_ms: int) -> None:
-        """Close the connection if its peer has sent and taken nothing for too long while nothing is owed to it."""
+        """Close the connection if the peer has been idle too long and is not waiting for the server."""
         if self._transport is None or self.is_closing:
             return
         unwritten_bytes = self._transport.get_write_buffer_size()
@@ -320,7 +318,7 @@ class Connection(asyncio.BufferedProtocol):
     # -----------------------------------------------------------------------------------------------------------
 
     def _handle_frames(self) -> bool:
-        """Hand out whole frames, then write what is ready. Gives whether every whole frame was handed out."""
+        """Deliver complete frames and write ready responses. Return whether all complete frames were delivered."""
         owner, replies, next_frame = self._owner, self._replies, self._receiver.next_frame
         frame_received, frames_received = owner.handler.frame_received, owner.metrics.frames_received
         frames_max = owner.limits.requests_in_flight_max
@@ -366,7 +364,7 @@ class Connection(asyncio.BufferedProtocol):
             self._pauses |= _IN_FLIGHT
 
     def _relieve(self) -> None:
-        """Much waits to be written: write what may leave, and read on only if that was enough."""
+        """Write the responses that are next in order, and pause reading if too many bytes remain queued."""
         if not self._pauses & _CLOSING:
             self._collect()
             self._write()
@@ -383,7 +381,7 @@ class Connection(asyncio.BufferedProtocol):
         self.close("handler-error")
 
     def _collect(self) -> None:
-        """Take the answers whose turn it is out of the queue."""
+        """Move the finished responses at the front of the queue to the outgoing list."""
         replies, outgoing = self._replies, self._outgoing
         answer_count = byte_count = 0
         while replies:
@@ -416,7 +414,7 @@ class Connection(asyncio.BufferedProtocol):
             self._owner.note_unwritten(self)
 
     def _flush(self) -> None:
-        """Write what is ready; then see which reasons to pause have gone."""
+        """Write the responses that are ready, then clear the pause reasons that no longer apply."""
         self._collect()
         self._write()
         pauses = self._pauses
@@ -465,9 +463,9 @@ class Connection(asyncio.BufferedProtocol):
             self._owner.schedule(self)
 
     def _say_goodbye(self) -> None:
-        """End our half and take what still comes until the peer ends its own.
+        """Half-close the socket and discard input until the peer closes its side.
 
-        To close with bytes unread would reset the connection, and a reset destroys answers the peer has not read.
+        Closing with unread input would reset the connection, and a reset destroys responses that the peer has not read.
         """
         self._end("shutdown")
         self._owner.note_closing(self)
@@ -475,7 +473,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         try:
             self._transport.write_eof()
-        except OSError:  # the peer has reset it, and the loop has not told us yet
+        except OSError:  # the peer has reset the connection, and the loop has not reported it yet
             self._transport.abort()
         else:
             self._resume_reading()

@@ -1,9 +1,8 @@
-"""Cuts received bytes into frames: a 4-byte big-endian size, then that many bytes.
+"""Splits received bytes into frames: a 4-byte big-endian size followed by that many bytes.
 
-All connections of a server receive into one shared buffer, because a read and its handling run back to back. A frame
-that lies whole in it is copied out to a `bytearray` of its own. Of a frame that does not, the first part moves to a
-buffer of its own, into which the rest is then received directly: a large frame is copied once at most, and whoever gets
-a frame owns it.
+All connections of a server receive into one shared buffer. That is safe because each read is handled before the next
+one starts. A complete frame in that buffer is copied to its own `bytearray`. For an incomplete frame, the first part is
+copied to a new buffer and the rest is received directly into it. The handler owns each frame that it gets.
 """
 
 import struct
@@ -16,7 +15,7 @@ _SIZE_BYTES: Final = _SIZE.size
 _unpack_size: Final = _SIZE.unpack_from
 _EMPTY: Final = bytearray()
 
-# A size is a claim until its bytes arrive: memory is handed out for so many times what has come, and a little more.
+# The declared size is untrusted, so a frame's buffer grows in proportion to the bytes that have really arrived.
 _GROWTH_FACTOR: Final = 4
 _FIRST_CAPACITY_BYTES: Final = 16 * 1024
 
@@ -37,10 +36,10 @@ _FIRST_WORDS: Final = {
 
 
 class FrameSizeError(DecodeError):
-    """A size no frame may have.
+    """A frame's declared size is out of range.
 
     Attributes:
-        foreign_protocol: what the bytes are instead, when that is known ("a TLS hello"); else None.
+        foreign_protocol: the protocol that the bytes belong to ("a TLS hello"), or None if it is not recognized.
     """
 
     def __init__(self, size: int, frame_bytes_max: int, first_bytes: bytes) -> None:
@@ -48,14 +47,14 @@ class FrameSizeError(DecodeError):
         super().__init__(
             f"{self.foreign_protocol} where a frame should start"
             if self.foreign_protocol
-            else f"a frame of {size} bytes; a frame has between 1 and {frame_bytes_max}"
+            else f"a frame of {size} bytes is outside the allowed range of 1 to {frame_bytes_max}"
         )
 
 
 def name_foreign_protocol(first_bytes: bytes) -> str | None:
-    """What the first four bytes of a connection are, when they are known not to be a frame's size.
+    """Name the protocol that starts with these four bytes, or return None if it is not recognized.
 
-    Read as a size each of these is above 369 MB, so any frame limit below that turns them all away.
+    Read as a frame size, each known prefix exceeds 369 MB, so any lower frame limit rejects them all.
     """
     if first_bytes[:2] == _TLS_HANDSHAKE:
         return "a TLS hello"
@@ -63,9 +62,9 @@ def name_foreign_protocol(first_bytes: bytes) -> str | None:
 
 
 class FrameReceiver:
-    """The receiving half of one connection: `get_buffer`, `advance`, then `next_frame` until it gives None.
+    """The receiving half of a connection. Call `get_buffer`, `advance`, then `next_frame` until it returns None.
 
-    Who stops before that calls `put_aside`: the shared buffer is about to be written by another connection.
+    A caller that stops earlier must call `put_aside`, because another connection will overwrite the shared buffer.
     """
 
     __slots__ = ("_end", "_filled", "_frame", "_frame_bytes_max", "_frame_size", "_position", "_shared", "_source")
@@ -73,31 +72,31 @@ class FrameReceiver:
     def __init__(self, shared: memoryview, *, frame_bytes_max: int) -> None:
         self._shared = shared
         self._frame_bytes_max = frame_bytes_max
-        self._frame: bytearray | None = None  # of a frame that has come in part; it may be shorter than the frame
+        self._frame: bytearray | None = None  # the incomplete frame, which may not have its full size yet
         self._frame_size = 0
         self._filled = 0
-        self._source = _EMPTY  # what source[position:end] holds is received and not yet cut
+        self._source = _EMPTY  # source[position:end] is received but not yet split into frames
         self._position = 0
         self._end = 0
 
     def get_buffer(self) -> memoryview:
-        """Where the next bytes shall go. Valid until `advance`."""
+        """Return the buffer for the next read. It is valid until `advance`."""
         frame = self._frame
         if frame is None:
-            uncut = self._end - self._position  # part of a size: less than 4 bytes
+            uncut = self._end - self._position  # an incomplete size prefix: fewer than 4 bytes
             if not uncut:
                 return self._shared
             self._shared[:uncut] = self._source[self._position : self._end]
             return self._shared[uncut:]
         if self._filled == len(frame):
-            # A new buffer, not a longer one: a loop may still hold a view of the old, and then it cannot be resized.
+            # Allocate a new buffer. The old one cannot be resized while the event loop may hold a view of it.
             grown = bytearray(min(self._frame_size, self._filled * _GROWTH_FACTOR))
             grown[: self._filled] = frame
             self._frame = frame = grown
         return memoryview(frame)[self._filled :]
 
     def advance(self, byte_count: int) -> None:
-        """So many bytes have arrived in the buffer."""
+        """Record that `byte_count` bytes were received into the buffer."""
         if self._frame is not None:
             self._filled += byte_count
             return
@@ -106,10 +105,10 @@ class FrameReceiver:
         self._source = self._shared.obj  # type: ignore[assignment]  # the bytearray under the view
 
     def next_frame(self) -> bytearray | None:
-        """The next whole frame, without its size; None when no whole one has arrived.
+        """Return the next complete frame without its size prefix, or None if there is none.
 
         Raises:
-            FrameSizeError: the size is below 1 or above the limit; nothing after it can be understood.
+            FrameSizeError: the size is below 1 or above the limit. The rest of the stream cannot be parsed.
         """
         start = self._position + _SIZE_BYTES
         if start > self._end:
@@ -125,18 +124,18 @@ class FrameReceiver:
         return self._source[start:stop]
 
     def put_aside(self) -> None:
-        """Copy what is not cut yet out of the shared buffer."""
+        """Copy the unparsed bytes out of the shared buffer."""
         self._source = self._source[self._position : self._end]
         self._position, self._end = 0, len(self._source)
 
     def clear(self) -> None:
-        """Forget everything received."""
+        """Discard all received bytes."""
         self._frame = None
         self._source = _EMPTY
         self._position = self._end = 0
 
     def _end_frame(self) -> bytearray | None:
-        """The frame that came in part, if it is whole by now; at most a part of another one's size is left."""
+        """Return the incomplete frame if it is now complete. At most a partial size prefix remains unparsed."""
         if self._position < self._end:
             self.put_aside()
         if self._filled < self._frame_size:

@@ -1,4 +1,4 @@
-"""The bounds of a TCP server."""
+"""The limits of a TCP server."""
 
 import msgspec
 
@@ -13,16 +13,18 @@ from exactlog.core.model.limits import (
 
 
 class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """What a `TcpServer` holds its connections to.
+    """The limits that a `TcpServer` enforces.
 
     Attributes:
-        frame_bytes_max: a frame that claims more closes its connection (`socket.request.max.bytes`).
-        connections_max: one more is closed as soon as it is accepted (`connections.max`).
-        idle_ms_max: a connection so long without a word or a debt is closed (`connections.max.idle.ms`).
-        requests_in_flight_max: per connection, frames whose answers have not left; at it reading pauses, until half.
-        pending_bytes_max: per connection, answer bytes not taken by the peer; above it reading pauses, until half. So
-            too for bytes of requests that wait in the handler, counted by themselves.
-        close_linger_ms: how long a closing connection may take to send its last answers.
+        frame_bytes_max: a frame that declares a larger size closes its connection (`socket.request.max.bytes`).
+        connections_max: further connections are closed as soon as they are accepted (`connections.max`).
+        idle_ms_max: a connection with no traffic and no request in flight for this long is closed
+            (`connections.max.idle.ms`).
+        requests_in_flight_max: the frames per connection whose responses are unsent. At the limit, reading pauses until
+            the count has halved.
+        pending_bytes_max: the unsent response bytes per connection. Above the limit, reading pauses until they have
+            halved. The same limit applies separately to requests that the handler has deferred.
+        close_linger_ms: how long a closing connection may take to send its last responses.
     """
 
     frame_bytes_max: int = FRAME_BYTES_MAX

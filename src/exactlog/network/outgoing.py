@@ -1,4 +1,4 @@
-"""How the parts of answers reach a transport: few writes, and no copy of what is large."""
+"""Writes responses to a transport with few system calls and without copying large buffers."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 Part: TypeAlias = bytes | bytearray | memoryview
 
-JOIN_BYTES_MAX: Final = 16 * 1024  # below this a copy is cheaper than a system call or another vector entry
+JOIN_BYTES_MAX: Final = 16 * 1024  # below this size, a copy is cheaper than another system call or vector entry
 
 
 def write_parts(
@@ -15,11 +15,11 @@ def write_parts(
     """Write all parts in order.
 
     Args:
-        transport: where to.
-        parts: byte strings, or views of single bytes. Not to be changed afterwards: the transport may keep them.
-        byte_count: how many bytes they have together.
-        is_vectored: whether `transport.writelines` hands several buffers to one system call. uvloop's does; asyncio's
-            joins them first (Python 3.11) or misses its flow control (3.12.0 to 3.12.8).
+        transport: the destination.
+        parts: byte strings or byte-format views. The transport may keep them, so do not modify them afterwards.
+        byte_count: their total size.
+        is_vectored: whether `transport.writelines` passes several buffers to one system call. uvloop's does. asyncio's
+            joins them first (Python 3.11) or skips flow control (3.12.0 to 3.12.8).
     """
     if byte_count < JOIN_BYTES_MAX:
         transport.write(b"".join(parts))
@@ -33,7 +33,7 @@ def write_parts(
 
 
 def join_small_parts(parts: Sequence[Part]) -> list[Part]:
-    """The same bytes in fewer pieces: neighbours below `JOIN_BYTES_MAX` are joined, larger ones stay as they are."""
+    """Join adjacent parts that are smaller than `JOIN_BYTES_MAX`, and leave larger parts uncopied."""
     chunks: list[Part] = []
     small: list[Part] = []
     for part in parts:
@@ -43,7 +43,7 @@ def join_small_parts(parts: Sequence[Part]) -> list[Part]:
         if small:
             chunks.append(b"".join(small))
             small = []
-        chunks.append(memoryview(part))  # so that a transport which sends a piece of it need not copy the rest
+        chunks.append(memoryview(part))  # after a partial send, the transport can slice a view without copying
     if small:
         chunks.append(b"".join(small))
     return chunks

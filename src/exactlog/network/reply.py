@@ -1,4 +1,4 @@
-"""The place of one frame's answer."""
+"""The slot for one frame's response."""
 
 import struct
 from collections.abc import Sequence
@@ -9,30 +9,30 @@ from msgspec import Struct
 from exactlog.core.model.errors import InvariantError
 from exactlog.network.outgoing import Part
 
-_SIZE: Final = struct.Struct(">i")  # in front of every frame and answer
+_SIZE: Final = struct.Struct(">i")  # the size prefix of every frame and response
 SIZE_BYTES: Final = _SIZE.size
 pack_size: Final = _SIZE.pack
-SKIPPED: Final = -SIZE_BYTES  # the size of no answer: it leaves as 0 bytes
+SKIPPED: Final = -SIZE_BYTES  # the size of a skipped response: with the prefix it adds up to 0 bytes
 
-_ANSWER_BYTES_MAX: Final = 2**31 - 1  # the size is a signed 32-bit integer to the peer
+_ANSWER_BYTES_MAX: Final = 2**31 - 1  # the size prefix is a signed 32-bit integer
 
 
 class AnswerQueue(Protocol):
-    """What a reply needs from its connection."""
+    """The part of a connection that a `Reply` uses."""
 
     @property
     def peer(self) -> tuple[str, int]: ...
 
     def answered(self, size: int) -> None:
-        """One of the frames has its answer: so many bytes leave, its size in front of it among them."""
+        """Record that a frame has its response. `size` includes the size prefix."""
 
 
 class Reply(Struct, eq=False):
-    """The place of one frame's answer. Exactly one of `send` and `skip` is due, now or later.
+    """The slot for one frame's response. The handler must call `send` or `skip` exactly once, now or later.
 
     Attributes:
-        parts: the answer; None as long as there is none.
-        size: the bytes of the parts, or `SKIPPED`.
+        parts: the response, or None until there is one.
+        size: the total size of the parts, or `SKIPPED`.
     """
 
     _queue: AnswerQueue
@@ -40,19 +40,21 @@ class Reply(Struct, eq=False):
     size: int = SKIPPED
 
     def send(self, parts: Sequence[Part]) -> None:
-        """Answer the frame with these bytes; their size is put in front here.
+        """Respond with these bytes. The size prefix is added automatically.
 
-        Views must be of single bytes. Nothing of it may be changed afterwards. Without effect once the connection is
+        Views must have byte format, and no part may be modified afterwards. Nothing is sent if the connection is
         closing.
 
         Raises:
-            InvariantError: the frame has its answer already, or the answer is 2 GiB or more.
+            InvariantError: the frame already has a response, or the response is 2 GiB or larger.
         """
         size = 0
-        for part in parts:  # which are so few that a sum of what a map gives takes longer
+        for part in parts:  # for so few parts, a loop is faster than sum(map(len, parts))
             size += len(part)
         if size > _ANSWER_BYTES_MAX:
-            raise InvariantError(f"an answer of {size} bytes to {self._queue.peer}: a size has 31 bits")
+            raise InvariantError(
+                f"a response of {size} bytes to {self._queue.peer} does not fit the 31-bit size prefix"
+            )
         if self.parts is not None:
             raise self._answered_twice()
         self.parts = parts
@@ -60,10 +62,10 @@ class Reply(Struct, eq=False):
         self._queue.answered(size + SIZE_BYTES)
 
     def skip(self) -> None:
-        """The frame gets no answer (Produce with acks=0); later answers go ahead.
+        """Send no response (Produce with acks=0), so that later responses can proceed.
 
         Raises:
-            InvariantError: the frame has its answer already.
+            InvariantError: the frame already has a response.
         """
         if self.parts is not None:
             raise self._answered_twice()
@@ -71,4 +73,4 @@ class Reply(Struct, eq=False):
         self._queue.answered(0)
 
     def _answered_twice(self) -> InvariantError:
-        return InvariantError(f"a frame of {self._queue.peer} was answered twice")
+        return InvariantError(f"a frame from {self._queue.peer} got two responses")

@@ -1,4 +1,4 @@
-"""The TCP server: it listens, keeps the set of connections, and holds them to their limits together."""
+"""The TCP server: listens, tracks its connections, and enforces the limits that they share."""
 
 import asyncio
 import errno
@@ -17,25 +17,25 @@ from exactlog.network.network_metrics import NetworkMetrics
 
 _logger = logging.getLogger(__name__)
 
-_LISTEN_BACKLOG: Final = 1024  # connections the kernel may queue while one turn of the loop runs
+_LISTEN_BACKLOG: Final = 1024  # connections that the kernel may queue during one iteration of the event loop
 _SWEEP_INTERVAL_MS_MAX: Final = 5_000
 
 _HINTS: Final = {
-    errno.EADDRINUSE: "stop what listens there, or choose another port (0 takes a free one)",
-    errno.EACCES: "choose a port from 1024 on, or 0 for a free one",
+    errno.EADDRINUSE: "stop the program that uses the port, or choose another port (0 picks a free one)",
+    errno.EACCES: "choose a port of 1024 or above, or 0 for a free one",
 }
 
 
 class ListenError(ExactlogError):
-    """The address cannot be listened on."""
+    """The server cannot listen on the address."""
 
     code = "cannot-listen"
 
 
 class TcpServer:
-    """Serves frames to one handler on one address.
+    """Listens on one address and delivers frames to one handler.
 
-    It belongs to the event loop on which `start` ran and is started once. Nothing but `start` and `stop` waits.
+    It can be started once, and belongs to the event loop that runs `start`.
     """
 
     def __init__(self, handler: FrameHandler, limits: NetworkLimits, metrics: Registry, clock: Clock) -> None:
@@ -55,12 +55,12 @@ class TcpServer:
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._ids = itertools.count(1)
         self._connections: set[Connection] = set()
-        self._all_answered = asyncio.Event()  # no connection is open but those that are closing
+        self._all_answered = asyncio.Event()  # set when every remaining connection is closing
         self._all_closed = asyncio.Event()
         self._turns: list[Connection] = []
         self._paused: set[Connection] = set()
         self._unwritten: set[Connection] = set()
-        self._closing: dict[Connection, int] = {}  # since when
+        self._closing: dict[Connection, int] = {}  # when each began closing, in monotonic ms
         self._is_accepting = False
         self._is_full = False
 
@@ -68,12 +68,12 @@ class TcpServer:
 
     @property
     def connection_count(self) -> int:
-        """How many connections are open."""
+        """The number of open connections."""
         return len(self._connections)
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of answers that peers have not taken, over all connections."""
+        """The response bytes not yet sent to peers, over all connections."""
         total = 0
         for connection in tuple(self._unwritten):
             pending_bytes = connection.pending_bytes
@@ -84,17 +84,18 @@ class TcpServer:
         return total
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Listen on one address and serve it; port 0 takes a free one. Gives the address listened on.
+        """Start listening, and return the bound address. Port 0 picks a free port.
 
-        A name with several addresses stands for its first IPv4 one; `::` takes IPv4 too where the system allows.
+        If the host name has several addresses, the first IPv4 address is used. `::` also accepts IPv4 if the system
+        allows it.
 
         Raises:
-            ListenError: the address is taken, not this machine's, or not allowed.
+            ListenError: the address is in use, is not local, or is not permitted.
         """
         if self._loop is not None:
-            raise InvariantError("a server is started once")
+            raise InvariantError("a server can be started only once")
         self._loop = asyncio.get_running_loop()
-        # asyncio's own transports subclass this loop class; uvloop's writelines is vectored.
+        # Only asyncio's own loops subclass BaseEventLoop. The alternative is uvloop, whose writelines is vectored.
         self.is_vectored = not isinstance(self._loop, asyncio.BaseEventLoop)
         try:
             listening = await _bind(self._loop, host, port)
@@ -110,10 +111,11 @@ class TcpServer:
         return address[0], address[1]
 
     async def stop(self, *, drain_ms: int) -> None:
-        """Accept nobody, handle nothing new, answer what is in flight, and end each connection after its last answer.
+        """Stop accepting connections and frames, respond to the requests in flight, and close each connection.
 
-        A peer that has all its answers gets half a second more to close on its side; then it is dropped, as is, after
-        `drain_ms`, what is not answered. After `abort` this waits until every connection is gone.
+        A peer that has all its responses gets half a second to close its side before it is dropped. Connections that
+        still have requests in flight after `drain_ms` are dropped too. After `abort`, this only waits until every
+        connection is closed.
         """
         self._stop_accepting()
         for connection in tuple(self._connections):
@@ -129,15 +131,15 @@ class TcpServer:
         await self._all_closed.wait()
 
     def abort(self) -> None:
-        """Drop every socket at once, without answers: what a killed process does.
+        """Drop every socket immediately without responding, as a killed process would.
 
-        `connection_closed` follows in the next turn of the loop.
+        `connection_closed` is called in the next iteration of the event loop.
         """
         self._stop_accepting()
         self._abort_all("aborted")
 
     def pause_reading(self) -> None:
-        """Read from nobody until `resume_reading`; a connection stops once it has handled what it has just read."""
+        """Pause all connections until `resume_reading`. Each one first handles the bytes of its current read."""
         self.is_reading_paused = True
 
     def resume_reading(self) -> None:
@@ -148,7 +150,7 @@ class TcpServer:
             connection.resume_server_wide()
 
     def sweep(self) -> None:
-        """Close idle connections, and those that linger. The server does it by itself every few seconds."""
+        """Close idle connections and abort those that take too long to close. A timer calls this every few seconds."""
         now_ms = self._clock.monotonic_ms()
         for connection in tuple(self._connections):
             connection.expire(now_ms=now_ms)
@@ -159,13 +161,16 @@ class TcpServer:
     # --- for connections -------------------------------------------------------------------------------------
 
     def admit(self, connection: Connection) -> bool:
-        """Whether the connection may stay; one too many is closed here."""
+        """Register the connection and return True, or abort it if the server is full or stopping."""
         if not self._is_accepting:
             connection.abort()
             return False
         if len(self._connections) >= self.limits.connections_max:
             if not self._is_full:
-                _logger.warning("connections.max=%d reached: further ones are closed", self.limits.connections_max)
+                _logger.warning(
+                    "closing new connections: the limit of %d is reached; raise connections.max or the open-file limit",
+                    self.limits.connections_max,
+                )
             self._is_full = True
             self.metrics.connections_closed("connections-max").inc()
             connection.abort()
@@ -176,7 +181,7 @@ class TcpServer:
         return True
 
     def forget(self, connection: Connection, reason: str) -> None:
-        """The connection is gone."""
+        """Remove a closed connection."""
         self._closing.pop(connection, None)
         for connections in (self._connections, self._paused, self._unwritten):
             connections.discard(connection)
@@ -184,23 +189,26 @@ class TcpServer:
         self._note_progress()
 
     def schedule(self, connection: Connection) -> None:
-        """Give the connection a turn soon: one callback of the loop serves all that ask before it runs."""
+        """Schedule the connection's `take_turn`.
+
+        One callback serves all connections that are scheduled before it runs.
+        """
         assert self._loop is not None
         if not self._turns:
             self._loop.call_soon(self._take_turns)
         self._turns.append(connection)
 
     def note_paused(self, connection: Connection) -> None:
-        """The connection waits for `resume_reading`."""
+        """Record that the connection is waiting for `resume_reading`."""
         self._paused.add(connection)
 
     def note_unwritten(self, connection: Connection) -> None:
-        """The connection's transport may hold bytes, until `pending_bytes` finds that it holds none."""
+        """Track the connection until `pending_bytes` finds its write buffer empty."""
         self._unwritten.add(connection)
         connection.is_noted_unwritten = True
 
     def note_closing(self, connection: Connection) -> None:
-        """The connection may linger."""
+        """Start the connection's `close_linger_ms` timeout."""
         self._closing[connection] = self._clock.monotonic_ms()
         self._note_progress()
 
@@ -237,7 +245,7 @@ class TcpServer:
             self._sweep_timer = None
 
     def _note_progress(self) -> None:
-        """Tell `stop` how far it has come; until then there may always be another connection."""
+        """Set the events that `stop` waits for. They stay clear while the server still accepts connections."""
         if not self._is_accepting and len(self._closing) == len(self._connections):
             self._all_answered.set()
             if not self._connections:
@@ -262,7 +270,7 @@ async def _bind(loop: asyncio.AbstractEventLoop, host: str, port: int) -> socket
     family, kind, protocol, _, address = min(addresses, key=lambda found: found[0] != socket.AF_INET)
     listening = socket.socket(family, kind, protocol)
     try:
-        listening.setblocking(False)  # noqa: FBT003  the signature is the standard library's
+        listening.setblocking(False)  # noqa: FBT003  the standard library's signature
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listening.bind(address)
     except OSError:

@@ -1,4 +1,4 @@
-"""The clock of the machine, for everything that runs for real."""
+"""The real clock."""
 
 from time import monotonic_ns, time_ns
 
@@ -6,12 +6,12 @@ from exactlog.core.model.ids import TimestampMs
 
 
 class SystemClock:
-    """The operating system's wall clock and monotonic clock, as the core's clock port."""
+    """Implements the core's `Clock` with the operating system's wall clock and monotonic clock."""
 
     def now_ms(self) -> TimestampMs:
-        """Wall-clock time, in milliseconds since 1970-01-01 UTC."""
-        return time_ns() // 1_000_000  # type: ignore[return-value]  # the type's name is a call, and all requests ask
+        """Return the wall-clock time in milliseconds since the Unix epoch."""
+        return time_ns() // 1_000_000  # type: ignore[return-value]  # hot path: avoid calling TimestampMs()
 
     def monotonic_ms(self) -> int:
-        """A time that never goes back, in milliseconds since an arbitrary start."""
+        """Return a monotonic time in milliseconds."""
         return monotonic_ns() // 1_000_000

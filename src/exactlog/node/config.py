@@ -1,7 +1,7 @@
-"""Where a broker's configuration comes from: flags, the environment, a TOML file, defaults; the first one wins.
+"""Loads a broker's configuration. Flags override the environment, which overrides a TOML file and the defaults.
 
-A file has one table, `[broker]`, whose keys are the configuration keys, written plainly (`flush.mode = "commit"`) or
-quoted (`"flush.mode" = "commit"`). In the environment a key is `EXACTLOG_` and its name in capitals with underscores:
+The file has one table, `[broker]`. Its keys are the configuration keys, bare (`flush.mode = "commit"`) or quoted
+(`"flush.mode" = "commit"`). A key's environment variable is `EXACTLOG_` plus its name in upper case with underscores:
 `EXACTLOG_FLUSH_MODE`.
 """
 
@@ -26,13 +26,13 @@ from exactlog.core.model.errors import ConfigError
 __all__ = ["BrokerConfig", "load_config"]
 
 ENVIRONMENT_PREFIX: Final = "EXACTLOG_"
-# Variables of the same family that say something else than a broker's configuration.
+# Variables with the same prefix that are not broker configuration. Any other unknown one is rejected as a typo.
 ENVIRONMENT_OTHERS: Final = frozenset(
     {
         "EXACTLOG_BOOTSTRAP",
         "EXACTLOG_JOURNAL_STORE",
         "EXACTLOG_KILL_AT",
-        # of exactlog.journal.eventsourcing
+        # read by exactlog.journal.eventsourcing
         "EXACTLOG_REPLICATE",
         "EXACTLOG_STORE_URL",
         "EXACTLOG_TOPIC",
@@ -48,7 +48,7 @@ FILE_TABLE: Final = "broker"
 
 
 class Setting(Struct, frozen=True):
-    """A value somebody gave, still as text, and where it comes from."""
+    """An unparsed configuration value and its source."""
 
     key: ConfigKey
     name: str
@@ -63,11 +63,11 @@ def load_config(
     overrides_from: str = "the command line",
     environment: Mapping[str, str] | None = None,
 ) -> BrokerConfig:
-    """The configuration that flags (`overrides`), environment and file give together, in this order of precedence.
+    """Merge flags (`overrides`), the environment and the file, in that order of precedence.
 
     Raises:
-        ConfigError: a key is unknown, a value is not valid, one setting is given two different values by its two
-            names, or the file cannot be read. The message says what, where and what to write instead.
+        ConfigError: a key is unknown, a value is invalid, a key and its alias have different values, or the file cannot
+            be read. The message names the key and its source.
     """
     layers = (
         _settings_of_file(file) if file is not None else [],
@@ -135,7 +135,11 @@ def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
         shouted = variable.removeprefix(ENVIRONMENT_PREFIX)
         if shouted not in names:
             nearest = nearest_name(shouted, names)
-            hint = f"Did you mean {ENVIRONMENT_PREFIX}{nearest}?" if nearest else "Unset it."
+            hint = (
+                f"Did you mean {ENVIRONMENT_PREFIX}{nearest}?"
+                if nearest
+                else "Unset the variable. docs/configuration.md lists every key."
+            )
             raise ConfigError(f"unknown configuration {variable} (from the environment)", hint=hint)
         settings.append(_setting(names[shouted], text, place=f"environment variable {variable}"))
     return settings
@@ -156,9 +160,9 @@ def _settings_of_file(file: Path) -> list[Setting]:
     foreign = [name for name in document if name != FILE_TABLE]
     table = document.get(FILE_TABLE, {})
     if foreign or not isinstance(table, dict):
-        what = f"{foreign[0]!r} stands" if foreign else "a value stands"
+        what = f"the top-level key {foreign[0]!r}" if foreign else "a value instead of a table"
         raise ConfigError(
-            f"configuration file {file}: {what} where only the table [{FILE_TABLE}] is known",
+            f"configuration file {file} has {what}; only the table [{FILE_TABLE}] is allowed",
             hint=f"Put the keys under a line [{FILE_TABLE}].",
         )
     return [_setting(name, _text_of_toml(name, value, file), place=str(file)) for name, value in _flatten(table)]
@@ -190,6 +194,6 @@ def _text_of_toml(name: str, value: object, file: Path) -> str:
             return ",".join(value)
         case _:
             raise ConfigError(
-                f"configuration {name} has a value of a kind no key takes (from {file})",
-                hint="Write a text, a number, true or false.",
+                f"configuration {name} has a value of an unsupported type (from {file})",
+                hint="Use a string, a number, a list of strings, true or false.",
             )

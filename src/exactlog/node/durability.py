@@ -1,6 +1,6 @@
-"""How a node's rounds become durable: the engine that its configuration asks for, and what is left of a journal.
+"""Chooses a node's commit engine and manages its commit journal.
 
-Whatever the engine is now, a journal that an earlier start has left is put back first (`storage.journal_redo`).
+A commit journal left by an earlier run is always replayed first, whichever engine is configured now.
 """
 
 import asyncio
@@ -31,15 +31,15 @@ _LOOK_MS = 1_000
 
 
 class Durability:
-    """The engine of one node and the upkeep of its journal.
+    """A node's commit engine and the cleaner of its commit journal.
 
     Attributes:
-        is_journaled: whether rounds go through a commit journal.
-        engine: carries the rounds out.
-        redone: what an earlier start has left in the journal, put back in its place.
+        is_journaled: whether group commits are written to a commit journal.
+        engine: executes the group commits.
+        redone: the result of replaying the commit journal of the previous run.
 
     Raises:
-        DamageError: rounds that were acknowledged cannot be read from the journal any more.
+        DamageError: acknowledged group commits cannot be read from the commit journal.
     """
 
     def __init__(self, filesystem: Filesystem, root: str, open_files: OpenFiles, *, is_journaled: bool) -> None:
@@ -51,7 +51,7 @@ class Durability:
         self._upkeep: JournalUpkeep | None = None
         self._opening: asyncio.Task[None] | None = None
         if is_journaled:
-            filesystem.make_directories(f"{root}/{JOURNAL_DIRECTORY}")  # its name is synced with those of partitions
+            filesystem.make_directories(f"{root}/{JOURNAL_DIRECTORY}")  # PartitionStore.prepare syncs the name
             redone = self.redone
             journal = Journal(filesystem, root, number=redone.next_number, sequence=redone.next_sequence)
             self.engine = JournalEngine(filesystem, open_files, journal)
@@ -66,7 +66,7 @@ class Durability:
         clock: Clock,
         on_sync_failed: Callable[[str], None],
     ) -> None:
-        """Looks after the journal from now on: what an earlier start has left goes, and what comes later too."""
+        """Start removing commit journal files that are no longer needed, beginning with the previous run's."""
         if isinstance(self.engine, JournalEngine):
             self._upkeep = JournalUpkeep(
                 self.engine,
@@ -91,20 +91,20 @@ class Durability:
             timers.set(upkeep, _LOOK_MS, look)
             if not self.redone.files:
                 upkeep.look()
-            elif self._opening is None or self._opening.done():  # the older files go first
+            elif self._opening is None or self._opening.done():  # the previous run's files must be removed first
                 self._opening = asyncio.ensure_future(let_go())
 
         timers.set(upkeep, _LOOK_MS, look)
 
     async def finish(self) -> None:
-        """Has everything that was written stand in its place; nothing is being written any more."""
+        """Sync all journaled writes to their final files. Call this after the last write."""
         if self._opening is not None:
             await asyncio.wait([self._opening])
         if self._upkeep is not None and not self.redone.files:
             await self._upkeep.finish()
 
     def close(self) -> None:
-        """Ends the threads."""
+        """Stop the engine's threads."""
         if self._opening is not None:
             self._opening.cancel()
         self.engine.close()
@@ -112,7 +112,7 @@ class Durability:
     async def _finish_redone(
         self, topics: TopicRegistry, executor: Executor, on_sync_failed: Callable[[str], None]
     ) -> None:
-        """Opens the partitions that the journal speaks of, so that all their bytes have versions; then it may go."""
+        """Open each replayed partition, which publishes its replayed records, then remove the old journal files."""
         tails = self.redone.tails
         for topic in topics.topics():
             for index in range(topic.partition_count):
@@ -120,7 +120,9 @@ class Durability:
                     await topics.open(topic.name, index)
         unopened = sorted(tails)
         if unopened:
-            _logger.error("the commit journal keeps what it has of partitions until they can be opened: %s", unopened)
+            _logger.error(
+                "the commit journal keeps the records of these partitions, which cannot be opened: %s", unopened
+            )
             if self._upkeep is None:
                 return
         loop = asyncio.get_running_loop()
@@ -132,4 +134,4 @@ class Durability:
         except SyncFailedError as error:
             on_sync_failed(f"the commit journal: {error}")
         except (OSError, DecodeError, DamageError) as error:
-            _logger.error("files of the commit journal that are not needed any more stay: %s", error)
+            _logger.error("cannot remove commit journal files that are no longer needed: %s", error)

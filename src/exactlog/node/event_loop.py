@@ -1,12 +1,12 @@
-"""Which event loop a broker runs on: uvloop where it is installed, asyncio's own elsewhere."""
+"""The broker's event loop: uvloop if it is installed, else asyncio's default."""
 
 import asyncio
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """A new event loop of the faster kind at hand; not yet running, not yet set."""
+    """Create an event loop without starting it or making it current."""
     try:
-        import uvloop  # noqa: PLC0415  an extra, and heavy: only who runs a broker needs it
+        import uvloop  # noqa: PLC0415  optional, and slow to import
     except ImportError:
         return asyncio.new_event_loop()
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()

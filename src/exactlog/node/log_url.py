@@ -1,4 +1,4 @@
-"""Where a log can be, as a URL says it: at brokers that run, in a directory for a broker of one's own, or in memory."""
+"""Log URLs, which name running brokers, the directory of an embedded broker, or an in-memory broker."""
 
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -11,29 +11,29 @@ if TYPE_CHECKING:
 
 
 class AtBrokers(Struct, frozen=True):
-    """`kafka://HOST:PORT`: of any make. `connect` takes the URL, and says what is wrong with it."""
+    """`kafka://HOST:PORT`: any Kafka-compatible brokers. `connect` validates the URL."""
 
     url: str
 
 
 class InDirectory(Struct, frozen=True):
-    """`embedded:DIRECTORY`: a broker in this process keeps it there."""
+    """`embedded:DIRECTORY`: a broker in this process, with that data directory."""
 
     directory: str
 
 
 class InMemory(Struct, frozen=True):
-    """`memory:`: nothing is kept."""
+    """`memory:`: a broker in this process that stores nothing on disk."""
 
 
 LogPlace: TypeAlias = AtBrokers | InDirectory | InMemory
 
 
 def log_place(url: str, *, what: str) -> LogPlace:
-    """The place that a URL names; `what` is to be there, as the error says it.
+    """Parse a log URL. `what` names the thing that is being opened, for the error message.
 
     Raises:
-        ClientUrlError: it names none.
+        ClientUrlError: the URL is not a log URL.
     """
     scheme, separator, rest = url.partition(":")
     match scheme:
@@ -45,21 +45,21 @@ def log_place(url: str, *, what: str) -> LogPlace:
             return AtBrokers(url)
         case _:
             raise ClientUrlError(
-                f"{url}: not where {what} can be", hint="write kafka://HOST:PORT, embedded:DIRECTORY or memory:"
+                f"{url} is not a valid URL for {what}", hint="use kafka://HOST:PORT, embedded:DIRECTORY or memory:"
             )
 
 
 async def start_own_broker(place: InDirectory | InMemory, *, said_by: str) -> "Node":
-    """Start a broker on this event loop, at a free port; its directory is made if it is not there.
+    """Start an embedded broker on this event loop, on a free port. A missing data directory is created.
 
     Args:
-        place: what it keeps its topics in.
-        said_by: what errors about its configuration are blamed on.
+        place: where the broker stores its topics.
+        said_by: the source that configuration errors name.
 
     Raises:
         DirectoryLockedError: another process has the directory open.
     """
-    from exactlog.node.config import load_config  # noqa: PLC0415  only who starts a broker pays for loading it
+    from exactlog.node.config import load_config  # noqa: PLC0415  slow to import, and rarely needed
     from exactlog.node.node import Node  # noqa: PLC0415
 
     kept = ("data.dir", place.directory) if isinstance(place, InDirectory) else ("in.memory", "true")

@@ -1,8 +1,8 @@
-"""A whole broker: the only place where its parts are built and put together.
+"""Builds a whole broker from its parts, starts it and stops it.
 
-Start order: lock, catalog, owner epoch, topics, socket; when the socket opens, everything behind it is ready. Stop
-order: the reverse, and nothing that was answered is left undone. `kill` is what a crash does: sockets drop, nothing is
-flushed, nobody is told.
+The startup order is lock, catalog, owner epoch, topics, socket, so everything is ready when the socket opens. Shutdown
+reverses the order and completes all acknowledged work. `kill` simulates a crash: it drops the sockets without flushing
+or responding.
 """
 
 import asyncio
@@ -50,27 +50,27 @@ _logger = logging.getLogger(__name__)
 
 _ROOT_IN_MEMORY = "/exactlog"
 _BACKGROUND_THREADS = 2
-_SWEEP_MS = 500  # for files whose time has come: nothing to do is nearly always the answer
-_PRODUCER_EXPIRY_CHECK_MS = 600_000  # as Apache Kafka: the expiration itself is a day
+_SWEEP_MS = 500  # how often to check for files that are due for deletion; nearly always a no-op
+_PRODUCER_EXPIRY_CHECK_MS = 600_000  # as in Apache Kafka; producers expire after a day by default
 DRAIN_MS = 5_000
-"""How long a stop waits for requests in flight."""
+"""How long shutdown waits for requests in flight."""
 
 
 class NodeStoppedError(ExactlogError):
-    """The node stopped by itself: what is on disk can no longer be told from what was promised."""
+    """The node stopped itself, because the disk may no longer hold what the node acknowledged."""
 
     code = "node-stopped"
 
 
 class Node:
-    """One broker, built from its configuration; it belongs to the event loop on which `start` runs, and starts once.
+    """One broker. It can be started once, and belongs to the event loop that runs `start`.
 
     Args:
-        config: `data_dir` None keeps everything in memory.
-        clock: where time comes from; the system's by default.
-        filesystem: where files go; the operating system's (or memory) by default.
-        authorizer: who may do what; by default everybody everything.
-        faults: answers that are to go wrong.
+        config: if its `data_dir` is None, everything is kept in memory.
+        clock: defaults to the system clock.
+        filesystem: defaults to the operating system's, or to memory if there is no `data_dir`.
+        authorizer: defaults to allowing everything.
+        faults: response faults to inject.
     """
 
     def __init__(
@@ -99,26 +99,26 @@ class Node:
 
     @property
     def node_id(self) -> int:
-        """The id of this broker in its cluster."""
+        """The broker's id in its cluster."""
         return self.config.node_id
 
     @property
     def bootstrap_servers(self) -> str:
-        """What a client on this machine is configured with."""
+        """The `bootstrap.servers` value for a client on this machine."""
         host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host  # noqa: S104  compared, not bound
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     async def start(self) -> None:
-        """Opens the data directory and the socket; when it returns, clients are served.
+        """Open the data directory and the socket. Clients are being served when this returns.
 
         Raises:
             DirectoryLockedError: another process owns the data directory.
-            ConfigError: the data directory is that of another node.
+            ConfigError: the data directory belongs to another node id.
             DamageError: the catalog cannot be read.
-            ListenError: the address cannot be listened on.
+            ListenError: the address cannot be bound.
         """
         if self._parts is not None or self._stopped.is_set():
-            raise InvariantError("a node is started once")
+            raise InvariantError("a node can be started only once")
         if self.config.data_dir is not None:
             self._lock = DirectoryLock(str(self.config.data_dir))
         try:
@@ -131,51 +131,51 @@ class Node:
             raise
 
     async def stop(self) -> None:
-        """Answers what is in flight, makes all of it durable, and lets go of the data directory."""
+        """Respond to the requests in flight, make all writes durable, and unlock the data directory."""
         if self._parts is not None and not self._is_killed:
             await self._parts.stop()
         self._release()
 
     def kill(self) -> None:
-        """Drops every socket at once, without answers and without a flush, as a crash would."""
+        """Drop every socket immediately, without responding or flushing, as a crash would."""
         if self._parts is not None and not self._is_killed:
             self._is_killed = True
             self._parts.abort()
         self._release()
 
     async def wait_stopped(self) -> None:
-        """Waits until the node has stopped, whoever stopped it.
+        """Wait until the node has stopped, for any reason.
 
         Raises:
-            NodeStoppedError: it stopped by itself; the message says why.
+            NodeStoppedError: the node stopped itself. The message gives the reason.
         """
         await self._stopped.wait()
         if self.stop_reason is not None:
             raise NodeStoppedError(
-                self.stop_reason, hint="check the disk, mount it anew, then start again: recovery finds what is good"
+                self.stop_reason, hint="check the disk, remount it, then restart the broker to run recovery"
             )
 
     @property
     def services(self) -> BrokerServices:
-        """The parts of the broker, while it runs."""
+        """The services of the running broker."""
         if self._parts is None:
-            raise InvariantError("a node has no parts before it has started")
+            raise InvariantError("the node has not been started")
         return self._parts.services
 
     def look_at_clock(self) -> None:
-        """Does what is due: to be called before and after the clock is moved, so that what was done is dated before."""
+        """Fire due timers. A test calls this before and after moving the clock, so earlier work gets the old time."""
         if self._parts is not None:
             self._parts.timers.look()
             self._parts.server.sweep()
 
     def metrics(self) -> dict[str, float]:
-        """All metrics, by their Prometheus names."""
+        """Return all metrics by their Prometheus names."""
         return self.metrics_registry.snapshot()
 
     def on_sync_failed(self, reason: str) -> None:
-        """A sync failed: nobody gets an answer any more, and the node stops (a failed fsync is never tried again)."""
+        """Stop the node without responding. A failed fsync is never retried, because a retry can falsely succeed."""
         if self.stop_reason is None:
-            self.stop_reason = f"a sync failed, so nothing can be promised any more: {reason}"
+            self.stop_reason = f"the broker stopped because a sync failed, so writes may not be durable: {reason}"
             _logger.critical("%s", self.stop_reason)
             self.kill()
 
@@ -187,7 +187,7 @@ class Node:
 
 
 class _Parts:
-    """The parts of a started node, from the disk up to the socket."""
+    """The components of a started node, from the disk up to the socket."""
 
     def __init__(self, node: Node) -> None:
         config = node.config
@@ -248,7 +248,7 @@ class _Parts:
         self._every(_SWEEP_MS, self.upkeep.sweep)
 
     def _make_durability(self) -> Durability:
-        """How rounds become durable: through a journal where that is wanted, and there is something to sync."""
+        """Choose the commit engine. The commit journal is used only if it is configured and commits are synced."""
         config = self._node.config
         is_synced = config.data_dir is not None and self._flush_mode is FlushMode.COMMIT
         is_journaled = is_synced and config.commit_engine == "journal"
@@ -267,7 +267,7 @@ class _Parts:
         )
 
     def _make_export(self) -> TransactionExport | None:
-        """The readable copy of the transactions; none where everything is in memory."""
+        """Create the human-readable export of transaction state. An in-memory broker has none."""
         if self._node.config.data_dir is None:
             return None
         return TransactionExport(
@@ -281,7 +281,7 @@ class _Parts:
         )
 
     def start_coordinating(self) -> None:
-        """The socket is open: what was under way when the node last ended goes on."""
+        """Resume the work that the previous run left unfinished. Call this once the socket is open."""
         self.durability.start(
             self.topics,
             self.committer,
@@ -352,7 +352,7 @@ class _Parts:
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
-        """Calls `work` again and again until the node ends."""
+        """Call `work` periodically until the node stops."""
 
         def go_off() -> None:
             self.timers.set(work, interval_ms, go_off)
@@ -366,9 +366,9 @@ class _Parts:
             partition.expire_producers(now_ms=now_ms, expiration_ms=self.services.config.producer_id_expiration_ms)
 
     async def stop(self) -> None:
-        """Ends everything in order."""
+        """Shut down gracefully."""
         if self._node.faults is not None:
-            self._node.faults.let_go()  # the server waits for answers that are late
+            self._node.faults.let_go()  # release delayed responses, or the server would wait for them
         self.groups.resign()
         self.transactions.resign()
         await self.server.stop(drain_ms=DRAIN_MS)
@@ -381,7 +381,7 @@ class _Parts:
         self._close()
 
     def abort(self) -> None:
-        """Ends everything at once."""
+        """Shut down immediately."""
         self.server.abort()
         self._close()
 
@@ -396,10 +396,10 @@ class _Parts:
 
 
 def _open_catalog(config: BrokerConfig) -> Catalog:
-    """The catalog of the data directory, which keeps the node id it was created with: origins bear it.
+    """Open the catalog and check its node id, which must not change because origin sequences are keyed by it.
 
     Raises:
-        ConfigError: it is that of another node.
+        ConfigError: the catalog belongs to another node id.
     """
     catalog = Catalog(None if config.data_dir is None else f"{config.data_dir}/{CATALOG_NAME}")
     found = catalog.get("node_id")
@@ -408,7 +408,7 @@ def _open_catalog(config: BrokerConfig) -> Catalog:
     elif found != str(config.node_id):
         catalog.close()
         raise ConfigError(
-            f"data directory {config.data_dir} is that of node {found}, and node.id is {config.node_id}",
+            f"data directory {config.data_dir} belongs to node {found}, but node.id is {config.node_id}",
             hint=f"Set node.id to {found}, or use another data directory.",
         )
     return catalog
@@ -446,7 +446,7 @@ def _network_limits(config: BrokerConfig, connections_max: int) -> NetworkLimits
 
 
 def _cluster_id(catalog: Catalog) -> str:
-    """The id of the cluster: given at the first start, the same ever after."""
+    """Return the cluster id, generating it at the first startup."""
     found = catalog.get("cluster_id")
     if found is None:
         found = uuid.uuid4().hex[:22]

@@ -1,4 +1,4 @@
-"""`exactlog doctor`: whether this machine and a broker are as they should be."""
+"""`exactlog doctor`: checks this machine and a running broker."""
 
 import asyncio
 import time
@@ -34,14 +34,14 @@ _PATIENCE: Final = ClientSettings(connect_timeout_ms=2_000, request_timeout_ms=2
     type=click.Path(path_type=Path),
     default="exactlog-data",
     show_default=True,
-    help="Where a broker keeps its records, or shall.",
+    help="Data directory to check; it does not have to exist yet.",
 )
 @click.pass_obj
 def doctor(settings: Settings, /, *, data_dir: Path) -> int:
-    """Check what a broker needs on this machine, and the broker that runs at -b, if one does.
+    """Check that this machine can run a broker, and check the broker at -b if one is running.
 
-    Each line is ok, warn or fail, and says what was found; then why it matters and what to do. If something failed the
-    exit code is 7. A small file is written next to the records and removed again, to see how quick the disk is.
+    Each check reports ok, warn or fail. Warnings and failures also say why they matter and what to do. The exit code is
+    7 if a check fails. To measure sync latency, a small temporary file is written in the data directory.
     """
     settings.start_logging()
     verdicts: list[Verdict] = []
@@ -72,8 +72,8 @@ async def _broker_findings(settings: Settings) -> list[Finding]:
             async with connect(url, _PATIENCE) as client:
                 found += [finding async for finding in check_cluster(client, addresses)]
         except ExactlogError as error:
-            why = "clients ask the same before anything else"
-            found.append(fail("cluster", str(error), why=why, hint=error.hint or "Look into the broker's log."))
+            why = "every client requests this metadata first"
+            found.append(fail("cluster", str(error), why=why, hint=error.hint or "Check the broker's log."))
     return found
 
 

@@ -1,4 +1,4 @@
-"""`exactlog serve`: a broker in the foreground, until it is told to stop."""
+"""`exactlog serve`: runs a broker in the foreground."""
 
 import asyncio
 import gc
@@ -25,13 +25,15 @@ from exactlog.node.event_loop import new_event_loop
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
 COLLECTION_THRESHOLD: Final = 10_000
-"""Of the youngest generation. Hardly anything that a broker makes is part of a cycle: at Python's own 700 the search
-for such takes 5 to 7 % of its time, and finds nothing."""
-ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})  # noqa: S104  looked for, not bound to
+"""The garbage collector's threshold for the youngest generation.
+
+The broker creates almost no reference cycles, and at Python's default of 700 the collector takes 5 to 7% of its time.
+"""
+ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})  # noqa: S104  compared, not bound
 
 
 class RunningNode(Protocol):
-    """What `serve` needs of a node."""
+    """The part of `Node` that `serve` uses."""
 
     @property
     def host(self) -> str: ...
@@ -51,22 +53,30 @@ class RunningNode(Protocol):
 
 
 class CannotStartError(ExactlogError):
-    """The operating system does not let the broker start: its directory, mostly."""
+    """An operating system error, usually on the data directory, prevented the broker from starting."""
 
     code = "cannot-start"
 
 
 @click.command(cls=Command)
-@click.option("--data-dir", type=click.Path(path_type=Path), help="Where all is kept; ./exactlog-data by default.")
-@click.option("--in-memory", is_flag=True, help="Keep nothing on disk.")
-@click.option("--host", help="The address to listen at; 127.0.0.1 by default.")
-@click.option("--port", type=int, help="The port to listen at; 9092 by default, 0 for any free one.")
-@click.option("--advertised", metavar="HOST:PORT", help="Where clients are told to connect to.")
-@click.option("--node-id", type=int, help="The number of this broker; 1 by default.")
-@click.option("--config", "file", type=click.Path(path_type=Path), help="A TOML file with a table [broker].")
-@click.option("--set", "assignments", metavar="KEY=VALUE", multiple=True, help="Set any configuration key.")
-@click.option("--flush-mode", metavar="commit|interval|none", help="When what is acknowledged is on disk.")
-@click.option("--print-ready", type=click.Choice(["json"]), help="Print one line on standard output when ready.")
+@click.option("--data-dir", type=click.Path(path_type=Path), help="Data directory. Default: ./exactlog-data.")
+@click.option("--in-memory", is_flag=True, help="Keep all data in memory; it is lost on exit.")
+@click.option("--host", help="Address to listen on. Default: 127.0.0.1.")
+@click.option("--port", type=int, help="Port to listen on; 0 picks a free one. Default: 9092.")
+@click.option("--advertised", metavar="HOST:PORT", help="Address that the broker advertises to clients.")
+@click.option("--node-id", type=int, help="Broker id. Default: 1.")
+@click.option(
+    "--config", "file", type=click.Path(path_type=Path), help="TOML configuration file with a [broker] table."
+)
+@click.option("--set", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a configuration key. Repeatable.")
+@click.option(
+    "--flush-mode",
+    metavar="commit|interval|none",
+    help="When to sync to disk: before each acknowledgement (default), periodically, or never.",
+)
+@click.option(
+    "--print-ready", type=click.Choice(["json"]), help="Print a JSON line on standard output when the broker is ready."
+)
 @click.pass_obj
 def serve(
     settings: Settings,
@@ -79,15 +89,16 @@ def serve(
     print_ready: str | None,
     **flags: object,
 ) -> int:
-    """Run a broker until SIGTERM or Ctrl-C, which let it finish what it has; a second one does not.
+    """Run a broker. SIGTERM or Ctrl-C shuts it down gracefully; a second signal stops it immediately.
 
-    What is not said here comes from EXACTLOG_* variables, then from --config, then from the defaults.
-    EXACTLOG_KILL_AT=POINT[:N] lets it die by SIGKILL the N-th time it reaches a fault point.
+    Options override EXACTLOG_* environment variables, which override --config and the defaults.
+
+    For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
-    from exactlog.node.node import Node  # noqa: PLC0415  not needed to refuse a wrong command line
+    from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
 
     if data_dir is not None and in_memory:
-        raise InvalidUsageError("--data-dir and --in-memory exclude each other", hint="Give one of the two.")
+        raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
     overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
     if in_memory:
         overrides.append(("in.memory", "true"))
@@ -108,9 +119,9 @@ def serve(
 
 
 def collect_rarely() -> None:
-    """Let Python look for garbage in cycles less often, and not at all among what is there by now.
+    """Run the cyclic garbage collector less often, and exempt all existing objects from it.
 
-    Only a process that is nothing but a broker may settle that.
+    This affects the whole process, so an embedded broker must not call it.
     """
     gc.collect()
     gc.freeze()
@@ -118,19 +129,19 @@ def collect_rarely() -> None:
 
 
 def arm_kill(text: str, settings: Settings) -> None:
-    """Let the process die where `EXACTLOG_KILL_AT` says (`POINT` or `POINT:N`), if it says anything.
+    """Arm the SIGKILL that `EXACTLOG_KILL_AT` requests (`POINT` or `POINT:N`). Empty text arms nothing.
 
     Raises:
-        ConfigError: there is no such point.
-        InvalidUsageError: N is not a number from 1 on.
+        ConfigError: the fault point does not exist.
+        InvalidUsageError: N is not a positive integer.
     """
     if not text:
         return
-    from exactlog.storage import fault_points  # noqa: PLC0415  hardly anybody asks for it
+    from exactlog.storage import fault_points  # noqa: PLC0415  only crash tests need it
 
     parsed = re.fullmatch(r"([^:]*)(?::([1-9][0-9]{0,8}))?", text)
     if parsed is None:
-        raise InvalidUsageError(f"{KILL_AT}={text} is not POINT or POINT:N", hint="N is a number from 1 on.")
+        raise InvalidUsageError(f"{KILL_AT}={text} is not POINT or POINT:N", hint="N must be a positive integer.")
     name, count = parsed[1], int(parsed[2] or 1)
     try:
         fault_points.arm(name, lambda: os.kill(os.getpid(), signal.SIGKILL), at=count)
@@ -140,20 +151,23 @@ def arm_kill(text: str, settings: Settings) -> None:
 
 
 def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_ready_printed: bool) -> None:
-    """Tell people on standard error where the broker is, and a program on standard output if it wants to know."""
+    """Print the broker's address on standard error and, if requested, the ready line on standard output."""
     store = "in memory" if config.data_dir is None else f"in {config.data_dir} (flush mode {config.flush_mode})"
     settings.say(f"exactlog {__version__} serves Kafka clients at {node.bootstrap_servers}")
     settings.say(f"records are kept {store}; cluster {node.cluster_id}, node {node.node_id}")
     if config.host in ANY_ADDRESS and not config.advertised:
-        settings.say(f"warning: clients are told to connect to {config.host}; set --advertised HOST:PORT")
-    settings.say("Ctrl-C stops it")
+        settings.say(
+            f"warning: the broker advertises {config.host}, which other machines cannot reach; set --advertised "
+            "HOST:PORT"
+        )
+    settings.say("Press Ctrl-C to stop")
     if is_ready_printed:
         write_line(ready_line(node, config))
         flush_output()
 
 
 def ready_line(node: RunningNode, config: BrokerConfig) -> str:
-    """The line that tells a program that the broker answers, and where."""
+    """Return the JSON line of `--print-ready`."""
     facts = {
         "event": "ready",
         "bootstrap_servers": node.bootstrap_servers,
@@ -170,26 +184,26 @@ def ready_line(node: RunningNode, config: BrokerConfig) -> str:
 
 
 class _InsistedError(Exception):
-    """Told to stop a second time."""
+    """A second stop signal arrived."""
 
 
 class StopRequests:
-    """What the outside asked for: to stop, and then perhaps to stop at once."""
+    """Tracks stop signals: the first requests a graceful shutdown, the second an immediate one."""
 
     def __init__(self) -> None:
         self._stop = asyncio.Event()
         self._insisted = asyncio.Event()
 
     def ask(self) -> None:
-        """Ask to stop; the second time, to stop at once."""
+        """Record a stop signal."""
         (self._insisted if self._stop.is_set() else self._stop).set()
 
     async def wait_asked(self) -> None:
-        """Wait until somebody asks to stop."""
+        """Wait for the first stop signal."""
         await self._stop.wait()
 
     async def unless_insisted(self, step: Coroutine[Any, Any, None]) -> None:
-        """Carry `step` out, but give it up when asked to stop at once."""
+        """Run `step`, but cancel it and raise if a second stop signal arrives."""
         if await _first_of(step, self._insisted.wait()) != 0:
             raise _InsistedError
 
@@ -197,11 +211,11 @@ class StopRequests:
 async def serve_until_asked(
     node: RunningNode, requests: StopRequests, on_ready: Callable[[RunningNode], None]
 ) -> ExitCode:
-    """Start the node, and stop it when asked to.
+    """Start the node and run it until a stop signal arrives.
 
     Raises:
-        CannotStartError: the operating system refuses something. Other errors of a node's start come as they are.
-        NodeStoppedError: the node stopped without being asked; the message says why.
+        CannotStartError: startup raised an `OSError`. Other startup errors propagate unchanged.
+        NodeStoppedError: the node stopped itself. The message gives the reason.
     """
     try:
         await _start(node, requests)
@@ -227,7 +241,7 @@ async def _start(node: RunningNode, requests: StopRequests) -> None:
         place = f": {error.filename}" if error.filename else ""
         raise CannotStartError(
             f"the broker cannot start: {error.strerror or error}{place}",
-            hint="Another --data-dir may do.",
+            hint="Check that the data directory is writable and has free space, or choose another with --data-dir.",
         ) from error
 
 
@@ -242,7 +256,7 @@ async def _run(node: RunningNode, requests: StopRequests, on_ready: Callable[[Ru
 
 
 async def _first_of(*steps: Coroutine[Any, Any, object]) -> int:
-    """Which of the steps ended first, by its place; the others are given up."""
+    """Return the index of the step that finishes first, and cancel the others."""
     tasks = [asyncio.ensure_future(step) for step in steps]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -1,4 +1,4 @@
-"""Who answers at the address of a broker, and what it says of itself."""
+"""The `doctor` checks of a broker's address, protocol support, cluster metadata and disk."""
 
 import asyncio
 import socket
@@ -18,21 +18,21 @@ _LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost", "0.0.0.0"})  # no
 
 
 async def check_address(address: Address, settings: ClientSettings) -> AsyncIterator[Finding]:
-    """Whether a broker answers there; where nobody does, whether one could be started."""
+    """Check whether a broker responds at the address or, if none does, whether one could listen there."""
     try:
         connection = await WireConnection.open(address, settings)
     except (UnavailableError, DecodeError) as error:
         yield _nobody_who_speaks_kafka(address, error)
         return
     try:
-        yield ok("port", f"a broker answers at {address}")
+        yield ok("port", f"a broker responds at {address}")
         yield _protocol(connection.versions)
     finally:
         await connection.close()
 
 
 async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIterator[Finding]:
-    """What the cluster says of itself, and whether its brokers can be reached where they say that they are."""
+    """Check the cluster's metadata, its advertised addresses and its free disk space."""
     described = await client.describe_cluster()
     yield ok("cluster", _cluster_text(described))
     reached = set(bootstrap)
@@ -41,16 +41,16 @@ async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIt
         if address not in reached and not await _answers(address):
             yield fail(
                 "advertised",
-                f"broker {broker.id} says that it is at {address}, and nobody answers there",
-                why="clients go on to the address that a broker advertises",
-                hint="Start it with --advertised HOST:PORT, an address that this machine reaches.",
+                f"broker {broker.id} advertises {address}, which is unreachable",
+                why="after bootstrapping, clients connect to the advertised address",
+                hint="Start the broker with --advertised HOST:PORT, using an address that this machine can reach.",
             )
     try:
         for directory in await client.describe_log_dirs():
             if directory.bytes_total and directory.bytes_usable is not None:
                 yield _disk(directory.path, directory.bytes_usable, directory.bytes_total)
-    except ExactlogError as error:  # not every broker tells, or tells everybody
-        yield ok("broker's disk", f"the broker does not tell: {error}")
+    except ExactlogError as error:  # the broker may not support the request, or may not authorize it
+        yield ok("broker's disk", f"the broker does not report it: {error}")
 
 
 def _nobody_who_speaks_kafka(address: Address, error: ExactlogError) -> Finding:
@@ -58,17 +58,17 @@ def _nobody_who_speaks_kafka(address: Address, error: ExactlogError) -> Finding:
     if _is_listened_to(address):
         return fail(
             "port",
-            f"something answers at {address}, and it is no Kafka broker: {error}",
-            why="a broker cannot be started where another program listens",
-            hint="Stop that program, or choose another port by --port, and by -b for clients.",
+            f"the program that listens at {address} is not a Kafka broker: {error}",
+            why="a broker cannot start on a port that is in use",
+            hint="Stop that program, or use another port: --port for the broker and -b for clients.",
         )
     if address.host in _LOOPBACK:
-        return ok("port", f"nobody listens at {address}: `{start}` can")
+        return ok("port", f"{address} is free; start a broker with `{start}`")
     return fail(
         "port",
-        f"nobody answers: {error}",
-        why="commands and clients that are told this address fail",
-        hint="Start the broker there, or name another one by -b.",
+        f"no broker responds: {error}",
+        why="commands and clients that use this address will fail",
+        hint="Start the broker there, or pass another address with -b.",
     )
 
 
@@ -85,10 +85,13 @@ async def _answers(address: Address) -> bool:
 
 
 def _protocol(versions: BrokerVersions) -> Finding:
-    """Which of what we speak the broker does not, in short."""
+    """Summarize the broker's APIs and features, and list the APIs that this client knows but the broker lacks."""
     missing = [api.name for key, api in APIS.items() if not versions.serves(api.key)]
     features = "".join(f", {name} {levels.highest}" for name, levels in versions.features.items())
-    message = f"it serves {len(versions.served)} APIs, {len(APIS) - len(missing)} of the {len(APIS)} known here"
+    message = (
+        f"the broker serves {len(versions.served)} APIs, including {len(APIS) - len(missing)} of the "
+        f"{len(APIS)} that this client knows"
+    )
     if missing:
         message += f" (not {', '.join(missing)})"
     return ok("protocol", message + (f"; features{features[1:]}" if features else ""))
@@ -103,5 +106,5 @@ def _disk(path: str, usable: int, total: int) -> Finding:
     message = f"{usable / 1e9:.1f} of {total / 1e9:.1f} GB are free in {path}"
     if usable >= _DISK_FREE_MIN * total:
         return ok("broker's disk", message)
-    why = "a broker whose disk is full stops taking records"
-    return warn("broker's disk", message, why=why, hint="Make room, or lower retention.ms and retention.bytes.")
+    why = "a broker rejects writes when its disk is full"
+    return warn("broker's disk", message, why=why, hint="Free some space, or lower retention.ms and retention.bytes.")

@@ -1,4 +1,4 @@
-"""What `exactlog doctor` finds: one line each, with what, why and what to do next."""
+"""The results of `exactlog doctor`."""
 
 from enum import Enum
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Verdict(Enum):
-    """How good a finding is."""
+    """The outcome of a check."""
 
     OK = "ok"
     WARN = "warn"
@@ -14,14 +14,14 @@ class Verdict(Enum):
 
 
 class Finding(Struct, frozen=True):
-    """Something that was looked at.
+    """The result of one check.
 
     Attributes:
-        check: what was looked at, in a word or two; stable.
-        verdict: how good it is.
+        check: the check's short name, which is stable across releases.
+        verdict: the outcome.
         message: what was found.
-        why: what it matters for; empty where all is well.
-        hint: what to do next; empty where there is nothing to do.
+        why: why it matters. Empty if the check passed.
+        hint: what to do. Empty if the check passed.
     """
 
     check: str
@@ -32,15 +32,15 @@ class Finding(Struct, frozen=True):
 
 
 def ok(check: str, message: str) -> Finding:
-    """All is well."""
+    """Report a check that passed."""
     return Finding(check, Verdict.OK, message)
 
 
 def warn(check: str, message: str, *, why: str, hint: str) -> Finding:
-    """It works, and not as well as it could."""
+    """Report a problem that does not prevent a broker from working."""
     return Finding(check, Verdict.WARN, message, why, hint)
 
 
 def fail(check: str, message: str, *, why: str, hint: str) -> Finding:
-    """A broker or a client would not work."""
+    """Report a problem that would make a broker or a client fail."""
     return Finding(check, Verdict.FAIL, message, why, hint)

@@ -1,4 +1,4 @@
-"""Whether this machine has what a broker needs: Python, packages, disk, clock, open files."""
+"""The `doctor` checks of this machine: Python, packages, disk, clock and open-file limit."""
 
 import platform
 import shutil
@@ -19,10 +19,10 @@ from exactlog.storage.fs.sync import sync_descriptor
 PYTHON_MIN: Final = (3, 11)
 
 OPTIONAL_PACKAGES: Final = {
-    "confluent-kafka": ("kafka", "clients in Python that use transactions, and many examples, need it"),
-    "uvloop": ("speed", "with it the broker answers more requests a second"),
+    "confluent-kafka": ("kafka", "transactional Python clients and many examples need it"),
+    "uvloop": ("speed", "it lets the broker handle more requests per second"),
 }
-"""By package: the extra that brings it, and what it is for."""
+"""For each package, the extra that installs it and its purpose."""
 
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
 FREE_BYTES_SCARCE: Final = 2 * 1024 * 1024 * 1024
@@ -35,26 +35,26 @@ REMOTE_FILESYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "smbfs", "
 VOLATILE_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs"})
 MOUNTS: Final = Path("/proc/self/mountinfo")
 
-FILES_SPARE: Final = 512  # sockets, the catalog, the interpreter's own
-CLOCK_START_S: Final = 1_767_225_600  # 2026-01-01: no exactlog is older
+FILES_SPARE: Final = 512  # for sockets, the catalog and the interpreter
+CLOCK_START_S: Final = 1_767_225_600  # 2026-01-01, before the first release of exactlog
 AHEAD_SECONDS_MAX: Final = 5.0
 
 
 def check_python() -> Finding:
-    """Whether the interpreter is new enough."""
+    """Check that the interpreter is new enough."""
     version = platform.python_version()
     if sys.version_info[:2] < PYTHON_MIN:
         return fail(
             "python",
             f"Python {version}",
-            why="exactlog is written for 3.11 and later",
-            hint="Install a newer Python, and exactlog with it.",
+            why="exactlog needs Python 3.11 or later",
+            hint="Install a newer Python and reinstall exactlog.",
         )
     return ok("python", f"{platform.python_implementation()} {version} on {platform.system()} {platform.machine()}")
 
 
 def check_packages() -> Iterator[Finding]:
-    """Which optional packages are installed."""
+    """Check that the optional packages are installed."""
     for package, (extra, use) in OPTIONAL_PACKAGES.items():
         try:
             yield ok(package, f"{package} {metadata.version(package)} is installed")
@@ -64,17 +64,17 @@ def check_packages() -> Iterator[Finding]:
 
 
 def check_disk(data_directory: Path) -> Iterator[Finding]:
-    """Whether the volume of a data directory is writable, has room, keeps what it is given, and is quick."""
+    """Check that the data directory's volume is writable, has free space, is durable and syncs quickly."""
     place = nearest_directory(data_directory)
-    where = str(data_directory) if place == data_directory else f"{data_directory} (in {place}; it is not there yet)"
+    where = str(data_directory) if place == data_directory else f"{data_directory} (to be created in {place})"
     try:
         sync_ms = measure_sync(place)
     except OSError as error:
         yield fail(
             "data directory",
             f"{where}: {error.strerror or error}",
-            why="a broker writes there",
-            hint="Choose another one by --data-dir, or let its owner run the broker.",
+            why="the broker must be able to write there",
+            hint="Choose another directory with --data-dir, or run the broker as the directory's owner.",
         )
         return
     yield ok("data directory", f"{where} is writable")
@@ -84,54 +84,56 @@ def check_disk(data_directory: Path) -> Iterator[Finding]:
 
 
 def check_space(place: Path) -> Finding:
-    """Whether there is room for records."""
+    """Check the free disk space."""
     free = shutil.disk_usage(place).free
     message = f"{free / 1e9:.1f} GB are free in {place}"
-    why = "a broker whose disk is full stops taking records"
-    hint = "Make room, or lower retention.ms and retention.bytes."
+    why = "a broker rejects writes when its disk is full"
+    hint = "Free some space, or lower retention.ms and retention.bytes."
     if free < FREE_BYTES_MIN:
         return fail("free space", message, why=why, hint=hint)
     return ok("free space", message) if free >= FREE_BYTES_SCARCE else warn("free space", message, why=why, hint=hint)
 
 
 def check_filesystem(place: Path) -> Finding:
-    """Whether the filesystem is one that keeps what was flushed."""
+    """Check that the file system is local and persistent."""
     kind = filesystem_of(place)
     if kind is None:
-        return ok("filesystem", f"of {place}: the system does not tell its type")
+        return ok("filesystem", f"the operating system does not report the type of {place}")
     if kind in VOLATILE_FILESYSTEMS:
-        why = "it lives in memory: nothing in it outlives a restart of the machine"
-        return warn("filesystem", f"{kind}", why=why, hint="Choose a directory on a disk by --data-dir.")
+        why = "this file system is in memory, so a reboot loses all data"
+        return warn("filesystem", f"{kind}", why=why, hint="Choose a directory on a disk with --data-dir.")
     if kind in REMOTE_FILESYSTEMS or kind.startswith("fuse"):
-        why = "locks, links and flushes over a network, or through another program, may not hold what they promise"
-        return warn("filesystem", f"{kind}", why=why, hint="Choose a directory on a local disk by --data-dir.")
+        why = "locks, hard links and syncs may be unreliable on network and FUSE file systems"
+        return warn("filesystem", f"{kind}", why=why, hint="Choose a directory on a local disk with --data-dir.")
     return ok("filesystem", kind)
 
 
 def check_sync(place: Path, sync_ms: float) -> Finding:
-    """Whether flushes are quick enough."""
+    """Check the measured sync latency."""
     message = f"a flush of {SYNC_BYTES} bytes in {place} takes {sync_ms:.2f} ms (median)"
     if sync_ms <= SYNC_SLOW_MS:
         return ok("fsync", message)
     return warn(
         "fsync",
         message,
-        why="in flush mode commit every acknowledgement waits for one or more",
-        hint="Use a faster disk; or --flush-mode interval, which may lose the last second in a power cut.",
+        why="in flush mode commit, every acknowledgement waits for at least one sync",
+        hint="Use a faster disk, or --flush-mode interval, which may lose the last second in a power cut.",
     )
 
 
 def check_clock(data_directory: Path, *, now_s: float) -> Finding:
-    """Whether the clock tells a time that can be, not before what was already written."""
+    """Check that the clock is plausible and not behind the data directory's modification times."""
     shown = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s))
-    why = "records without a time of their own get the broker's; retention counts from it"
-    hint = "Set the clock, and let a time service (NTP) keep it."
+    why = "records without a timestamp get the broker's time, and retention is based on it"
+    hint = "Set the clock and enable time synchronization (NTP)."
     if now_s < CLOCK_START_S:
-        return fail("clock", f"it says {shown}, which is before this program was written", why=why, hint=hint)
+        return fail("clock", f"the time is {shown}, which is before exactlog was released", why=why, hint=hint)
     newest = max((path.stat().st_mtime for path in data_directory.glob("*/_delta_log")), default=now_s)
     if newest > now_s + AHEAD_SECONDS_MAX:
-        return warn("clock", f"it says {shown}; the data directory is {newest - now_s:.0f} s ahead", why=why, hint=hint)
-    return ok("clock", f"it says {shown}")
+        return warn(
+            "clock", f"the time is {shown}; the data directory is {newest - now_s:.0f} s ahead", why=why, hint=hint
+        )
+    return ok("clock", f"the time is {shown}")
 
 
 def check_open_files() -> Finding:
@@ -149,15 +151,15 @@ def check_open_files() -> Finding:
 
 
 def nearest_directory(path: Path) -> Path:
-    """The path itself, or the nearest directory above it that exists."""
+    """Return `path` if it is a directory, else its nearest existing ancestor."""
     return next(place for place in (path, *path.absolute().parents) if place.is_dir())
 
 
 def measure_sync(directory: Path) -> float:
-    """The median time of a small write and its flush, in milliseconds.
+    """Return the median time of a small write and its sync, in milliseconds.
 
     Raises:
-        OSError: nothing can be written there.
+        OSError: the directory is not writable.
     """
     took: list[float] = []
     with tempfile.NamedTemporaryFile(dir=directory, prefix=".exactlog-doctor-") as file:
@@ -172,7 +174,7 @@ def measure_sync(directory: Path) -> float:
 
 
 def filesystem_of(place: Path, mounts: Path = MOUNTS) -> str | None:
-    """The type of the filesystem that a directory is on; None where the system does not tell."""
+    """Return the type of the file system that holds a directory, or None if /proc does not list it (macOS)."""
     try:
         lines = mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
@@ -185,6 +187,6 @@ def filesystem_of(place: Path, mounts: Path = MOUNTS) -> str | None:
         if not separator or len(fields) < 5 or not kind:
             continue
         point = fields[4].encode().decode("unicode_escape") if "\\" in fields[4] else fields[4]
-        if point in above and len(point) >= len(found[0]):  # the innermost, and of two on one point the later
+        if point in above and len(point) >= len(found[0]):  # the innermost mount wins, then the latest
             found = (point, kind[0])
     return found[1]

@@ -1,4 +1,4 @@
-"""Since when the machine has been running: what a killed process had written outlives it, but not the power."""
+"""Detects reboots. Unsynced writes survive a killed process, but not a power cut."""
 
 from pathlib import Path
 from typing import Final
@@ -12,17 +12,17 @@ _EPOCH_SETTING: Final = "boot_leader_epoch"
 
 
 def note_boot(catalog: Catalog, leader_epoch: int) -> LeaderEpoch | None:
-    """Tells, and keeps in the catalog, under which leader epoch this node was first started since its machine was.
+    """Return the leader epoch of this node's first startup since the machine booted, and store it in the catalog.
 
-    All that was ever written under that epoch or a later one is there, synced or not. Of what was written under earlier
-    ones that has to be seen first, at each partition's first opening: hence an epoch, and not only whether the machine
-    has run on since the last start.
+    Everything written in that epoch or later is intact, synced or not. Data from earlier epochs must be checked when
+    its partition is first opened. A partition may stay closed across several startups, so a flag "rebooted since the
+    last startup" would not be enough.
 
     Args:
-        leader_epoch: that of this start.
+        leader_epoch: the epoch of this startup.
 
     Returns:
-        None where the operating system does not tell.
+        None if the operating system has no boot id in /proc (macOS). Recovery then assumes a reboot.
     """
     try:
         boot_id = _BOOT_ID.read_text().strip()
@@ -31,6 +31,7 @@ def note_boot(catalog: Catalog, leader_epoch: int) -> LeaderEpoch | None:
     known = catalog.get(_EPOCH_SETTING)
     if known is not None and catalog.get(_BOOT_ID_SETTING) == boot_id:
         return LeaderEpoch(int(known))
-    catalog.put(_EPOCH_SETTING, str(leader_epoch))  # first: without the id that belongs to it, it says nothing
+    # Store the epoch first: it is ignored until the matching boot id is stored.
+    catalog.put(_EPOCH_SETTING, str(leader_epoch))
     catalog.put(_BOOT_ID_SETTING, boot_id)
     return LeaderEpoch(leader_epoch)

@@ -1,13 +1,14 @@
-"""The catalog: what one node knows besides the records themselves, in SQLite, every commit synced (decision 0010).
+"""The catalog: a node's metadata, in SQLite, with every commit synced (decision 0010).
 
-Cluster and node id, the owner epoch (one higher at every start: the leader epoch of every partition of this node),
-topics with their ids, partition counts and configurations, what was set on brokers while they run, and how far producer
-ids have been handed out.
+It holds the cluster id, the node id, the topics (id, partition count, configuration), dynamic broker configuration, the
+next free producer id, and the owner epoch. The owner epoch rises at every startup and is the leader epoch of all of the
+node's partitions.
 
-A topic is `creating` until all of its partitions exist and `deleting` from the moment its deletion is promised, and has
-a plan while it is given more partitions; all are finished or undone at the next start, so that a crash leaves no half
-topic behind. Calls block for a disk sync: make
-them from a thread of their own.
+A topic is `creating` until all its partitions exist, and `deleting` from before its deletion is acknowledged. It has a
+partition plan while partitions are being added. The next startup finishes or undoes all three, so a crash never leaves
+a partial topic.
+
+Writes block on a disk sync, so do not call them on the event loop.
 """
 
 import json
@@ -53,16 +54,14 @@ CREATE TABLE IF NOT EXISTS partition_plans (topic_id TEXT NOT NULL PRIMARY KEY, 
 
 
 class BrokerScope(StrEnum):
-    """For which brokers a setting was made while they run."""
+    """The brokers that a dynamic setting applies to."""
 
     CLUSTER = "cluster"
-    """Every broker."""
     NODE = "node"
-    """This one alone."""
 
 
 class TopicState(StrEnum):
-    """Where a topic stands between its creation and its deletion."""
+    """The lifecycle state of a topic."""
 
     CREATING = "creating"
     LIVE = "live"
@@ -70,7 +69,7 @@ class TopicState(StrEnum):
 
 
 class CatalogTopic(Struct, frozen=True):
-    """A topic as the catalog holds it; `config` has only what was set for this topic."""
+    """A topic's catalog entry. `config` holds only the topic's own overrides."""
 
     name: str
     topic_id: UUID
@@ -81,14 +80,14 @@ class CatalogTopic(Struct, frozen=True):
 
 
 class CatalogRefusedError(OSError):
-    """The catalog could not be read or written: a full disk, above all, or a name that is not free."""
+    """The catalog could not be read or written, usually because the disk is full or a topic name is taken."""
 
 
 class Catalog:
-    """The catalog of one data directory, or of memory when `path` is None.
+    """The catalog of one data directory, or an in-memory catalog if `path` is None.
 
     Raises:
-        DamageError: the file is not a catalog, is damaged, or was written by a newer version.
+        DamageError: the file cannot be opened, is corrupt, or was written by a newer version.
     """
 
     def __init__(self, path: str | None) -> None:
@@ -108,10 +107,10 @@ class Catalog:
 
     @contextmanager
     def _working(self) -> Iterator[None]:
-        """One caller at a time; what SQLite refuses, the disk refused.
+        """Serialize access to the connection and translate SQLite's errors.
 
         Raises:
-            CatalogRefusedError: nothing was changed, or it is not known whether it was.
+            CatalogRefusedError: nothing was changed, or the outcome is unknown.
         """
         with self._lock:
             try:
@@ -120,42 +119,42 @@ class Catalog:
                 raise CatalogRefusedError(f"{self._path}: {error}") from error
 
     def close(self) -> None:
-        """Closes the database; nothing is pending, every change is durable when its call returns."""
+        """Close the database. No flush is needed, because every change is durable when its call returns."""
         with self._working():
             self._connection.close()
 
     def get(self, name: str) -> str | None:
-        """A setting of this node by name."""
+        """Return a node setting, or None if it is not set."""
         with self._working():
             row = self._connection.execute("SELECT value FROM settings WHERE name = ?", (name,)).fetchone()
         return None if row is None else str(row[0])
 
     def put(self, name: str, value: str) -> None:
-        """Keeps a setting of this node, durably."""
+        """Store a node setting durably."""
         with self._working():
             self._put(name, value)
 
     def next_owner_epoch(self) -> int:
-        """The one that `advance_owner_epoch` would give."""
+        """Return the epoch that `advance_owner_epoch` would return, without storing it."""
         with self._working():
             return self._number("owner_epoch", default=-1) + 1
 
     def advance_owner_epoch(self) -> int:
-        """One more than at the last start, durably: writes of an earlier owner can be told from ours."""
+        """Increment the owner epoch durably and return it. It distinguishes our writes from an earlier owner's."""
         with self._working():
             epoch = self._number("owner_epoch", default=-1) + 1
             self._put("owner_epoch", str(epoch))
         return epoch
 
     def reserve_producer_ids(self, count: int = PRODUCER_ID_BLOCK_SIZE) -> range:
-        """The next block of producer ids. Durable before it returns, so no id is ever given twice."""
+        """Reserve the next block of producer ids. The reservation is durable, so no id is assigned twice."""
         with self._working():
             first = self._number("next_producer_id", default=0)
             self._put("next_producer_id", str(first + count))
         return range(ProducerId(first), ProducerId(first + count))
 
     def topics(self) -> list[CatalogTopic]:
-        """All topics in whatever state, by name."""
+        """Return the topics in all states, sorted by name."""
         with self._working():
             rows = self._connection.execute(
                 "SELECT name, id, partitions, config, state, created_ms FROM topics ORDER BY name"
@@ -166,7 +165,7 @@ class Catalog:
         ]
 
     def add_topic(self, topic: CatalogTopic) -> None:
-        """Adds a topic whose name and id must be new: one that could not be removed altogether keeps its name."""
+        """Add a topic with a new name and id. A topic whose deletion is unfinished still occupies its name."""
         row = (
             topic.name,
             str(topic.topic_id),
@@ -179,37 +178,36 @@ class Catalog:
             self._connection.execute("INSERT INTO topics VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def set_topic_state(self, topic_id: UUID, state: TopicState) -> None:
-        """Moves a topic to another state."""
         with self._working():
             self._connection.execute("UPDATE topics SET state = ? WHERE id = ?", (state.value, str(topic_id)))
 
     def set_topic_config(self, topic_id: UUID, config: Mapping[str, str]) -> None:
-        """Keeps what is set on a topic, instead of what was."""
+        """Replace a topic's configuration overrides."""
         row = (json.dumps(dict(config)), str(topic_id))
         with self._working():
             self._connection.execute("UPDATE topics SET config = ? WHERE id = ?", row)
 
     def remove_topic(self, topic_id: UUID) -> None:
-        """Forgets a topic, and what was planned for it."""
+        """Remove a topic and its partition plan."""
         with self._working(), self._transaction():
             self._connection.execute("DELETE FROM topics WHERE id = ?", (str(topic_id),))
             self._connection.execute("DELETE FROM partition_plans WHERE topic_id = ?", (str(topic_id),))
 
-    # --- more partitions for a topic --------------------------------------------------------------------------
+    # --- adding partitions ----------------------------------------------------------------------------------------
 
     def partition_plans(self) -> dict[UUID, int]:
-        """To how many partitions topics are about to grow."""
+        """Return the target partition count of each topic that is being extended."""
         with self._working():
             rows = self._connection.execute("SELECT topic_id, partitions FROM partition_plans").fetchall()
         return {UUID(topic_id): partitions for topic_id, partitions in rows}
 
     def plan_partitions(self, topic_id: UUID, count: int) -> None:
-        """Says that a topic is about to have so many partitions."""
+        """Record that a topic is being extended to `count` partitions."""
         with self._working():
             self._connection.execute("INSERT OR REPLACE INTO partition_plans VALUES (?, ?)", (str(topic_id), count))
 
     def carry_out_plan(self, topic_id: UUID) -> None:
-        """From now on the topic has as many partitions as were planned."""
+        """Set the topic's partition count to the planned count and delete the plan, atomically."""
         ids = {"id": str(topic_id)}
         with self._working(), self._transaction():
             self._connection.execute(
@@ -220,25 +218,24 @@ class Catalog:
             self._connection.execute("DELETE FROM partition_plans WHERE topic_id = :id", ids)
 
     def drop_plan(self, topic_id: UUID) -> None:
-        """The topic stays as it is, and nothing is left of the plan."""
+        """Delete a topic's partition plan without applying it."""
         with self._working():
             self._connection.execute("DELETE FROM partition_plans WHERE topic_id = ?", (str(topic_id),))
 
-    # --- what was set on brokers --------------------------------------------------------------------------------
+    # --- dynamic broker configuration -----------------------------------------------------------------------------
 
     def broker_config(self, scope: BrokerScope) -> dict[str, str]:
-        """What was set on brokers while they run."""
+        """Return the broker settings that were changed at run time."""
         found = self.get(f"{_BROKER_CONFIG}{scope}")
         config: dict[str, str] = {} if found is None else json.loads(found)
         return config
 
     def set_broker_config(self, scope: BrokerScope, config: Mapping[str, str]) -> None:
-        """Keeps what is set on brokers, instead of what was."""
+        """Replace the broker settings that were changed at run time."""
         self.put(f"{_BROKER_CONFIG}{scope}", json.dumps(dict(config)))
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        """All of the statements, or none."""
         self._connection.execute("BEGIN IMMEDIATE")
         try:
             yield
@@ -252,8 +249,8 @@ class Catalog:
         _tolerate_strict_tables(self._connection)
         self._connection.execute("PRAGMA fullfsync = ON")  # only macOS needs it: see `storage.fs.sync`
         self._connection.execute("PRAGMA journal_mode = DELETE")
-        # FULL, and the unlinking of the journal, which is what commits, is synced as well: a power cut right afterwards
-        # would otherwise roll back.
+        # EXTRA is FULL plus a directory sync after SQLite unlinks its rollback journal. That unlink is the commit
+        # point, so without the sync a power cut could roll back an acknowledged change.
         self._connection.execute("PRAGMA synchronous = EXTRA")
         self._connection.executescript(_SCHEMA)
         self._check_format()
@@ -262,7 +259,7 @@ class Catalog:
         found = self._number("format_version", default=0)
         if found > _FORMAT_VERSION:
             raise DamageError(
-                f"{self._path}: catalog format {found} is newer than {_FORMAT_VERSION}",
+                f"{self._path}: catalog format {found} is newer than {_FORMAT_VERSION}, the newest supported one",
                 hint="open it with the version of exactlog that wrote it",
             )
         if found < _FORMAT_VERSION:

@@ -1,8 +1,8 @@
-"""Writes the delta checkpoints of one partition, from immutable copies and off the event loop.
+"""Writes one partition's checkpoints from immutable snapshots, off the event loop.
 
-A checkpoint stands on bytes that are durable where they are, in every mode: in `interval` and `none`, and behind a
-commit journal, those that it is the first to count are synced before it. Else a power cut could leave checkpoints that
-cannot be used, while what only they could replace (removed segments, expired versions) is gone.
+A checkpoint covers only bytes that are durable in their segment files. In flush modes `interval` and `none`, and with a
+commit journal, newly covered bytes are therefore synced first. Otherwise a power cut could invalidate a checkpoint
+after the segments and versions that it replaces have been deleted.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,20 +27,20 @@ from exactlog.storage.settings import LogSettings
 
 
 class PreparedCheckpoint(Struct, frozen=True):
-    """What a checkpoint says besides the table; immutable, for another thread to encode."""
+    """The parts of a checkpoint other than the table state. It is immutable, so another thread can encode it."""
 
     producers: tuple[ProducerEntry, ...]
     segments: Mapping[str, SegmentDetails]
     new_rows: Sequence[NewRows]
     sizes: Mapping[str, int]
-    """How many bytes of each segment it counts, by the paths of the segments."""
+    """The number of bytes covered in each segment, by path."""
 
 
 class Checkpointer:
-    """Decides when a checkpoint is worth its bytes, and writes one after the other; packs old commits behind them.
+    """Decides when to write a checkpoint, writes checkpoints in order, and packs the old commits that they cover.
 
     Attributes:
-        durable_versions: the versions of the newest two checkpoints known to be durable, in rising order.
+        durable_versions: the versions of the two newest checkpoints known to be durable, in ascending order.
     """
 
     def __init__(
@@ -69,16 +69,19 @@ class Checkpointer:
 
     @property
     def is_running(self) -> bool:
-        """Whether a checkpoint is on its way."""
+        """Whether a checkpoint is being written."""
         return self._running > 0
 
     @property
     def last_written_ms(self) -> int | None:
-        """When the newest checkpoint was written, in ms since 1970; None where there is none."""
+        """When the newest checkpoint was written, in ms since the Unix epoch, or None if there is none."""
         return None if self._last is None else self._last.written_ms
 
     def is_wanted(self, version: DeltaVersion, *, now_ms: int) -> bool:
-        """Whether a version that is being published is to get a checkpoint; one at a time, unless all are asked for."""
+        """Return whether the version being published should get a checkpoint.
+
+        None is started while another is being written, unless the minimum interval is 0.
+        """
         is_free = not self.is_running or self._settings.checkpoint_min_interval_ms == 0
         return is_free and decide_checkpoint(
             version,
@@ -90,11 +93,11 @@ class Checkpointer:
         )
 
     def count(self, commit_bytes: int) -> None:
-        """One more version was published, with a document of that size."""
+        """Record the size of a published commit file."""
         self._commit_bytes_since += commit_bytes
 
     def prepare(self, producers: KnownProducers, segments: Sequence[Segment]) -> "PreparedCheckpoint":
-        """Keeps what a checkpoint says besides the table, as of now."""
+        """Capture the current producer state, segment details and unwritten index rows."""
         return PreparedCheckpoint(
             producers.snapshot(),
             {segment.name: segment.details() for segment in segments},
@@ -103,7 +106,7 @@ class Checkpointer:
         )
 
     def write(self, table: TableState, prepared: "PreparedCheckpoint", *, now_ms: int) -> None:
-        """Writes the checkpoint of a table as it is now; returns at once."""
+        """Snapshot the table and write its checkpoint in the background."""
         self._running += 1
         snapshot = table.freeze()
         directory = f"{self._partition_directory}/{DELTA_LOG_DIRECTORY}"
@@ -138,14 +141,14 @@ class Checkpointer:
         self._background.submit(work, then)
 
     def _sync(self, paths: Sequence[str]) -> None:
-        """Makes bytes durable that a checkpoint counts, and the names of their files."""
+        """Sync the segments that a checkpoint covers, and their directory."""
         for path in paths:
             sync_data(self._filesystem.open(path))
         if paths:
             sync_names(self._filesystem, self._partition_directory)
 
     def _pack_behind(self, version: DeltaVersion) -> None:
-        """Packs the commits that a durable checkpoint makes old enough, one range after the other."""
+        """Pack, one range at a time, the commits that the durable checkpoint at `version` has made old enough."""
         if self._packing is None or self._is_packing:
             return
         plan = self._packing.find_pack(
@@ -160,9 +163,9 @@ class Checkpointer:
             pack(self._filesystem, self._partition_directory, plan)
             return True
 
-        def then(is_packed: bool | None) -> None:  # noqa: FBT001  the shape of a continuation
+        def then(is_packed: bool | None) -> None:  # noqa: FBT001  the signature that `Lane.submit` calls
             self._is_packing = False
-            self._packing = progress if is_packed else None  # what failed is tried again after the next start
+            self._packing = progress if is_packed else None  # after a failure, packing resumes at the next startup
             self._pack_behind(version)
 
         self._background.submit(work, then)

@@ -1,7 +1,7 @@
-"""Reading a partition's `_delta_log` directory: the newest checkpoint that holds, and the delta commits behind it.
+"""Reads the checkpoints and delta commits in a partition's `_delta_log` directory.
 
-A delta commit is found in a file of its own or in a pack. Packing and vacuum may go on beside a reader: a file that has
-gone since the names were listed is looked for under the names of now, once.
+A delta commit is stored in its own ("loose") file or in a pack. Packing and vacuum may run concurrently with a reader.
+If a listed file has disappeared, the reader lists the directory again and retries once.
 """
 
 import errno
@@ -35,25 +35,25 @@ from exactlog.storage.fs.filesystem import Filesystem
 
 
 class DamagedCheckpoint(Struct, frozen=True):
-    """A checkpoint that cannot be used, and why; an older one, or a full replay, gives the same table."""
+    """An unusable checkpoint. An older checkpoint or a full replay yields the same table."""
 
     version: DeltaVersion
     reason: str
 
 
 class DeltaLogFiles:
-    """The names in one `_delta_log` directory, listed once; documents are read when asked for.
+    """A cached listing of a `_delta_log` directory. Files are read on demand.
 
     Attributes:
-        directory: its path.
-        loose_versions: the versions that have a file of their own.
-        packs: the packs, by their first version.
-        versions: all versions that are there, in files of their own or in packs.
-        checkpoint_versions: the versions that have a checkpoint, the newest first.
-        temporary_names: of files that never got their name.
+        directory: the path of `_delta_log`.
+        loose_versions: the versions that have their own file.
+        packs: the packs, sorted by first version.
+        versions: all versions, loose or packed.
+        checkpoint_versions: the versions that have a checkpoint, newest first.
+        temporary_names: the names of unpublished temporary files.
 
     Raises:
-        DamageError: there is no such directory, or it holds no version at all.
+        DamageError: the directory is missing or holds no version.
     """
 
     def __init__(self, filesystem: Filesystem, partition_directory: str) -> None:
@@ -61,24 +61,24 @@ class DeltaLogFiles:
         self.directory = f"{partition_directory}/{DELTA_LOG_DIRECTORY}"
         self._open_packs: OrderedDict[CompactedName, Pack] = OrderedDict()
         self.list_names()
-        if len(self.versions.runs) > 1:  # it may have been listed in the middle of a packing
+        if len(self.versions.runs) > 1:  # a concurrent packing can make one listing show a gap
             self.list_names()
         if not self.versions and not self.checkpoint_versions:
             raise DamageError(
                 f"{self.directory} holds neither a delta commit nor a checkpoint",
-                hint="restore the directory from a copy, or remove the partition's directory if it never held anything",
+                hint="restore the directory from a backup, or remove the partition's directory if it never held data",
             )
 
     def list_names(self) -> None:
-        """Lists the directory again.
+        """List the directory again.
 
         Raises:
-            DamageError: there is no such directory.
+            DamageError: the directory is missing.
         """
         try:
             names = self._filesystem.list_names(self.directory)
         except FileNotFoundError:
-            raise DamageError(f"{self.directory} is missing", hint="restore the directory from a copy") from None
+            raise DamageError(f"{self.directory} is missing", hint="restore the directory from a backup") from None
         parsed = [parse_delta_log_name(name) for name in names]
         self.loose_versions = {name.version for name in parsed if isinstance(name, CommitName)}
         self.packs = sorted((name for name in parsed if isinstance(name, CompactedName)), key=_first_version)
@@ -97,7 +97,7 @@ class DeltaLogFiles:
 
     @property
     def oldest_version(self) -> DeltaVersion:
-        """The lowest version from which on every one is there; a checkpoint stands in for the commit of its version."""
+        """The start of the newest unbroken run of versions. A checkpoint substitutes for its version's commit."""
         oldest = DeltaVersion(self.newest_version + 1)
         while True:
             below = DeltaVersion(oldest - 1)
@@ -112,10 +112,10 @@ class DeltaLogFiles:
     # --- checkpoints --------------------------------------------------------------------------------------------
 
     def checkpoints(self) -> Iterator[Checkpoint | DamagedCheckpoint]:
-        """The checkpoints, newest first, each read when it is asked for."""
+        """Yield the checkpoints lazily, newest first."""
         try:
             yield from self._read_checkpoints()
-        except FileNotFoundError:  # it was newer checkpoints that made this one superfluous
+        except FileNotFoundError:  # newer checkpoints have replaced this one
             self.list_names()
             yield from self._read_checkpoints()
 
@@ -127,32 +127,32 @@ class DeltaLogFiles:
                 yield DamagedCheckpoint(version, str(error))
 
     def newest_checkpoint(self) -> Checkpoint | None:
-        """The newest checkpoint that is not damaged; None where there is none."""
+        """Return the newest valid checkpoint, or None if there is none."""
         return next((found for found in self.checkpoints() if isinstance(found, Checkpoint)), None)
 
     def read_checkpoint(self, version: DeltaVersion) -> Checkpoint:
-        """The checkpoint of a version.
+        """Read a version's checkpoint.
 
         Raises:
-            DamageError: it is damaged.
-            FileNotFoundError: there is none.
+            DamageError: the checkpoint is corrupt.
+            FileNotFoundError: the version has no checkpoint.
         """
         path = f"{self.directory}/{print_checkpoint_name(version)}"
         return decode_checkpoint(self._filesystem.read_file(path), path_hint=path)
 
     def checkpoint_size(self, version: DeltaVersion) -> int:
-        """The size of the checkpoint of a version, in bytes."""
+        """Return the size of a version's checkpoint in bytes."""
         return self._filesystem.file_size(f"{self.directory}/{print_checkpoint_name(version)}")
 
     # --- commits ------------------------------------------------------------------------------------------------
 
     def read_commit(self, version: DeltaVersion) -> tuple[DecodedCommit, int]:
-        """The delta commit of a version, and the size of its document in bytes.
+        """Return a version's delta commit and its encoded size in bytes.
 
-        That of its own file, where it has one; a copy in a pack serves where that one is damaged.
+        The loose file is preferred. A copy in a pack is used if that file is missing or corrupt.
 
         Raises:
-            DamageError: it is missing or damaged.
+            DamageError: the commit is missing or corrupt.
         """
         try:
             return self._read_any(version)
@@ -163,15 +163,15 @@ class DeltaLogFiles:
         except FileNotFoundError as error:
             raise DamageError(
                 f"{error.filename}: delta version {version} is missing, though later ones exist",
-                hint="restore the file from a copy; without it nothing behind it can be trusted",
+                hint="restore the file from a backup; later versions cannot be trusted without it",
             ) from None
 
     def read_copies(self, version: DeltaVersion) -> dict[str, DecodedCommit]:
-        """Every copy of the delta commit of a version, that of its own file first, by the paths of the files.
+        """Return every copy of a version's delta commit by file path, with the loose file first.
 
         Raises:
-            DamageError: one of them is damaged.
-            OSError: one of them cannot be read.
+            DamageError: a copy is corrupt.
+            OSError: a copy cannot be read.
         """
         copies = {}
         if version in self.loose_versions:
@@ -181,16 +181,16 @@ class DeltaLogFiles:
         return copies
 
     def read_next(self, version: DeltaVersion) -> DecodedCommit | None:
-        """The delta commit behind the newest version that was seen, if there is one by now.
+        """Return the commit that follows the newest known version, or None if it has not been published yet.
 
-        It is looked for under its own name; only when the one before it has lost its own, as by a packing, are the
-        names listed again.
+        Only the loose file is tried. The directory is listed again only if the previous version's loose file has
+        disappeared too, as it does after packing.
 
         Args:
-            version: one more than a version that was there.
+            version: one more than a version that is known to exist.
 
         Raises:
-            DamageError: it is damaged.
+            DamageError: the commit is corrupt.
         """
         try:
             found, _ = self._read_loose(version)
@@ -205,16 +205,16 @@ class DeltaLogFiles:
         return found
 
     def commits_after(self, version: DeltaVersion) -> Iterator[DecodedCommit]:
-        """All delta commits behind a version, in order, each read when it is asked for.
+        """Yield the delta commits after a version lazily, in order.
 
         Raises:
-            DamageError: one is missing or damaged.
+            DamageError: a commit is missing or corrupt.
         """
         for number in range(version + 1, self.newest_version + 1):
             yield self.read_commit(DeltaVersion(number))[0]
 
     def open_pack(self, name: CompactedName) -> Pack:
-        """A pack; the last few that were asked for stay open."""
+        """Open a pack. The most recently used packs stay open."""
         pack = self._open_packs.get(name)
         if pack is None:
             path = f"{self.directory}/{print_pack_name(name)}"
@@ -232,14 +232,14 @@ class DeltaLogFiles:
             try:
                 return self._read_loose(version)
             except FileNotFoundError:
-                pass  # packed since, perhaps
+                pass  # it may have been packed since the listing
             except DamageError as error:
                 damage = error
         for name in self._packs_of(version):
             try:
                 return self.open_pack(name).read(version)
             except FileNotFoundError:
-                pass  # vacuumed since, perhaps
+                pass  # it may have been vacuumed since the listing
             except DamageError as error:
                 damage = damage or error
         if damage is not None:
@@ -255,7 +255,7 @@ class DeltaLogFiles:
         return f"{self.directory}/{print_commit_name(version)}"
 
     def _packs_of(self, version: DeltaVersion) -> Iterator[CompactedName]:
-        """The packs that hold a version: one, unless several overlap."""
+        """Yield the packs that hold a version. There are several only if packs overlap."""
         index = bisect_right(self.packs, version, key=_first_version) - 1
         while index >= 0 and self._packs_end[index] >= version:
             if self.packs[index].last_version >= version:
@@ -265,7 +265,7 @@ class DeltaLogFiles:
     # --- removing -----------------------------------------------------------------------------------------------
 
     def remove_from(self, version: DeltaVersion) -> None:
-        """Removes the commits and checkpoints at and above a version, highest first, durably."""
+        """Durably remove the commits and checkpoints at and above a version, highest first."""
         for number in sorted((found for found in self.loose_versions if found >= version), reverse=True):
             self._filesystem.remove(self._path_of(number))
         for pack in [found for found in reversed(self.packs) if found.last_version >= version]:
@@ -276,7 +276,7 @@ class DeltaLogFiles:
         self.list_names()
 
     def _cut_pack(self, pack: CompactedName, version: DeltaVersion) -> None:
-        """Removes a pack; what it holds below a version goes to a shorter one first."""
+        """Remove a pack, after copying its commits below `version` into a shorter pack."""
         shorter = CompactedName(first_version=pack.first_version, last_version=DeltaVersion(version - 1))
         if pack.first_version < version and shorter not in self.packs:
             found = self.open_pack(pack)

@@ -1,4 +1,4 @@
-"""Writing a pack of delta commits so that it is seen whole or not at all, however large it is."""
+"""Writes a pack of delta commits atomically, without holding all of it in memory."""
 
 from collections.abc import Iterable
 
@@ -12,19 +12,19 @@ _WRITE_BYTES = 1024 * 1024
 
 
 def print_pack_name(pack: CompactedName) -> str:
-    """The name of a pack's file."""
+    """Return a pack's file name."""
     return print_compacted_name(first_version=pack.first_version, last_version=pack.last_version)
 
 
 def publish_pack(filesystem: Filesystem, directory: str, pack: CompactedName, lines: Iterable[bytes]) -> None:
-    """Gives lines the name of a pack, which must be free; durable when this returns.
+    """Write `lines` as a new pack. The pack is durable when this returns.
 
     Args:
-        lines: asked for one by one; what they raise leaves nothing behind.
+        lines: consumed lazily. If they raise `OSError` or `DamageError`, no file is left behind.
 
     Raises:
-        FileExistsError: the name is taken; nothing was changed.
-        SyncFailedError: the name may or may not be there after a crash.
+        FileExistsError: the pack already exists; nothing was changed.
+        SyncFailedError: the pack may or may not exist after a crash.
         OSError: the file could not be written; nothing was changed.
     """
     name = print_pack_name(pack)

@@ -1,8 +1,8 @@
-"""Packing old delta commits: a thousand files become one, and nothing is lost.
+"""Packs old delta commits losslessly, a thousand files into one.
 
-The pack is written aside, synced, given its name and made durable; only then do the files go that it stands for. A
-crash leaves both, which say the same: the commits' own files are read, and the next packing takes them away.
-Meanwhile readers go on: what they do not find under one name they find under the other.
+The pack is written to a temporary file, synced, linked to its name and made durable. Only then are the loose files
+removed. A crash leaves both copies, which are identical: readers use the loose files, and the next packing removes
+them. Concurrent readers find each commit in one place or the other.
 """
 
 import logging
@@ -33,10 +33,10 @@ _logger = logging.getLogger(__name__)
 
 
 class PackingProgress(Struct, frozen=True):
-    """How far the versions of a partition are packed; asking it what to pack next costs nothing.
+    """Tracks how far a partition is packed, so that planning the next pack needs no I/O.
 
     Attributes:
-        first_version: the first version of the range that is packed next.
+        first_version: the first version of the next range to pack.
     """
 
     first_version: DeltaVersion
@@ -44,7 +44,7 @@ class PackingProgress(Struct, frozen=True):
 
     @classmethod
     def of(cls, delta_log: DeltaLogFiles, *, pack_versions: int = PACK_VERSIONS) -> "PackingProgress":
-        """The progress as a directory shows it; a range whose packing was broken off is next."""
+        """Derive the progress from a listing. A range whose packing was interrupted comes next."""
         newest_version, runs = delta_log.newest_version, delta_log.versions.runs
         first_version = find_first_unpacked(
             delta_log.loose_versions,
@@ -57,7 +57,7 @@ class PackingProgress(Struct, frozen=True):
     def find_pack(
         self, *, newest_version: DeltaVersion, checkpoint_version: DeltaVersion | None, versions_keep: int
     ) -> PackPlan | None:
-        """The next range to pack, if there is one; see `plan_pack`."""
+        """Return the next range to pack, if any. See `plan_pack`."""
         return plan_pack(
             self.first_version,
             newest_version=newest_version,
@@ -67,12 +67,12 @@ class PackingProgress(Struct, frozen=True):
         )
 
     def after(self, plan: PackPlan) -> "PackingProgress":
-        """The progress once a range is packed."""
+        """Return the progress after a range has been packed."""
         return PackingProgress(DeltaVersion(plan.last_version + 1), self.pack_versions)
 
 
 def find_pack(delta_log: DeltaLogFiles, *, versions_keep: int, pack_versions: int = PACK_VERSIONS) -> PackPlan | None:
-    """The next range of a directory to pack, if there is one."""
+    """Return the next range to pack in a directory, if any."""
     checkpoint = delta_log.newest_checkpoint()
     return PackingProgress.of(delta_log, pack_versions=pack_versions).find_pack(
         newest_version=delta_log.newest_version,
@@ -82,15 +82,15 @@ def find_pack(delta_log: DeltaLogFiles, *, versions_keep: int, pack_versions: in
 
 
 def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan) -> None:
-    """Packs ranges of versions, then removes their own files and the checkpoints that this makes superfluous; blocks.
+    """Pack ranges of versions, then remove their loose files and the checkpoints that are no longer needed. Blocks.
 
-    Every document is checked first, by itself and against the one before it; copies of it must be the same. The
-    directory is listed once, whatever the number of ranges.
+    Each commit is first validated, checked against its predecessor, and compared with its other copies. The directory
+    is listed only once for all ranges.
 
     Raises:
-        DamageError: a document is damaged, missing, or differs from its copy; nothing of its range was removed.
-        SyncFailedError: whether a pack is there after a crash cannot be told.
-        OSError: a file could not be read, written or removed; what is there is whole.
+        DamageError: a commit is corrupt, missing, or differs from its copy. Nothing in its range was removed.
+        SyncFailedError: a pack may or may not exist after a crash.
+        OSError: a file could not be read, written or removed. No partial pack was published.
     """
     delta_log = DeltaLogFiles(filesystem, partition_directory)
     kept_from = _kept_from(delta_log)
@@ -103,12 +103,12 @@ def _pack_range(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan
     commits = _checked_commits(delta_log, plan)
     if name not in delta_log.packs:
         publish_pack(filesystem, delta_log.directory, name, (encode_line(found.commit) for found in commits))
-    else:  # a packing that was broken off has made it
+    else:  # an interrupted packing already wrote it, so only validate
         for _ in commits:
             pass
         if not delta_log.open_pack(name).is_complete:
             path = f"{delta_log.directory}/{print_pack_name(name)}"
-            raise DamageError(f"{path} has more lines than versions", hint="restore the file from a copy")
+            raise DamageError(f"{path} has more lines than versions", hint="restore the file from a backup")
     PACK_BEFORE_UNLINK.reach()
     for version in find_superfluous_checkpoints(plan, delta_log.checkpoint_versions, kept_from=kept_from):
         filesystem.remove(f"{delta_log.directory}/{print_checkpoint_name(version)}")
@@ -118,11 +118,11 @@ def _pack_range(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan
     for other in delta_log.packs:
         if other != name and name.first_version <= other.first_version and other.last_version <= name.last_version:
             filesystem.remove(f"{delta_log.directory}/{print_pack_name(other)}")
-    _logger.info("%s: versions %d to %d are packed", delta_log.directory, plan.first_version, plan.last_version)
+    _logger.info("%s: packed versions %d to %d", delta_log.directory, plan.first_version, plan.last_version)
 
 
 def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[DecodedCommit]:
-    """The commits of a range, each good, the same in all its copies, and following from the one before it."""
+    """Yield a range's commits, checking that each is valid, equals its copies and follows its predecessor."""
     before: DecodedCommit | None = None
     for version in map(DeltaVersion, range(plan.first_version, plan.last_version + 2)):
         copies = delta_log.read_copies(version)
@@ -131,20 +131,20 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
                 return
             raise DamageError(
                 f"{delta_log.directory}: delta version {version} is missing, though later ones exist",
-                hint="restore the file from a copy; until then no older version is packed",
+                hint="restore the file from a backup; packing stops until then",
             )
         (path, found), *others = copies.items()
         for other_path, other in others:
             if other != found:
                 raise DamageError(
-                    f"{other_path} holds another delta version {version} than {path}",
-                    hint="find out which one the versions behind it follow from, and remove the other",
+                    f"{other_path} and {path} hold different commits for delta version {version}",
+                    hint="keep the one that matches the next version's prev_crc, and remove the other",
                 )
         if before is not None and found.commit.prev_crc != before.chain_crc:
             raise DamageError(
                 f"{path}: delta version {version} does not follow from version {version - 1}: its prev_crc is "
                 f"{found.commit.prev_crc}, not {before.chain_crc}",
-                hint="restore the file from a copy; until then no older version is packed",
+                hint="restore the file from a backup; packing stops until then",
             )
         if version <= plan.last_version:
             yield found
@@ -152,7 +152,7 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
 
 
 def _kept_from(delta_log: DeltaLogFiles) -> DeltaVersion:
-    """The older one of the newest two checkpoints that are good: from there on all stay; all, where there is none."""
+    """Return the version from which all checkpoints are kept: the second newest valid one, or else 0."""
     good = 0
     for found in delta_log.checkpoints():
         if isinstance(found, Checkpoint):

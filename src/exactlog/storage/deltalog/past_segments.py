@@ -1,8 +1,8 @@
-"""The segments that a table had as of an earlier version, where compaction has put others in their place since.
+"""Finds the segments of an earlier version that compaction has since replaced.
 
-Without compaction a table only grows, and loses its oldest segments whole: then what it has now is what it had. The
-files of segments that were replaced stay until they may go as those of removed ones do; the version that can no longer
-be read then is named, never read short.
+Without compaction, a table only grows and drops its oldest segments whole, so the current segments serve every version.
+Replaced segment files are kept for as long as removed ones are. Once they are deleted, reading a version that needs
+them is an error, never a short read.
 """
 
 from collections.abc import Sequence
@@ -16,11 +16,11 @@ from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 Layout = tuple[Sequence[Segment], Sequence[TableSegment]]
-"""Segments for reading, and what the table says of each; in the order of offsets."""
+"""The segments to read and their table entries, in offset order."""
 
 
 class PastSegments:
-    """Finds them, and keeps those of the version that was asked for last."""
+    """Finds the segments of past versions, and caches the most recent result."""
 
     def __init__(self, files: SegmentFiles, directory: str, delta_log: DeltaLogFiles, *, table: str) -> None:
         self._files = files
@@ -30,16 +30,16 @@ class PastSegments:
         self._last: tuple[DeltaVersion, DeltaVersion, Layout] | None = None
 
     def of(self, version: DeltaVersion, snapshot: TableSnapshot, segments: Sequence[Segment]) -> Layout:
-        """What to read a version from.
+        """Return the segments from which to read a version.
 
         Args:
-            version: one that is there, not behind the newest.
-            snapshot: the table as of the newest version.
-            segments: those of the newest version.
+            version: an existing version, at most the newest.
+            snapshot: the table at the newest version.
+            segments: the segments of the newest version.
 
         Raises:
-            VersionExpiredError: files of segments that were replaced are gone; names the oldest version that is whole.
-            DamageError: a delta commit on the way is damaged.
+            VersionExpiredError: replaced segment files have been deleted. The error names the oldest complete version.
+            DamageError: a delta commit is corrupt.
         """
         if version == snapshot.version or not any(is_rewritten(entry.name) for entry in snapshot.segments):
             return segments, snapshot.segments
@@ -53,7 +53,7 @@ class PastSegments:
         found = []
         for entry in self._table_at(version).segments:
             if entry.next_offset <= first_left:
-                continue  # removed since: whoever asks for its records is told so
+                continue  # deleted since; a read of its records raises OffsetOutOfRangeError
             if entry.name not in now:
                 self._refuse_gone(entry, version, snapshot.version)
             found.append(now.get(entry.name) or (self._files.attach(self._directory, _unindexed(entry)), entry))
@@ -75,7 +75,7 @@ class PastSegments:
         return state
 
     def _refuse_gone(self, entry: TableSegment, version: DeltaVersion, newest: DeltaVersion) -> None:
-        """Raises VersionExpiredError where the file of a segment is gone: behind the last version that let one go."""
+        """Raise if a segment's file is missing: `VersionExpiredError` if compaction replaced it, else `DamageError`."""
         if self._files.filesystem.exists(f"{self._directory}/{entry.name}"):
             return
         for later in map(DeltaVersion, range(newest, version, -1)):
@@ -85,11 +85,11 @@ class PastSegments:
                 self._files.filesystem.exists(f"{self._directory}/{name}") for name in removed
             ):
                 raise VersionExpiredError(self._table, oldest=later)
-        raise DamageError(f"{self._directory}/{entry.name} is missing", hint="restore the file from a copy")
+        raise DamageError(f"{self._directory}/{entry.name} is missing", hint="restore the file from a backup")
 
 
 def _unindexed(entry: TableSegment) -> SegmentEntry:
-    """A segment for reading, of whose index files nothing is known."""
+    """Describe a segment without any index rows."""
     return SegmentEntry(
         name=entry.name,
         base=entry.base,

@@ -1,4 +1,4 @@
-"""Producer state as a checkpoint holds it, and back."""
+"""Converts producer state to and from its checkpoint format."""
 
 from collections.abc import Iterable
 
@@ -7,7 +7,7 @@ from exactlog.core.log.producer_state import ProducerEntry, ProducerStates, Reme
 
 
 def producers_of(checkpoint: checkpoint_format.Checkpoint) -> ProducerStates:
-    """The producer state as of a checkpoint."""
+    """Return the producer state that a checkpoint records."""
     return ProducerStates(
         ProducerEntry(
             producer_id=entry.producer_id,
@@ -27,7 +27,7 @@ def producers_of(checkpoint: checkpoint_format.Checkpoint) -> ProducerStates:
 
 
 def to_checkpoint_entries(entries: Iterable[ProducerEntry]) -> tuple[checkpoint_format.ProducerEntry, ...]:
-    """The `producers[]` of a checkpoint."""
+    """Build a checkpoint's `producers[]`."""
     return tuple(
         checkpoint_format.ProducerEntry(
             producer_id=entry.producer_id,
@@ -51,7 +51,7 @@ def to_checkpoint_entries(entries: Iterable[ProducerEntry]) -> tuple[checkpoint_
 
 
 def to_open_transactions(entries: Iterable[ProducerEntry]) -> tuple[checkpoint_format.OpenTransactionEntry, ...]:
-    """The `open_transactions[]` of a checkpoint, in the order of their beginnings."""
+    """Build a checkpoint's `open_transactions[]`, sorted by first offset."""
     found = [
         checkpoint_format.OpenTransactionEntry(
             producer_id=entry.producer_id, producer_epoch=entry.producer_epoch, first_offset=entry.txn_start_offset

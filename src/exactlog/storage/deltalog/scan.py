@@ -1,7 +1,7 @@
-"""Every document of a `_delta_log` directory in order of version, loose and packed, however many there are.
+"""Scans every commit in a `_delta_log` directory in version order, both loose and packed.
 
-Written for audits, apart from what recovery and readers use: it looks at all documents, not at the first that will do,
-and at no more than one of them at a time.
+Verification uses this instead of the code that recovery and readers use. It visits every copy of a commit, not only the
+first usable one, and does not hold the whole log in memory.
 """
 
 import heapq
@@ -28,12 +28,12 @@ from exactlog.storage.fs.filesystem import Filesystem
 
 _CHUNK_BYTES: Final = 256 * 1024
 _STATED_VERSION: Final = re.compile(rb'\{"version":([0-9]{1,19}),')
-_HOLE: Final = bytes(2)  # no JSON has even one zero byte
-_TRUNCATED: Final = "truncated"  # what msgspec says of JSON that ends too early
+_HOLE: Final = bytes(2)  # valid JSON contains no zero bytes
+_TRUNCATED: Final = "truncated"  # in msgspec's error for JSON that ends early
 
 
 class Document(NamedTuple):
-    """The bytes of one delta commit, and which file they are from. Without bytes, `problem` says why."""
+    """The raw bytes of one delta commit and their file. If they could not be read, `problem` gives the reason."""
 
     file: str
     content: bytes
@@ -46,18 +46,18 @@ _Versioned = tuple[DeltaVersion, Document]
 
 
 class DeltaLogListing:
-    """The names in one `_delta_log` directory at one moment.
+    """A snapshot of the names in a `_delta_log` directory.
 
     Attributes:
-        loose: the versions that have a file of their own, in rising order.
-        packs: the packed ranges, by their first version.
-        checkpoints: the versions that have a checkpoint, in rising order.
-        temporary: names of files that never got their name.
-        foreign: other names that are not ours.
-        names: all of them.
+        loose: the versions that have their own file, ascending.
+        packs: the packed ranges, sorted by first version.
+        checkpoints: the versions that have a checkpoint, ascending.
+        temporary: the names of unpublished temporary files.
+        foreign: the names that exactlog does not use.
+        names: all names.
 
     Raises:
-        FileNotFoundError: there is no such directory.
+        FileNotFoundError: the directory does not exist.
     """
 
     def __init__(self, filesystem: Filesystem, partition_directory: str) -> None:
@@ -82,15 +82,15 @@ class DeltaLogListing:
 
     @property
     def newest_version(self) -> DeltaVersion | None:
-        """The newest version that any name tells of."""
+        """The highest version in any file name."""
         newest = [*self.loose[-1:], *self.checkpoints[-1:], *(pack.last_version for pack in self.packs)]
         return max(newest, default=None)
 
     def versions(self) -> Iterator[tuple[DeltaVersion, list[Document]]]:
-        """The versions that are there, in rising order, each with all of its documents.
+        """Yield each existing version with all copies of its commit, in ascending order.
 
         Raises:
-            FileNotFoundError: a name has gone since they were listed.
+            FileNotFoundError: a file has disappeared since the listing.
         """
         sources = [self._loose_documents(), *map(self._packed_documents, _without_overlap(self.packs))]
         merged = heapq.merge(*sources, key=_version_of)
@@ -98,7 +98,7 @@ class DeltaLogListing:
             yield version, [document for _, document in documents]
 
     def read_checkpoint(self, version: DeltaVersion) -> bytes:
-        """The bytes of a checkpoint."""
+        """Return the raw bytes of a checkpoint."""
         return self._filesystem.read_file(f"{self.directory}/{print_checkpoint_name(version)}")
 
     def _loose_documents(self) -> Iterator[_Versioned]:
@@ -121,16 +121,16 @@ class DeltaLogListing:
                 for line in self._lines(f"{self.directory}/{name}"):
                     stated = _STATED_VERSION.match(line)
                     if stated is not None and version < int(stated[1]) <= pack.last_version:
-                        version = DeltaVersion(int(stated[1]))  # lines are missing, or one has lost its end
+                        version = DeltaVersion(int(stated[1]))  # resynchronize after missing or merged lines
                     if version > pack.last_version:
-                        problem = f"it goes on behind version {pack.last_version}, its last one by its name"
+                        problem = f"the pack continues past version {pack.last_version}, the last one in its name"
                         yield pack.last_version, Document(file, b"", position, is_packed=True, problem=problem)
                         break
                     yield version, Document(file, line, position, is_packed=True)
                     version, position = DeltaVersion(version + 1), position + len(line)
                 else:
                     if version <= pack.last_version:
-                        problem = f"it ends before version {version}, its name says {pack.last_version}"
+                        problem = f"the pack ends before version {version}, but its name says {pack.last_version}"
                         yield version, Document(file, b"", position, is_packed=True, problem=problem)
             except FileNotFoundError:
                 raise
@@ -139,7 +139,7 @@ class DeltaLogListing:
                 yield version, Document(file, b"", position, is_packed=True, problem=problem)
 
     def _lines(self, path: str) -> Iterator[bytes]:
-        """The lines of a file, each with its newline; the last one may lack it."""
+        """Yield a file's lines with their newlines. The last line may have none."""
         file = self._filesystem.open(path, read_only=True)
         position, rest = 0, b""
         while chunk := file.read_at(_CHUNK_BYTES, position):
@@ -151,12 +151,12 @@ class DeltaLogListing:
 
 
 def in_delta_log(name: str) -> str:
-    """A file of the delta log, relative to the partition's directory."""
+    """Return the path of a delta log file relative to the partition's directory."""
     return f"{DELTA_LOG_DIRECTORY}/{name}"
 
 
 def is_half_written(document: bytes) -> bool:
-    """Whether that is what a power cut leaves of a document that was not synced: cut short, or with holes of zeros."""
+    """Return whether a commit file looks torn by a power cut: truncated, or with holes of zeros."""
     if _HOLE in document:
         return True
     if document.endswith(b"\n"):
@@ -175,7 +175,7 @@ def _version_of(entry: _Versioned) -> DeltaVersion:
 
 
 def _without_overlap(packs: Sequence[CompactedName]) -> list[list[CompactedName]]:
-    """The packs in as few rows as possible, in which one ends before the next begins; usually that is one row."""
+    """Split packs into as few non-overlapping sequences as possible. Usually there is one."""
     rows: list[list[CompactedName]] = []
     for pack in sorted(packs, key=lambda pack: (pack.first_version, pack.last_version)):
         row = next((row for row in rows if row[-1].last_version < pack.first_version), None)

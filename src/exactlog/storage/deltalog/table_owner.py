@@ -1,4 +1,4 @@
-"""Whose a partition directory is: the id of the topic that it was made for."""
+"""Finds the topic that a partition directory belongs to."""
 
 from contextlib import suppress
 from uuid import UUID
@@ -14,7 +14,7 @@ CREATION = DeltaVersion(0)
 
 
 def find_owner(filesystem: Filesystem, directory: str) -> UUID | None:
-    """The id of the topic that a partition's directory belongs to; None when that cannot be told."""
+    """Return the topic id recorded in a partition's directory, or None if it cannot be read."""
     with suppress(DamageError, OSError):
         delta_log = DeltaLogFiles(filesystem, directory)
         with suppress(DamageError):

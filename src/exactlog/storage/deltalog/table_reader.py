@@ -1,9 +1,11 @@
-"""Reading a partition's directory as a versioned table: no broker, no lock, nothing changed.
+"""Reads a partition's directory as a versioned table, without a broker, a lock or any write.
 
-A reader sees what had been published when it opened the table, or when it was last refreshed, also beside a running
-broker. As of a version it reads what that version could: offsets from its log start on, below its end, or with
-READ_COMMITTED below its last stable offset and without aborted transactions. What retention or vacuum took since is a
-typed error that names the oldest version that can still be read, never a short read.
+A reader sees the versions that were published when it was opened or last refreshed, even while a broker is running. A
+read as of a version returns the offsets from that version's log start to its end. With READ_COMMITTED it stops at that
+version's last stable offset and skips aborted transactions.
+
+If retention or vacuum has since removed the data, the read raises an error that names the oldest readable version. It
+never returns a short result.
 """
 
 import os
@@ -34,11 +36,11 @@ _OPEN_FILES_MAX = 16
 
 
 class TableBatch(Struct, frozen=True):
-    """A batch of which a reader sees records: those with offsets from `start_offset` to below `end_offset`.
+    """A stored batch. Only its records from `start_offset` up to `end_offset` (exclusive) belong to the read.
 
     Attributes:
-        header: as stored.
-        content: the whole batch, its checksum checked.
+        header: the stored header.
+        content: the whole batch, with its checksum verified.
     """
 
     header: BatchHeader
@@ -48,7 +50,7 @@ class TableBatch(Struct, frozen=True):
 
 
 class StoredRecord(Struct, frozen=True):
-    """A record, the header of the batch it came in, and the delta version that added it (None: no longer known)."""
+    """A record, its batch's header, and the delta version that added it (None if that version has expired)."""
 
     record: Record
     batch: BatchHeader
@@ -56,23 +58,23 @@ class StoredRecord(Struct, frozen=True):
 
 
 def find_tables(data_dir: Path) -> list[Path]:
-    """The partition directories of a data directory, by name."""
+    """Return the partition directories of a data directory, sorted by name."""
     return sorted(
         path for path in data_dir.iterdir() if parse_partition_directory_name(path.name) is not None and path.is_dir()
     )
 
 
 def open_table(path: Path, *, filesystem: Filesystem | None = None) -> "TableReader":
-    """The table of a partition directory, as it is now.
+    """Open a partition directory for reading at its newest version.
 
     Raises:
-        DamageError: it cannot be read; names the file, the version and what to do.
+        DamageError: the table cannot be read. The error names the file and the version.
     """
     return TableReader(filesystem or OsFilesystem(), os.fspath(path))
 
 
 class TableReader:
-    """A table at its newest published version, and at all earlier ones that are still there."""
+    """Reads a table at its newest published version or at any earlier version that still exists."""
 
     def __init__(self, filesystem: Filesystem, directory: str) -> None:
         self._directory = directory.rstrip("/")
@@ -90,7 +92,7 @@ class TableReader:
 
     @property
     def metadata(self) -> TableMetadata:
-        """What the table is: topic, partition, topic id, configuration."""
+        """The table's topic, partition, topic id and configuration."""
         return self._snapshot.metadata
 
     @property
@@ -99,18 +101,18 @@ class TableReader:
         return self._versions.oldest
 
     def snapshot(self) -> TableSnapshot:
-        """The table as of the newest version."""
+        """Return the table state at the newest version."""
         return self._snapshot
 
     def refresh(self) -> None:
-        """Goes on to the newest version that is published by now; reads what is new of the delta log, nothing else.
+        """Advance to the newest published version, reading only the new delta commits.
 
-        Records that are being read stay those of the version they are read as of.
+        Iterators that are in progress keep reading their own version.
 
         Raises:
-            DamageError: a new version is damaged; the table stays as it was.
+            DamageError: a new version is corrupt. The reader stays at its previous version.
         """
-        state, self._state = self._state, None  # until all is well: a state that met damage is not to be used any more
+        state, self._state = self._state, None  # if the replay fails midway, the next refresh must reload
         if state is None or not self._follow(state):
             self._delta_log.list_names()
             state = self._load()
@@ -121,19 +123,19 @@ class TableReader:
             self._attach_segments()
 
     def versions(self, *, limit: int | None = None, newest_first: bool = False) -> Iterator[DeltaCommit]:
-        """The delta commits that are still there, each read when it is asked for; with `limit` the newest so many."""
+        """Yield the existing delta commits lazily. `limit` restricts them to the newest ones."""
         return self._versions.commits(limit=limit, newest_first=newest_first)
 
     def version_at(self, timestamp_ms: int) -> DeltaVersion:
-        """The version that was the newest at a time, in milliseconds since the epoch.
+        """Return the version that was the newest at a time, in milliseconds since the Unix epoch.
 
         Raises:
-            VersionExpiredError: the time is before the oldest version that can be read.
+            VersionExpiredError: the time is before the oldest readable version.
         """
         return self._versions.at(timestamp_ms)
 
     def version_of(self, offset: int) -> DeltaCommit | None:
-        """The delta commit that added an offset; None when it is no longer there. Reads O(log n) commits."""
+        """Return the delta commit that added an offset, or None if it has expired. Reads O(log n) commits."""
         return AddingVersions(self._versions).of(offset)
 
     def read(
@@ -146,18 +148,19 @@ class TableReader:
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator[Record]:
-        """The records from an offset up to another (exclusive), as of a version or a time; the newest by default.
+        """Iterate over the records from `from_offset` to `to_offset` (exclusive), as of a version or a time.
 
         Args:
-            as_of_timestamp: in milliseconds since the epoch.
-            isolation: with READ_COMMITTED, records of transactions that were aborted are left out, and so is all from
-                the first one on that was open as of that version: whatever became of it since, it is never seen there.
-            include_control: whether the markers of transactions come too.
+            as_of_version: defaults to the newest version.
+            as_of_timestamp: in milliseconds since the Unix epoch.
+            isolation: READ_COMMITTED skips aborted transactions and stops at the version's last stable offset, even if
+                the open transaction has ended since.
+            include_control: whether to return transaction markers too.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version cannot be read.
-            OffsetOutOfRangeError: records that the version had have been removed since.
-            DamageError: the bytes are not what was committed.
+            VersionExpiredError, VersionUnknownError: the version has expired or does not exist yet.
+            OffsetOutOfRangeError: records of that version have since been deleted.
+            DamageError: the stored data is corrupt.
         """
         bounds = self.bounds(as_of_version, as_of_timestamp)
         extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
@@ -173,7 +176,7 @@ class TableReader:
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator["StoredRecord"]:
-        """As `read`, with what is known of each record besides; to name its version, each delta commit is read too."""
+        """Iterate like `read`, adding each record's batch header and version. This also reads the delta commits."""
         bounds = self.bounds(as_of_version, as_of_timestamp)
         extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
         found = self._records(extent)
@@ -194,7 +197,7 @@ class TableReader:
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator[TableBatch]:
-        """The batches that `read` takes those records from, whole and as stored; errors as there."""
+        """Iterate over the whole stored batches that `read` would decode. Raises as `read` does."""
         bounds = self.bounds(as_of_version)
         extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
         return self._read(extent)
@@ -208,10 +211,10 @@ class TableReader:
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> int:
-        """How many records `read` gives, from the headers of batches; a batch is read only where a range cuts it.
+        """Count the records that `read` would return. Only batches that straddle an end of the range are decoded.
 
         Raises:
-            DecodeError: such a batch is malformed; the rest as `read`.
+            DecodeError: such a batch is malformed. The other errors are those of `read`.
         """
         bounds = self.bounds(as_of_version)
         extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
@@ -230,10 +233,10 @@ class TableReader:
         return count
 
     def bounds(self, as_of_version: int | None = None, as_of_timestamp: int | None = None) -> VersionBounds:
-        """What a version could see; the newest one by default.
+        """Return the offset bounds of a version, by default the newest.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version cannot be read.
+            VersionExpiredError, VersionUnknownError: the version has expired or does not exist yet.
         """
         if as_of_timestamp is not None:
             as_of_version = self.version_at(as_of_timestamp)
@@ -245,23 +248,23 @@ class TableReader:
         )
 
     def first_added(self, version: int) -> Offset:
-        """The first offset that a version or a later one added.
+        """Return the first offset that this version or a later one added.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that is not known, or not yet.
+            VersionExpiredError, VersionUnknownError: the version has expired or does not exist yet.
         """
         return self._versions.first_added(version)
 
     def adding_versions(self) -> AddingVersions:
-        """Finds the delta commits that added offsets, which it is asked for in rising order."""
+        """Return a cursor that maps ascending offsets to the delta commits that added them."""
         return AddingVersions(self._versions)
 
     def size_between(self, start_offset: int, end_offset: int) -> int:
-        """How many bytes the batches take from the one that holds an offset up to another offset, exclusive.
+        """Return the size of the batches from the one that holds `start_offset` up to `end_offset` (exclusive).
 
         Raises:
-            OffsetOutOfRangeError: they have been removed.
-            DamageError: the bytes are not batches.
+            OffsetOutOfRangeError: the batches have been deleted.
+            DamageError: a segment is corrupt.
         """
         self._refuse_removed(start_offset)
         size = 0
@@ -271,12 +274,12 @@ class TableReader:
         return size
 
     def batch_bounds(self, offset: int) -> tuple[Offset, Offset]:
-        """The first offset, and the exclusive end, of the batch that holds an offset, or of the next one behind a gap.
+        """Return the first offset and exclusive end of the batch that holds an offset, or of the next after a gap.
 
-        Behind the last batch it is the end of the table, twice.
+        Past the last batch, both values are the table's end offset.
 
         Raises:
-            DamageError: the bytes are not batches.
+            DamageError: a segment is corrupt.
         """
         for segment, entry in self._overlapping(offset, self._snapshot.next_offset):
             header = _locate(segment, entry, offset)[1]
@@ -286,12 +289,13 @@ class TableReader:
     def first_not_older(
         self, timestamp_ms: int, start_offset: int, end_offset: int, *, as_of_version: int | None = None
     ) -> int:
-        """The first offset of a range whose batch has a record that is not older than a time; its end where none has.
+        """Return the range's first offset whose batch has a timestamp at or after `timestamp_ms`, or `end_offset`.
 
-        Segments that a checkpoint knows whole are passed over by what it says; of the next one headers are read.
+        Segments that the checkpoint covers completely are skipped by their recorded maximum timestamp. In the others,
+        batch headers are scanned.
 
         Raises:
-            DamageError: the bytes are not batches.
+            DamageError: a segment is corrupt.
         """
         version = self._snapshot.version if as_of_version is None else DeltaVersion(as_of_version)
         for segment, entry in zip(*self._past.of(version, self._snapshot, self._segments), strict=True):
@@ -313,7 +317,7 @@ class TableReader:
         *,
         include_control: bool,
     ) -> "_Extent":
-        """What to read; all of it is still there."""
+        """Resolve the offsets and segments of a read, and check that its records have not been deleted."""
         is_committed_only = isolation is IsolationLevel.READ_COMMITTED
         end = bounds.last_stable_offset if is_committed_only else bounds.end_offset
         segments, entries = self._past.of(bounds.version, self._snapshot, self._segments)
@@ -331,7 +335,7 @@ class TableReader:
         return extent
 
     def _follow(self, state: TableState) -> bool:
-        """Replays what is new; false where it takes a newer checkpoint: what comes next is vacuumed, or damaged."""
+        """Replay the new commits. Return False if the next one is vacuumed or corrupt, so that a reload is needed."""
         try:
             while (found := self._delta_log.read_next(DeltaVersion(state.version + 1))) is not None:
                 state.replay(found)
@@ -340,7 +344,7 @@ class TableReader:
         return state.version == self._delta_log.newest_version
 
     def _load(self) -> TableState:
-        """The table as of the newest version, from the newest checkpoint on."""
+        """Load the newest version from the newest checkpoint and the commits after it."""
         checkpoint = self._delta_log.newest_checkpoint()
         if checkpoint is None:
             state = TableState(table=self.name)
@@ -352,7 +356,7 @@ class TableReader:
         return state
 
     def _attach_segments(self) -> None:
-        """Those that were there already stay as they are, and grow when they are read."""
+        """Update the segment list. Existing `Segment` objects are reused, and catch up when they are next read."""
         before = {segment.name: segment for segment in self._segments}
         self._segments = [
             before.get(segment.name)
@@ -367,20 +371,19 @@ class TableReader:
             raise OffsetOutOfRangeError(self.name, oldest=log_start, oldest_version=oldest_version)
 
     def _overlapping(self, start_offset: int, end_offset: int) -> Iterator[tuple[Segment, TableSegment]]:
-        """The segments with offsets of a range."""
+        """Yield the segments that overlap an offset range."""
         for segment, entry in zip(self._segments, self._snapshot.segments, strict=True):
             if start_offset < entry.next_offset and entry.base < end_offset:
                 yield segment, entry
 
     def _records(self, extent: "_Extent") -> Iterator[tuple[Record, BatchHeader]]:
-        """The records to read."""
         for batch in self._read(extent):
             for record in decode_records(batch.content):
                 if extent.start <= record.offset < extent.end:
                     yield record, batch.header
 
     def _read(self, extent: "_Extent") -> Iterator[TableBatch]:
-        """The batches to read, from what was there when they were asked for: a refresh changes that."""
+        """Yield the batches of an extent. The extent has its own segment list, so a refresh does not affect it."""
         start = extent.start
         try:
             for batch in _visible(extent):
@@ -390,29 +393,29 @@ class TableReader:
             raise self._missing(error, start) from None
 
     def _missing(self, error: FileNotFoundError, offset: int) -> DamageError:
-        """What it means that the file of an offset is not there: its records have been removed, or it is damage.
+        """Explain a missing segment file: raise if it was removed legitimately, else return a `DamageError`.
 
         Raises:
-            OffsetOutOfRangeError: they have been removed.
-            VersionExpiredError: the segment was compacted since, and its file is gone.
+            OffsetOutOfRangeError: its records have been deleted.
+            VersionExpiredError: compaction has replaced the segment.
         """
         now = TableReader(self._files.filesystem, self._directory)
         now._refuse_removed(offset)
         if error.filename.rpartition("/")[2] not in {segment.name for segment in now.snapshot().segments}:
             raise VersionExpiredError(self.name, oldest=now.snapshot().version)  # compacted since
-        return DamageError(f"{error.filename} is missing", hint="restore the file from a copy")
+        return DamageError(f"{error.filename} is missing", hint="restore the file from a backup")
 
 
 class _Extent(Struct, frozen=True):
-    """What is to be read.
+    """The resolved range of one read.
 
     Attributes:
-        segments, entries: where it is; see `Layout`.
+        segments, entries: the segments to read; see `Layout`.
         start: the first offset.
-        end: the exclusive end.
-        version_end: that of the version: below it stands the marker of every transaction that it knew to be decided.
-        is_committed_only: whether records of aborted transactions are left out.
-        include_control: whether markers are read too.
+        end: the exclusive end offset.
+        version_end: the version's end offset. Every transaction that had ended by then has its marker below it.
+        is_committed_only: whether to skip aborted transactions.
+        include_control: whether to return transaction markers too.
     """
 
     segments: Sequence[Segment]
@@ -425,7 +428,7 @@ class _Extent(Struct, frozen=True):
 
 
 def _visible(extent: _Extent) -> Iterator[StoredBatch]:
-    """The batches of which a reader sees records."""
+    """Yield the batches that the extent's isolation level and `include_control` allow."""
     segments, entries = extent.segments, extent.entries
     fates = TransactionFates(_batches(segments, entries, extent.start, extent.version_end))
     for batch in _batches(segments, entries, extent.start, extent.end):
@@ -441,7 +444,7 @@ def _visible(extent: _Extent) -> Iterator[StoredBatch]:
 def _batches(
     segments: Sequence[Segment], entries: Sequence[TableSegment], start: int, end: int
 ) -> Iterator[StoredBatch]:
-    """The batches with offsets from `start` to below `end`; of what lies behind them nothing is looked at."""
+    """Yield the batches that overlap offsets `start` to `end` (exclusive), without examining later batches."""
     if start >= end or not segments:
         return
     first = segment_of(segments, start)
@@ -462,14 +465,14 @@ def _batches(
 
 
 def _locate(segment: Segment, entry: TableSegment, offset: int) -> tuple[int, BatchHeader]:
-    """The position and header of the batch that holds an offset of a segment, or of the next one behind a gap."""
+    """Return the position and header of the batch that holds an offset, or of the next batch after a gap."""
     if segment.next_offset <= offset:
         _grow(segment, entry, offset + 1)
     return segment.locate(offset)
 
 
 def _grow(segment: Segment, entry: TableSegment, end: int) -> None:
-    """Takes in what has been committed behind the end of a segment since it was last read, up to an offset."""
+    """Index the batches committed since the segment was last read, up to offset `end`."""
     if segment.size >= entry.size:
         return
     size, next_offset = segment.size, segment.next_offset
@@ -486,7 +489,7 @@ def _grow(segment: Segment, entry: TableSegment, end: int) -> None:
 
 
 def _entry(segment: TableSegment, known: SegmentEntry | None) -> SegmentEntry:
-    """A segment for reading, with the index rows that the checkpoint says are good."""
+    """Describe a segment, with the index row counts from the checkpoint if it has them."""
     return SegmentEntry(
         name=segment.name,
         base=segment.base,

@@ -1,7 +1,7 @@
-"""The versions of a table that are still there: looked up by number, by time, by what they added.
+"""Looks up a table's versions by number, by time, or by the offsets that they added.
 
-Each look-up reads about log2 of them. Vacuum may go on meanwhile: what it takes away is told as such, with the oldest
-version that is left, and a search that meets it is made again over what is left.
+A search reads O(log n) commits. Vacuum may run concurrently: a search that hits an expired version restarts on the
+remaining ones, and a direct lookup raises an error that names the oldest remaining version.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -27,9 +27,9 @@ T = TypeVar("T")
 
 
 class VersionBounds(Struct, frozen=True, gc=False):
-    """What a reader of a version could see: the offsets from its log start to its end, exclusive; and since when.
+    """A version's timestamp and offset range. `end_offset` is exclusive.
 
-    Below `last_stable_offset` every transaction was decided.
+    All transactions below `last_stable_offset` had ended by that version.
     """
 
     version: DeltaVersion
@@ -43,7 +43,7 @@ class TableVersions:
     """The versions of one table.
 
     Attributes:
-        newest: the newest one that the reader knows of.
+        newest: the newest version that the reader has seen.
     """
 
     def __init__(self, delta_log: DeltaLogFiles, *, table: str, newest: DeltaVersion) -> None:
@@ -53,29 +53,29 @@ class TableVersions:
 
     @property
     def oldest(self) -> DeltaVersion:
-        """The oldest one that can still be read."""
+        """The oldest version that can still be read."""
         return self._delta_log.oldest_version
 
     def commits(self, *, limit: int | None, newest_first: bool) -> Iterator[DeltaCommit]:
-        """The delta commits that are still there, each read when it is asked for; with `limit` the newest so many.
+        """Yield the existing delta commits lazily. `limit` restricts them to the newest ones.
 
         Raises:
-            VersionExpiredError: one that is still to come has been vacuumed meanwhile.
+            VersionExpiredError: a commit was vacuumed during the iteration.
         """
         newest, oldest = self.newest, self.oldest
         if limit is not None:
             oldest = DeltaVersion(max(oldest, newest - limit + 1))
         numbers: Iterable[int] = range(newest, oldest - 1, -1) if newest_first else range(oldest, newest + 1)
         for version in map(DeltaVersion, numbers):
-            if version in self._delta_log.versions:  # else a checkpoint stands in for it
+            if version in self._delta_log.versions:  # otherwise only its checkpoint exists
                 yield self.commit(version)
 
     def commit(self, version: DeltaVersion) -> DeltaCommit:
-        """The delta commit of a version that was there.
+        """Read the delta commit of a listed version.
 
         Raises:
-            VersionExpiredError: it has been vacuumed since.
-            DamageError: it is damaged.
+            VersionExpiredError: it has been vacuumed since the listing.
+            DamageError: it is corrupt.
         """
         try:
             return self._delta_log.read_commit(version)[0].commit
@@ -85,10 +85,10 @@ class TableVersions:
             raise
 
     def bounds(self, version: int) -> VersionBounds:
-        """What a version could see.
+        """Return the offset bounds of a version.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version cannot be read.
+            VersionExpiredError, VersionUnknownError: the version has expired or does not exist yet.
         """
         number = DeltaVersion(version)
         match find_version(number, oldest=self.oldest, newest=self.newest):
@@ -100,10 +100,10 @@ class TableVersions:
                 return self._bounds(number)
 
     def at(self, timestamp_ms: int) -> DeltaVersion:
-        """The version that was the newest at a time, in milliseconds since the epoch.
+        """Return the version that was the newest at a time, in milliseconds since the Unix epoch.
 
         Raises:
-            VersionExpiredError: the time is before the oldest version that can be read.
+            VersionExpiredError: the time is before the oldest readable version.
         """
         found = self._search(
             lambda: find_version_at(
@@ -118,25 +118,28 @@ class TableVersions:
         return found.version
 
     def first_from(self, log_start_offset: int) -> DeltaVersion:
-        """The first version that begins at a log start, which is that of the newest, or behind it."""
+        """Return the first version whose log start offset is at least the given one, or else the newest version."""
         found = self._first(lambda bounds: bounds.log_start_offset >= log_start_offset)
         return self.newest if found is None else found
 
     def first_added(self, version: int) -> Offset:
-        """The first offset that a version or a later one added: the end of the version before.
+        """Return the first offset that this version or a later one added, which is the previous version's end.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version is not there any more, or not yet.
+            VersionExpiredError, VersionUnknownError: the version has expired or does not exist yet.
         """
         self.bounds(version)
         if version > self.oldest:
             return self.bounds(version - 1).end_offset
-        if DeltaVersion(version) not in self._delta_log.versions:  # a checkpoint stands in for it
+        if DeltaVersion(version) not in self._delta_log.versions:  # only its checkpoint exists
             raise VersionExpiredError(self._table, oldest=self.oldest + 1)
         return _first_added(self.commit(DeltaVersion(version)))
 
     def that_ends_behind(self, offset: int) -> tuple[VersionBounds, DeltaCommit | None] | None:
-        """The first version that ends behind an offset; without its commit where that is gone, None where none does."""
+        """Return the first version that ends after an offset, or None.
+
+        Its commit is None if only a checkpoint exists.
+        """
         version = self._first(lambda bounds: bounds.end_offset > offset)
         if version is None:
             return None
@@ -154,7 +157,7 @@ class TableVersions:
             try:
                 return search()
             except VersionExpiredError:
-                continue  # there are fewer now
+                continue  # vacuum has raised the oldest version, so search the rest
 
     def _bounds(self, version: DeltaVersion) -> VersionBounds:
         if version in self._delta_log.versions:
@@ -173,16 +176,16 @@ class TableVersions:
 
 
 class AddingVersions:
-    """Which version added a record, for records in rising order of offsets: one commit is read for each version."""
+    """Maps ascending offsets to the commits that added them, reading each commit once."""
 
     def __init__(self, versions: TableVersions) -> None:
         self._versions = versions
         self._commit: DeltaCommit | None = None
         self._first_added = 0
-        self._end_offset = 0  # below it, no other commit needs to be looked at
+        self._end_offset = 0  # the cached commit resolves offsets below this
 
     def of(self, offset: int) -> DeltaCommit | None:
-        """The commit of the version that added an offset; None when it is no longer there."""
+        """Return the commit that added an offset, or None if it has expired."""
         if offset >= self._end_offset:
             self._find(offset)
         return self._commit if self._first_added <= offset else None
@@ -199,7 +202,7 @@ class AddingVersions:
         self._first_added = _first_added(commit)
 
     def _following(self, offset: int) -> DeltaCommit | None:
-        """The commit that added an offset, if it is behind the last one that was found."""
+        """Step forward from the cached commit to the one that added an offset. Return None if that is impossible."""
         commit = self._commit
         try:
             while commit is not None and commit.end_offset <= offset:
@@ -210,5 +213,5 @@ class AddingVersions:
 
 
 def _first_added(commit: DeltaCommit) -> Offset:
-    """The first offset that a commit added; its end where it added none: adds follow each other up to the end."""
+    """Return the first offset that a commit appended, or its end offset if it appended nothing."""
     return commit.appends[0].offset_start if commit.appends else commit.end_offset

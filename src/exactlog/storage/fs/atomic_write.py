@@ -1,8 +1,8 @@
-"""Writing a small file so that it is seen whole or not at all.
+"""Atomic writes of small files: a reader sees the whole file or no file.
 
-Content gets its bytes under a temporary name (one that starts with `.`), is synced, and only then gets its real name:
-a crash leaves at most a temporary file, which recovery sweeps away. With `durable` unset nothing is synced (flush modes
-`interval` and `none`).
+The content is written under a temporary name (starting with `.`), synced, and only then given its final name. A crash
+leaves at most a temporary file, which recovery deletes. With `durable=False` nothing is synced (flush modes `interval`
+and `none`).
 """
 
 from exactlog.core.deltalog.log_path import print_temporary_name
@@ -18,15 +18,15 @@ from exactlog.storage.fs.filesystem import File, Filesystem
 
 
 class SyncFailedError(OSError):
-    """A sync failed, or what only a sync could tell is unknown: nobody may go on as if it were good."""
+    """A sync failed, or the state on disk is otherwise unknown. The caller must stop writing and must not retry."""
 
 
 def publish_new(filesystem: Filesystem, directory: str, name: str, content: bytes, *, durable: bool) -> None:
-    """Gives `content` a name that must be free: atomic and exclusive, as `link()` is. So delta commits are published.
+    """Create a file atomically and exclusively, using `link()`. Delta commits are published this way.
 
     Raises:
         FileExistsError: the name is taken; nothing was changed.
-        SyncFailedError: the name may or may not be there after a crash.
+        SyncFailedError: the file may or may not exist after a crash.
         OSError: the file could not be written; nothing was changed.
     """
     write_aside(filesystem, directory, name, content, durable=durable)
@@ -34,10 +34,10 @@ def publish_new(filesystem: Filesystem, directory: str, name: str, content: byte
 
 
 def write_aside(filesystem: Filesystem, directory: str, name: str, content: bytes, *, durable: bool) -> None:
-    """The first half of `publish_new`: the whole content under a temporary name, which is made known as that of `name`.
+    """Write `content` to the temporary file for `name`. This is the first half of `publish_new`.
 
     Raises:
-        SyncFailedError: the file may be there in part.
+        SyncFailedError: a partial temporary file may remain.
         OSError: the file could not be written; nothing was changed.
     """
     _, file = _write_aside(filesystem, directory, name, content)
@@ -47,7 +47,7 @@ def write_aside(filesystem: Filesystem, directory: str, name: str, content: byte
 
 
 def publish_aside(filesystem: Filesystem, directory: str, name: str, *, durable: bool) -> None:
-    """The second half of `publish_new`, and raises as it does; then the temporary name is gone too."""
+    """Link the temporary file to `name` and remove it. This is the second half of `publish_new`, with its errors."""
     aside = f"{directory}/{print_temporary_name(name)}"
     try:
         PUBLISH_BEFORE_LINK.reach()
@@ -72,10 +72,10 @@ def replace(
     durable: bool,
     points: RenamePoints | None = None,
 ) -> None:
-    """Gives `content` a name, whoever had it before; raises as `publish_new` does.
+    """Create or overwrite a file atomically. Raises `SyncFailedError` and `OSError` as `publish_new` does.
 
     Args:
-        points: the fault points of this rename, if it has any.
+        points: the fault points before and after the rename, if any.
     """
     aside, file = _write_aside(filesystem, directory, name, content)
     if durable:
@@ -94,10 +94,10 @@ def replace(
 
 
 def sync_file(file: File) -> None:
-    """Makes the content of a file durable.
+    """Make a file's data and metadata durable.
 
     Raises:
-        SyncFailedError: whether it is cannot be told.
+        SyncFailedError: their durability is unknown.
     """
     try:
         file.sync()
@@ -106,7 +106,7 @@ def sync_file(file: File) -> None:
 
 
 def sync_data(file: File) -> None:
-    """Makes the bytes of a file durable, and its size; raises as `sync_file` does."""
+    """Make a file's data and size durable. Raises as `sync_file` does."""
     try:
         file.sync_data()
     except OSError as error:
@@ -114,10 +114,10 @@ def sync_data(file: File) -> None:
 
 
 def sync_names(filesystem: Filesystem, directory: str) -> None:
-    """Makes the names in a directory durable.
+    """Make a directory's entries durable.
 
     Raises:
-        SyncFailedError: whether they are cannot be told.
+        SyncFailedError: their durability is unknown.
     """
     try:
         filesystem.sync_directory(directory)
@@ -126,16 +126,16 @@ def sync_names(filesystem: Filesystem, directory: str) -> None:
 
 
 def remove_aside(filesystem: Filesystem, directory: str, name: str) -> None:
-    """Takes back what `write_aside` did, or nothing.
+    """Remove the temporary file for `name`, if it exists.
 
     Raises:
-        SyncFailedError: it may still be there.
+        SyncFailedError: the file may still exist.
     """
     _remove_aside(filesystem, f"{directory}/{print_temporary_name(name)}")
 
 
 def remove_tree(filesystem: Filesystem, directory: str) -> None:
-    """Removes a directory of files and of directories of files."""
+    """Remove a directory recursively."""
     for name in filesystem.list_names(directory):
         path = f"{directory}/{name}"
         try:
@@ -146,12 +146,12 @@ def remove_tree(filesystem: Filesystem, directory: str) -> None:
 
 
 def _write_aside(filesystem: Filesystem, directory: str, name: str, content: bytes) -> tuple[str, File]:
-    """The temporary name, and the file that has it."""
+    """Write the temporary file for `name`, and return its path and the open file."""
     aside = f"{directory}/{print_temporary_name(name)}"
     try:
         file = _open_empty(filesystem, aside)
         file.write_at((content,), 0)
-    except OSError:  # a full disk, above all: what was begun would make it fuller
+    except OSError:  # usually a full disk, so free the space that the partial file takes
         _remove_aside(filesystem, aside)
         raise
     return aside, file
@@ -160,7 +160,8 @@ def _write_aside(filesystem: Filesystem, directory: str, name: str, content: byt
 def _open_empty(filesystem: Filesystem, path: str) -> File:
     try:
         return filesystem.open(path, create=True, exclusive=True)
-    except FileExistsError:  # begun by somebody who came no further; it may have its name already, beside this one
+    # Left by an interrupted write. It may already be linked to its final name, so do not truncate it.
+    except FileExistsError:
         filesystem.remove(path)
         return filesystem.open(path, create=True, exclusive=True)
 
@@ -169,6 +170,6 @@ def _remove_aside(filesystem: Filesystem, aside: str) -> None:
     try:
         filesystem.remove(aside)
     except FileNotFoundError:
-        pass  # it was refused before it was made
+        pass  # the write failed before it created the file
     except OSError as error:
         raise SyncFailedError(*error.args) from error

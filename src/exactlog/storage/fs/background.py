@@ -1,4 +1,4 @@
-"""Work that nobody waits for: checkpoints, index files of sealed segments."""
+"""Background I/O that no request waits for: checkpoints and the index files of sealed segments."""
 
 import asyncio
 import logging
@@ -14,27 +14,27 @@ T = TypeVar("T")
 
 
 class Lane(Protocol):
-    """A line in which one piece of work waits for the one before it."""
+    """A queue of background tasks that run one at a time, in submission order."""
 
     def submit(self, work: Callable[[], T], then: Callable[[T | None], None]) -> None:
-        """Runs blocking `work`, then `then` with its result; with None when it failed."""
+        """Run the blocking `work`, then call `then` with its result, or with None if it failed."""
 
     async def wait(self) -> None:
-        """Waits until nothing is running."""
+        """Wait until the lane is idle."""
 
 
 class Background(Protocol):
-    """Where work goes that nobody waits for."""
+    """A source of lanes for background tasks."""
 
     def lane(self) -> Lane:
-        """A line of its own."""
+        """Return a new lane."""
 
 
 class BackgroundWork:
-    """Runs blocking work on threads and its continuation on the event loop.
+    """Runs blocking tasks on threads, and their continuations on the event loop.
 
-    Work that fails is given up and logged: what it would have made is made again by recovery. A failed sync is not: it
-    ends the broker.
+    A failed task is logged and abandoned, because recovery can recreate its output. A failed sync is the exception: it
+    stops the broker.
     """
 
     def __init__(
@@ -46,20 +46,20 @@ class BackgroundWork:
         self._running: set[asyncio.Task[None]] = set()
 
     def lane(self) -> "BackgroundLane":
-        """A line in which one piece of work waits for the one before it."""
+        """Return a new lane."""
         return BackgroundLane(self)
 
     def start(
         self, work: Callable[[], T], then: Callable[[T | None], None], *, after: asyncio.Task[None] | None
     ) -> asyncio.Task[None]:
-        """Runs `work` on a thread once `after` has ended, then `then` on the loop: see `BackgroundLane.submit`."""
+        """Run `work` on a thread after the task `after` has ended, then call `then` on the event loop."""
         task = self._loop.create_task(self._run(work, then, after))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return task
 
     async def wait(self) -> None:
-        """Waits until nothing is running."""
+        """Wait until all lanes are idle."""
         while self._running:
             await asyncio.wait(self._running)
 
@@ -70,35 +70,35 @@ class BackgroundWork:
             await asyncio.wait([after])
         try:
             running = self._loop.run_in_executor(self._executor, work)
-        except RuntimeError:  # the threads have ended meanwhile (a kill): recovery makes it again
+        except RuntimeError:  # the broker was killed and its executor is shut down; recovery redoes the work
             return
         try:
             result = await running
         except SyncFailedError as error:
             self._on_sync_failed(str(error))
         except OSError as error:
-            _logger.error("background work failed and is given up: %s", error)
+            _logger.error("background task failed and will not be retried: %s", error)
             then(None)
-        except Exception:  # a defect of ours: the one who waits for it must go on all the same
-            _logger.exception("background work broke down and is given up")
+        except Exception:  # a bug, but the continuation must still run
+            _logger.exception("background task failed with an internal error and will not be retried")
             then(None)
         else:
             then(result)
 
 
 class BackgroundLane:
-    """The work of one partition, which writes to the same files: one piece after the other, as it was submitted."""
+    """Runs one partition's background tasks in submission order, because they write to the same files."""
 
     def __init__(self, background: BackgroundWork) -> None:
         self._background = background
         self._last: asyncio.Task[None] | None = None
 
     def submit(self, work: Callable[[], T], then: Callable[[T | None], None]) -> None:
-        """Runs `work` on a thread, then `then` on the loop with its result; with None when it failed."""
+        """Run `work` on a thread, then call `then` on the event loop with its result, or with None if it failed."""
         after = None if self._last is None or self._last.done() else self._last
         self._last = self._background.start(work, then, after=after)
 
     async def wait(self) -> None:
-        """Waits until nothing of this lane is running."""
+        """Wait until this lane is idle."""
         while self._last is not None and not self._last.done():
             await asyncio.wait([self._last])

@@ -1,4 +1,4 @@
-"""One owner for a data directory: a lock the operating system drops when its holder dies, however it dies."""
+"""The exclusive lock on a data directory. The operating system releases it when the owning process dies."""
 
 import fcntl
 import json
@@ -14,12 +14,12 @@ LOCK_NAME = "lock"
 
 
 class DirectoryLock:
-    """Holds the `lock` file of a directory from construction until `release`, or until nobody holds this object.
+    """Holds a directory's `lock` file from construction until `release` or garbage collection.
 
-    A fork of this process does not hold it: its copy is let go of at once, so that the lock ends with its owner.
+    A forked child closes its copy of the descriptor immediately, so that it cannot keep the lock alive.
 
     Raises:
-        DirectoryLockedError: somebody else holds it; says who.
+        DirectoryLockedError: another process holds the lock. The error names that process.
     """
 
     def __init__(self, directory: str) -> None:
@@ -40,7 +40,7 @@ class DirectoryLock:
         os.pwrite(descriptor, owner_text.encode(), 0)
 
     def release(self) -> None:
-        """Lets go; calling it again does nothing. The file stays: removing it would race with the next owner."""
+        """Release the lock. Idempotent. The file stays, because removing it would race with the next owner."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -69,7 +69,7 @@ os.register_at_fork(after_in_child=_let_go_in_fork)
 
 
 def read_owner(directory: str) -> dict[str, object]:
-    """What the last owner of a directory wrote about itself: its `pid` and `host`; nothing where there was none."""
+    """Return the `pid` and `host` of the directory's latest owner, or an empty dict if it never had one."""
     try:
         descriptor = os.open(f"{directory}/{LOCK_NAME}", os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -81,7 +81,7 @@ def read_owner(directory: str) -> dict[str, object]:
 
 
 def _read_owner(descriptor: int) -> dict[str, object]:
-    """What the owner wrote about itself; nothing when it has not written yet."""
+    """Parse the lock file. It is empty until the owner has written to it."""
     try:
         owner = json.loads(os.pread(descriptor, 4096, 0) or b"{}")
     except ValueError:

@@ -1,11 +1,11 @@
-"""The file system as a port, with the real one and one that lives in memory.
+"""The file system interface, with an operating system implementation and an in-memory one.
 
-Everything the storage layer does to files goes through here, so that a test can hand in a file system that counts,
-fails or forgets. Paths are plain strings with `/`; errors are the operating system's own (`OSError` and its children),
-whatever the implementation.
+All file access of the storage layer uses this interface, so tests can substitute a file system that counts calls,
+fails, or loses unsynced writes. Paths are plain strings separated by `/`. Every implementation raises `OSError` and its
+subclasses.
 
-What the port promises of durability is what POSIX promises: bytes are safe after `File.sync` or `File.sync_data`, a
-name is safe after `Filesystem.sync_directory` of its directory, and nothing else is.
+Durability follows POSIX: data is durable after `File.sync` or `File.sync_data`, and a name is durable after
+`Filesystem.sync_directory` on its directory. Nothing else is durable.
 """
 
 import errno
@@ -18,87 +18,88 @@ from exactlog.storage.fs.sync import sync_descriptor, sync_volume
 
 Buffer = bytes | bytearray | memoryview
 
-_BUFFERS_PER_WRITE_MAX = 1024  # Linux's IOV_MAX
+_BUFFERS_PER_WRITE_MAX = 1024  # IOV_MAX on Linux and macOS
 
 
 class File(Protocol):
-    """An open file, read and written at explicit positions; it closes itself when the last user lets go of it."""
+    """An open file with positional reads and writes. It closes when the last reference to it is dropped."""
 
     def write_at(self, buffers: Sequence[Buffer], position: int) -> None:
-        """Writes all bytes of all buffers from `position` on, or raises `OSError`."""
+        """Write all buffers completely, starting at `position`, or raise `OSError`."""
 
     def read_at(self, size: int, position: int) -> bytes:
-        """Up to `size` bytes from `position`; fewer only at the end of the file."""
+        """Read `size` bytes at `position`. The result is shorter only at the end of the file."""
 
     def truncate(self, size: int) -> None:
-        """Cuts the file, or extends it with zeros, to `size` bytes."""
+        """Shorten the file, or extend it with zeros, to `size` bytes."""
 
     def sync_data(self) -> None:
-        """Makes the bytes (and the size) durable: fdatasync."""
+        """Make the data and the size durable (fdatasync)."""
 
     def sync(self) -> None:
-        """Makes the bytes and all metadata durable: fsync."""
+        """Make the data and all metadata durable (fsync)."""
 
     def size(self) -> int:
-        """The size of the file in bytes."""
+        """Return the size in bytes."""
 
 
 class FileTree(Protocol):
-    """All that is below a directory, as it is whenever it is asked."""
+    """Everything below a directory, including files that are created after it was opened."""
 
     def sync_all(self) -> None:
-        """Makes all files and names below it durable; perhaps others too. One flush, however many they are.
+        """Make all files and names below the directory durable with one flush, which may cover other files too.
 
         Raises:
-            OSError: whether they are is not known: a write since this was opened may not have reached the disk.
+            OSError: a write made since the tree was opened may not have reached the disk.
         """
 
 
 class Filesystem(Protocol):
-    """Files and directories by name."""
+    """Operations on files and directories by path."""
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> File:
-        """Opens a file; with `create` makes it when missing, with `exclusive` too only when missing."""
+        """Open a file. `create` creates it if it is missing; with `exclusive`, an existing file is an error."""
 
     def read_file(self, path: str) -> bytes:
-        """All bytes of a file."""
+        """Return the whole content of a file."""
 
     def exists(self, path: str) -> bool:
-        """Whether a file or directory of that name exists."""
+        """Return whether a file or directory exists."""
 
     def file_size(self, path: str) -> int:
-        """The size of a file in bytes."""
+        """Return the size of a file in bytes."""
 
     def list_names(self, directory: str) -> list[str]:
-        """The names in a directory, in no order."""
+        """Return the names in a directory, in arbitrary order."""
 
     def make_directories(self, path: str) -> None:
-        """Makes a directory and its parents; one that exists is fine."""
+        """Create a directory and its parents, unless they exist."""
 
     def remove(self, path: str) -> None:
-        """Removes a file."""
+        """Remove a file."""
 
     def remove_directory(self, path: str) -> None:
-        """Removes an empty directory."""
+        """Remove an empty directory."""
 
     def rename(self, source: str, target: str) -> None:
-        """Gives a file or directory another name, replacing a file of that name."""
+        """Rename a file or directory, replacing any file at `target`."""
 
     def link(self, source: str, target: str) -> None:
-        """Gives a file a second name; `FileExistsError` when the name is taken."""
+        """Create a hard link. Raises `FileExistsError` if `target` exists."""
 
     def sync_directory(self, path: str) -> None:
-        """Makes the names in a directory durable."""
+        """Make a directory's entries durable."""
 
     def open_tree(self, path: str) -> FileTree:
-        """Opens all that is below a directory, to be made durable.
+        """Open a directory tree for `FileTree.sync_all`.
 
-        To be done before the first write that matters: a descriptor is told of what has failed since it was opened.
+        Call this before the first write that must be durable, because the kernel reports only the write errors that
+        occur after the descriptor was opened.
         """
 
 
 class OsFile:
-    """A file of the operating system."""
+    """A `File` backed by a file descriptor."""
 
     __slots__ = ("_descriptor", "path")
 
@@ -118,7 +119,7 @@ class OsFile:
             return
         size = sum(map(len, buffers))
         written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0  # not in macOS 10
-        if written < size:  # a signal, a full disk or 2 GiB at once: the kernel may stop half-way
+        if written < size:  # a short write: a signal, a full disk, or more than 2 GiB
             rest = memoryview(b"".join(buffers))
             while written < size:
                 written += os.pwrite(self._descriptor, rest[written:], position + written)
@@ -148,7 +149,7 @@ class OsFile:
 
 
 class OsFilesystem:
-    """The operating system's own files."""
+    """The `Filesystem` of the operating system."""
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> OsFile:
         flags = os.O_RDONLY if read_only else os.O_RDWR
@@ -198,7 +199,7 @@ class OsFilesystem:
 
 
 class OsFileTree:
-    """A directory of the operating system, and the file system that it is in."""
+    """A `FileTree` that syncs the whole volume on which the directory is stored."""
 
     __slots__ = ("_descriptor", "_path")
 
@@ -214,7 +215,7 @@ class OsFileTree:
 
 
 class MemoryFile:
-    """The bytes of a file of `MemoryFilesystem`."""
+    """A `File` of `MemoryFilesystem`."""
 
     __slots__ = ("_bytes",)
 
@@ -222,7 +223,7 @@ class MemoryFile:
         self._bytes = content
 
     def read_only(self) -> "ReadOnlyMemoryFile":
-        """The same bytes, for one who may not change them."""
+        """Return a read-only handle on the same bytes."""
         return ReadOnlyMemoryFile(self._bytes)
 
     def write_at(self, buffers: Sequence[Buffer], position: int) -> None:
@@ -234,7 +235,7 @@ class MemoryFile:
             position += len(buffer)
 
     def read_at(self, size: int, position: int) -> bytes:
-        # A slice is a copy made in one step; a view would keep the thread that writes from making the file longer.
+        # Slicing copies atomically. A memoryview would prevent a writer on another thread from growing the file.
         return bytes(self._bytes[position : position + size])
 
     def truncate(self, size: int) -> None:
@@ -244,17 +245,17 @@ class MemoryFile:
             self._bytes.extend(bytes(size - len(self._bytes)))
 
     def sync_data(self) -> None:
-        """Memory has nothing to sync."""
+        """Do nothing, because memory cannot be synced."""
 
     def sync(self) -> None:
-        """Memory has nothing to sync."""
+        """Do nothing, because memory cannot be synced."""
 
     def size(self) -> int:
         return len(self._bytes)
 
 
 class ReadOnlyMemoryFile(MemoryFile):
-    """A file of `MemoryFilesystem` that was opened to be read."""
+    """A `MemoryFile` that rejects writes."""
 
     __slots__ = ()
 
@@ -268,18 +269,18 @@ class ReadOnlyMemoryFile(MemoryFile):
 
 
 class MemoryFileTree:
-    """All that is below a directory of `MemoryFilesystem`."""
+    """A `FileTree` of `MemoryFilesystem`."""
 
     __slots__ = ()
 
     def sync_all(self) -> None:
-        """Memory has nothing to sync."""
+        """Do nothing, because memory cannot be synced."""
 
 
 class MemoryFilesystem:
-    """Files that live and die with this object: `--in-memory`, and tests.
+    """A `Filesystem` in memory, for `--in-memory` and for tests.
 
-    Names change under a lock; bytes, under the interpreter's own.
+    A lock protects changes to names. Changes to file contents rely on the GIL.
     """
 
     def __init__(self) -> None:
@@ -381,7 +382,7 @@ class MemoryFilesystem:
         return names
 
     def _missing(self, path: str) -> OSError:
-        """Why nothing is found at a path: something on the way to it is missing, or is a file."""
+        """Return the error for a path that does not exist: ENOTDIR if an ancestor is a file, else ENOENT."""
         above = _parent(path)
         while above not in self._files and above != "/":
             above = _parent(above)

@@ -1,7 +1,7 @@
-"""A bounded set of open files, so that a thousand partitions do not exhaust the process's descriptors.
+"""An LRU cache of open files, so that many partitions do not exhaust the process's file descriptors.
 
-The least recently used file is let go of first. Whoever still works with it keeps it open: a file closes when its last
-user drops it, so a reader or a sync on another thread never meets a closed descriptor.
+Eviction only drops the cache's reference. A file closes when its last user drops it, so a read or a sync on another
+thread never uses a closed descriptor.
 """
 
 import threading
@@ -12,7 +12,7 @@ from exactlog.storage.fs.filesystem import File, Filesystem
 
 
 class OpenFiles:
-    """Files by path, opened when first asked for; safe to call from several threads."""
+    """A thread-safe cache of open files by path. Its size is also capped by the process's open-file limit."""
 
     def __init__(self, filesystem: Filesystem, *, files_max: int, read_only: bool = False) -> None:
         self._filesystem = filesystem
@@ -22,7 +22,7 @@ class OpenFiles:
         self._lock = threading.Lock()
 
     def get(self, path: str, *, create: bool = False) -> File:
-        """The file at `path`, open; raises `OSError` when it cannot be opened."""
+        """Return the file at `path`, opening it if necessary. Raises `OSError` if it cannot be opened."""
         with self._lock:
             file = self._files.get(path)
             if file is None:
@@ -34,12 +34,12 @@ class OpenFiles:
             return file
 
     def forget(self, path: str) -> None:
-        """Lets go of a file that is about to be removed or renamed."""
+        """Evict a file that is about to be removed or renamed."""
         with self._lock:
             self._files.pop(path, None)
 
     def forget_directory(self, directory: str) -> None:
-        """Lets go of every file below a directory that is about to be removed or renamed."""
+        """Evict every file below a directory that is about to be removed or renamed."""
         prefix = directory + "/"
         with self._lock:
             for path in [path for path in self._files if path.startswith(prefix)]:

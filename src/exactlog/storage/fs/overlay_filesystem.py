@@ -1,7 +1,7 @@
-"""A file system as it would be after some writes, which are kept beside it: what lies below is not touched.
+"""A copy-on-write file system that never changes the file system below it.
 
-They are kept in memory, and in a temporary file where they are many. So an audit sees a data directory as the next
-start would leave it. Directories stay as they are.
+Verification and dry runs use it to see a data directory as the next startup would leave it. Changes are kept in memory
+and spill to a temporary file. Directories cannot be created or removed.
 """
 
 import errno
@@ -15,43 +15,43 @@ from exactlog.storage.fs.filesystem import Buffer, File, Filesystem, MemoryFileT
 
 PAGE_BYTES: Final = 4_096
 MEMORY_BYTES: Final = 16 * 1024 * 1024
-"""What is changed beyond that lies in a temporary file, which has no name and goes with its file system."""
+"""Changed pages beyond this size spill to an anonymous temporary file."""
 
 
 class Pages:
-    """Changed pages of files, each in a place of its own."""
+    """Storage for changed pages, in numbered slots."""
 
     def __init__(self) -> None:
-        self._file = tempfile.SpooledTemporaryFile(max_size=MEMORY_BYTES)  # noqa: SIM115  it goes with this object
+        self._file = tempfile.SpooledTemporaryFile(max_size=MEMORY_BYTES)  # noqa: SIM115  closed by __del__
         self._count = 0
 
     def __del__(self) -> None:
         self._file.close()
 
     def add(self, page: Buffer) -> int:
-        """Keeps one; its place."""
+        """Store a page and return its slot."""
         self._count += 1
         self.replace(self._count - 1, page)
         return self._count - 1
 
     def replace(self, place: int, page: Buffer) -> None:
-        """Changes one."""
+        """Overwrite the page in a slot."""
         self._file.seek(place * PAGE_BYTES)
         self._file.write(page)
 
     def read(self, place: int) -> bytes:
-        """One of them."""
+        """Return the page in a slot."""
         self._file.seek(place * PAGE_BYTES)
         return self._file.read(PAGE_BYTES)
 
 
 class OverlayFile:
-    """A file of which some pages have been changed, and the rest lies below.
+    """A file that consists of changed pages on top of an underlying file.
 
     Args:
-        pages: where changed ones go.
-        size_below: how many bytes of what lies below count.
-        on_change: called when it is not any more what lies below.
+        pages: storage for the changed pages.
+        size_below: the number of bytes of the underlying file that are visible.
+        on_change: called before each change to the file.
     """
 
     def __init__(
@@ -70,10 +70,10 @@ class OverlayFile:
         self._size_below = size_below
         self._size = size_below
         self._places: dict[int, int] = {}
-        """Where the changed pages are, by their number in this file."""
+        """The slot of each changed page, by page number."""
 
     def write_at(self, buffers: Sequence[Buffer], position: int) -> None:
-        """Writes beside the file; what is there already is no change."""
+        """Write to the overlay. Writing the bytes that the file already has is not a change."""
         content = b"".join(buffers)
         if self.read_at(len(content), position) == content:
             return
@@ -87,7 +87,7 @@ class OverlayFile:
             start += len(part)
 
     def _put(self, number: int, first: int, part: bytes) -> None:
-        """Changes a page from one of its bytes on."""
+        """Write `part` into page `number`, starting at byte `first` of the page."""
         place = self._places.get(number)
         page = (
             self._read_below(PAGE_BYTES, number * PAGE_BYTES) if place is None else bytearray(self._pages.read(place))
@@ -99,7 +99,6 @@ class OverlayFile:
             self._pages.replace(place, page)
 
     def read_at(self, size: int, position: int) -> bytes:
-        """Up to `size` bytes from `position`; fewer only at the end of the file."""
         end = min(position + size, self._size)
         if end <= position:
             return b""
@@ -112,7 +111,7 @@ class OverlayFile:
         return bytes(content)
 
     def _read_below(self, size: int, position: int) -> bytearray:
-        """So many bytes as they lie below, and zeros behind them."""
+        """Read from the underlying file, padding with zeros past its visible end."""
         content = bytearray(size)
         from_below = min(position + size, self._size_below) - position
         if from_below > 0:
@@ -121,7 +120,6 @@ class OverlayFile:
         return content
 
     def truncate(self, size: int) -> None:
-        """Cuts the file, or extends it with zeros, beside what lies below."""
         if size == self._size:
             return
         self._on_change(self)
@@ -133,13 +131,12 @@ class OverlayFile:
         self._size = size
 
     def sync_data(self) -> None:
-        """There is nothing to make durable."""
+        """Do nothing, because the overlay is never durable."""
 
     def sync(self) -> None:
-        """There is nothing to make durable."""
+        """Do nothing, because the overlay is never durable."""
 
     def size(self) -> int:
-        """The size of the file in bytes."""
         return self._size
 
 
@@ -147,22 +144,24 @@ _GONE: Final = None
 
 
 class OverlayFilesystem:
-    """Another file system with changes on top of it. One file is open at a time for being changed the first time."""
+    """A `Filesystem` that records changes on top of another one.
+
+    Do not hold two writable handles on the same unchanged file: only the first one that writes is recorded.
+    """
 
     def __init__(self, below: Filesystem) -> None:
         self._below = below
         self._pages = Pages()
         self._files: dict[str, OverlayFile | None] = {}
-        """What is not as it lies below, by path; None where a file has been removed or renamed."""
+        """The changed files by path. None marks a file that was removed or renamed away."""
 
     def changed_paths(self) -> list[str]:
-        """The files that are not what lies below, or are not there; in order."""
+        """Return the sorted paths of the files that were changed or created."""
         return sorted(path for path, file in self._files.items() if file is not _GONE)
 
-    # --- the port -------------------------------------------------------------------------------------------------
+    # --- the Filesystem interface ---------------------------------------------------------------------------------
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> File:
-        """Opens a file; what is written to it stays in memory."""
         if path not in self._files and (read_only or self._below.exists(path)):
             if exclusive:
                 raise _error(errno.EEXIST, path)
@@ -171,29 +170,25 @@ class OverlayFilesystem:
         if file is _GONE:
             if not create:
                 raise _error(errno.ENOENT, path)
-            self._below.list_names(_parent(path))  # raises where there is no such directory
+            self._below.list_names(_parent(path))  # raises if the directory does not exist
             return self._add(path, OverlayFile(self._below, path, self._pages, size_below=0, on_change=_nothing))
         if exclusive:
             raise _error(errno.EEXIST, path)
         return file
 
     def read_file(self, path: str) -> bytes:
-        """All bytes of a file."""
         if path not in self._files:
             return self._below.read_file(path)
         file = self._changed(path)
         return file.read_at(file.size(), 0)
 
     def exists(self, path: str) -> bool:
-        """Whether a file or directory of that name exists."""
         return self._files[path] is not _GONE if path in self._files else self._below.exists(path)
 
     def file_size(self, path: str) -> int:
-        """The size of a file in bytes."""
         return self._changed(path).size() if path in self._files else self._below.file_size(path)
 
     def list_names(self, directory: str) -> list[str]:
-        """The names in a directory, in no order."""
         names = dict.fromkeys(self._below.list_names(directory))
         for path, file in self._files.items():
             if _parent(path) == directory:
@@ -205,38 +200,33 @@ class OverlayFilesystem:
         return list(names)
 
     def make_directories(self, path: str) -> None:
-        """Refused, unless the directory is there."""
+        """Raise EROFS unless the directory exists."""
         if not self._below.exists(path):
             raise _error(errno.EROFS, path)
 
     def remove(self, path: str) -> None:
-        """Removes a file, in memory."""
         if not self.exists(path):
             raise _error(errno.ENOENT, path)
         self._files[path] = _GONE
 
     def remove_directory(self, path: str) -> None:
-        """Refused."""
         raise _error(errno.EROFS, path)
 
     def rename(self, source: str, target: str) -> None:
-        """Gives a file another name, in memory, replacing a file of that name."""
         file = self._writable(source)
-        if file is not self._files.get(target):  # two names of one file both stay (rename(2))
+        if file is not self._files.get(target):  # like rename(2), keep both names if they link to one file
             self._files[source], self._files[target] = _GONE, file
 
     def link(self, source: str, target: str) -> None:
-        """Gives a file a second name, in memory; `FileExistsError` when the name is taken."""
         file = self._writable(source)
         if self.exists(target):
             raise _error(errno.EEXIST, target)
         self._files[target] = file
 
     def sync_directory(self, path: str) -> None:
-        """There is nothing to make durable."""
+        """Do nothing, because the overlay is never durable."""
 
     def open_tree(self, path: str) -> MemoryFileTree:
-        """There is nothing to make durable."""
         self._below.list_names(path)
         return MemoryFileTree()
 
@@ -258,14 +248,14 @@ class OverlayFilesystem:
         return file
 
     def _writable(self, path: str) -> OverlayFile:
-        """A file that is to get another name."""
+        """Return the overlay file for `path`, first adding it to the overlay if it is unchanged."""
         if path not in self._files:
             self._add(path, self._unchanged(path))
         return self._changed(path)
 
 
 def _nothing(file: OverlayFile) -> None:
-    """It has been changed before."""
+    """Ignore a change to a file that is already in the overlay."""
     del file
 
 

@@ -1,12 +1,12 @@
-"""Compacting one partition: sealed segments are written anew with fewer records, under names of a new generation.
+"""Key compaction of one partition: sealed segments are rewritten with fewer records, as a new generation.
 
-What stays of each batch is decided by `core.log.compaction`. Here segments are read, the new ones written beside them
-under temporary names, synced, renamed, and their indexes made; a delta commit that puts them in the place of the old
-ones is the caller's. Until it is published nothing has changed: what a crash leaves is no part of the table.
+`core.log.compaction` decides which records to keep. This module reads the segments, writes the new ones under temporary
+names, syncs and renames them, and builds their indexes. The caller then publishes the delta commit that swaps them in.
+Until then the table is unchanged, and files left by a crash are not part of it.
 
-A segment of which everything stays is left alone. Neighbours that are small by now become one, up to `segment.bytes`.
-The last batch of each new segment stays, if need be as an empty one of nobody: so a segment ends with the batch that it
-says it ends with.
+A segment that loses no record is not rewritten. Adjacent small segments are merged, up to `segment.bytes`. The last
+batch of each new segment is always kept, as an empty filler batch without a producer if necessary, so that the segment
+really ends at its recorded end offset.
 """
 
 import logging
@@ -50,18 +50,18 @@ from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 _logger = logging.getLogger(__name__)
 
-_RELATIVE_OFFSET_MAX: Final = 2**31 - 1  # what an index row can say
+_RELATIVE_OFFSET_MAX: Final = 2**31 - 1  # the largest relative offset in an index row
 
 
 class CompactionRules(Struct, frozen=True, kw_only=True):
-    """How a partition is compacted.
+    """The settings of a compaction.
 
     Attributes:
-        now_ms: the time.
+        now_ms: the current time.
         delete_retention_ms: `delete.retention.ms`.
         min_lag_ms: `min.compaction.lag.ms`.
-        segment_bytes: how large a segment of neighbours may become.
-        keys_max: how many keys are known at a time.
+        segment_bytes: the maximum size of a merged segment.
+        keys_max: the maximum number of keys held in memory per pass.
     """
 
     now_ms: int
@@ -72,12 +72,12 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
 
 
 class CompactedPart(Struct, frozen=True, kw_only=True):
-    """What one pass has made.
+    """The result of one pass.
 
     Attributes:
-        end_offset: the end of the part whose keys it knew: where the next pass begins.
-        change: what the delta commit has to say; None where everything stays as it is.
-        records_removed: how many records went.
+        end_offset: the end of the range whose keys this pass collected. The next pass starts there.
+        change: the change to commit, or None if the pass changed nothing.
+        records_removed: the number of records removed.
     """
 
     end_offset: Offset
@@ -86,13 +86,13 @@ class CompactedPart(Struct, frozen=True, kw_only=True):
 
 
 class CompactionSource(Struct, frozen=True, kw_only=True):
-    """The partition as it is.
+    """The state of the partition to compact.
 
     Attributes:
-        segments: the committed ones, in order; the last one is active.
-        last_stable_offset: the first undecided offset, or the end.
-        find_aborted: the transactions that were aborted in a range of offsets.
-        last_batches: of the producers that are known.
+        segments: the committed segments in offset order. The last one is active.
+        last_stable_offset: the first offset of an open transaction, or the end offset.
+        find_aborted: returns the aborted transactions in an offset range.
+        last_batches: the last batch of each known producer.
     """
 
     segments: Sequence[Segment]
@@ -102,9 +102,9 @@ class CompactionSource(Struct, frozen=True, kw_only=True):
 
 
 def compactable_segments(source: CompactionSource, rules: CompactionRules) -> list[Segment]:
-    """The segments that may be compacted, from the first on: sealed, decided, and old enough.
+    """Return the leading segments that are sealed, old enough, and below the last stable offset.
 
-    As in Apache Kafka (`cleanableOffsets`), but whole segments only: one with an undecided offset stays as it is.
+    This follows `cleanableOffsets` in Apache Kafka, but takes only whole segments.
     """
     found: list[Segment] = []
     for segment in source.segments[:-1]:
@@ -116,16 +116,16 @@ def compactable_segments(source: CompactionSource, rules: CompactionRules) -> li
 
 
 class Compaction:
-    """Compacts one partition, pass by pass; blocks.
+    """Compacts one partition in passes. Its methods block.
+
+    They raise `DamageError` for corrupt data and `OSError` for I/O errors. In both cases they first try to delete the
+    files that the pass created.
 
     Args:
-        filesystem: where it is.
-        files: makes its segments.
-        directory: its path.
-        rules: how.
-
-    Methods raise DamageError where stored bytes are not what was written, and OSError where the disk refuses; nothing
-    is left of what was begun then, if that can be removed.
+        filesystem: holds the partition.
+        files: creates its `Segment` objects.
+        directory: the partition's directory.
+        rules: the compaction settings.
     """
 
     def __init__(self, filesystem: Filesystem, files: SegmentFiles, directory: str, rules: CompactionRules) -> None:
@@ -136,7 +136,7 @@ class Compaction:
         self._made: list[str] = []
 
     def run_pass(self, source: CompactionSource, start_offset: int) -> CompactedPart | None:
-        """Compacts by the keys from an offset on; None where nothing is left there that may be compacted."""
+        """Compact using the keys from `start_offset` on. Return None if nothing compactable is left there."""
         self._made = []
         segments = compactable_segments(source, self._rules)
         if not segments or segments[-1].next_offset <= start_offset:
@@ -149,7 +149,7 @@ class Compaction:
             raise
 
     def discard(self) -> None:
-        """Removes what the last pass has made: its commit has not come about."""
+        """Delete the files of the last pass, because its commit was not published."""
         for path in self._made:
             self._files.forget(path)
             with suppress(OSError):
@@ -179,10 +179,10 @@ class Compaction:
         if not groups:
             return CompactedPart(end_offset=keys.end_offset, change=None, records_removed=removed)
         change = self._finish(source.segments, groups)
-        _logger.info("%s: %d segments are written anew, %d records went", self._directory, len(groups), removed)
+        _logger.info("%s: wrote %d new segments and removed %d records", self._directory, len(groups), removed)
         return CompactedPart(end_offset=keys.end_offset, change=change, records_removed=removed)
 
-    # --- which keys there are -----------------------------------------------------------------------------------
+    # --- collecting keys ------------------------------------------------------------------------------------------
 
     def _take_keys(self, segments: Sequence[Segment], aborted: AbortedRanges, start_offset: int) -> KeyOffsets:
         keys = KeyOffsets(start_offset, keys_max=self._rules.keys_max)
@@ -205,7 +205,7 @@ class Compaction:
         if not crc_is_valid(batch):
             raise DamageError(
                 f"{segment.path}: the batch at byte {position} does not match its checksum",
-                hint="look what is wrong with `exactlog log verify`; nothing was compacted",
+                hint="run `exactlog log verify` for details; this pass changed nothing",
             )
         return batch
 
@@ -218,13 +218,13 @@ class Compaction:
     def _undecodable(self, segment: Segment, position: int, error: DecodeError) -> DamageError:
         return DamageError(
             f"{segment.path}: the batch at byte {position} cannot be read: {error}",
-            hint="look what is wrong with `exactlog log verify --deep`; nothing was compacted",
+            hint="run `exactlog log verify --deep` for details; this pass changed nothing",
         )
 
-    # --- what is left of them -----------------------------------------------------------------------------------
+    # --- filtering batches ----------------------------------------------------------------------------------------
 
     def _compact_segment(self, segment: Segment, judge: BatchJudge) -> SegmentPiece:
-        """One segment with what stays of it: a file of its own from the first byte on that changes."""
+        """Filter one segment. A temporary copy is created only when the first batch changes."""
         aside = f"{self._directory}/{print_temporary_name(f'{segment.name}.compacted')}"
         self._made.append(aside)
         piece = SegmentPiece(self._filesystem, segment, aside)
@@ -261,7 +261,7 @@ class Compaction:
     # --- new segments -------------------------------------------------------------------------------------------
 
     def _group(self, pieces: Sequence[SegmentPiece]) -> Iterator[list[SegmentPiece]]:
-        """Neighbours that fit into one segment together."""
+        """Group adjacent pieces that fit into one segment."""
         group: list[SegmentPiece] = []
         size = 0
         for piece in pieces:
@@ -279,7 +279,7 @@ class Compaction:
             yield group
 
     def _finish(self, segments: Sequence[Segment], groups: Sequence[Sequence[SegmentPiece]]) -> TableChange:
-        """The new segments, whole and durable under their own names, with their indexes."""
+        """Make the new segments and their indexes durable under their final names, and return the change to commit."""
         crc, rewritten = 0, list[Rewriting]()
         for group in groups:
             segment, crc = self._make_segment(group, crc)
@@ -296,11 +296,11 @@ class Compaction:
         return TableChange(rewritten=rewritten, data_crc=crc)
 
     def _asides(self, groups: Sequence[Sequence[SegmentPiece]]) -> list[str]:
-        """The temporary files that are left; none of them is needed."""
+        """Return the temporary files that remain after the new segments were renamed."""
         return [piece.aside for group in groups for piece in group if self._filesystem.exists(piece.aside)]
 
     def _make_segment(self, group: Sequence[SegmentPiece], crc: int) -> tuple[Segment, int]:
-        """One new segment of what is left of some, and the CRC-32C of what was made so far with it."""
+        """Build one segment from a group of pieces. Return it with the running CRC-32C of the pass."""
         first, last = group[0].source, group[-1].source
         parsed = parse_segment_file_name(first.name)
         if parsed is None:
@@ -321,7 +321,10 @@ class Compaction:
             segment.on_appended((found.header,), found.position)
             crc = crc32c.crc32c(found.content, crc)
         if segment.size != file.size() or segment.next_offset != last.next_offset:
-            raise InvariantError(f"{path}: {segment.size} bytes up to offset {segment.next_offset} were written")
+            raise InvariantError(
+                f"{path}: the rewritten segment has {segment.size} bytes up to offset {segment.next_offset}, "
+                "which is not what was written"
+            )
         return segment, crc
 
     def _join(self, group: Sequence[SegmentPiece], path: str) -> None:
@@ -336,5 +339,5 @@ class Compaction:
 
 def _with_records(header: BatchHeader, judgement: Judgement) -> bytes:
     if judgement.stored is None:
-        raise InvariantError(f"the batch at offset {header.base_offset} is to keep records that were not read")
+        raise InvariantError(f"the batch at offset {header.base_offset} must keep records that were not read")
     return keep_records(header, judgement.stored.content, judgement.kept, delete_horizon_ms=judgement.delete_horizon_ms)

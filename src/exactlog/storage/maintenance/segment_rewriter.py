@@ -1,4 +1,4 @@
-"""A segment with some of its batches changed or left out: the file below as long as nothing is, then one beside it."""
+"""Rewrites a segment batch by batch. The original file is used until the first change, and a copy after it."""
 
 from typing import Final
 
@@ -10,14 +10,13 @@ _CHUNK_BYTES: Final = 1024 * 1024
 
 
 class SegmentPiece:
-    """What is left of one segment, batch by batch in order.
+    """The part of one segment that survives compaction. The caller passes in every batch in order.
 
     Attributes:
-        source: the segment.
-        aside: the path of the file beside it, which is there once something has changed.
-        size: how many bytes are left.
-        is_changed: whether they are others than those of the segment.
-        records_removed: how many records of data, or markers, went.
+        source: the original segment.
+        aside: the path of the temporary copy, which exists once a batch has changed.
+        size: the number of surviving bytes.
+        records_removed: the number of records removed, including transaction markers.
     """
 
     def __init__(self, filesystem: Filesystem, source: Segment, aside: str) -> None:
@@ -32,23 +31,23 @@ class SegmentPiece:
 
     @property
     def is_changed(self) -> bool:
-        """Whether they are others than those of the segment."""
+        """Whether any batch was changed or removed."""
         return self._file is not None
 
     @property
     def size_within(self) -> int:
-        """How many bytes are left where another segment follows in the same file: it needs no filler."""
+        """The size without the trailing filler, which is dropped if another piece follows in the same file."""
         return self.size - self._filler_size
 
     def keep(self, position: int, header: BatchHeader) -> None:
-        """The next batch stays as it is."""
+        """Keep the next batch unchanged."""
         if self._file is None:
             self.size += header.size_bytes
         else:
             self._add(self.source.read_batch(position, header))
 
     def replace(self, position: int, header: BatchHeader, batch: bytes, *, kept: int = 0) -> None:
-        """Another one stands in the place of the next batch, or nothing; with so many of its records."""
+        """Replace the next batch with `batch`, which keeps `kept` of its records. Empty bytes remove it."""
         self.records_removed += header.record_count - kept
         if self._file is None:
             self._file = self._filesystem.open(self.aside, create=True)
@@ -58,7 +57,7 @@ class SegmentPiece:
         self._add(batch)
 
     def end_with_filler(self, position: int, header: BatchHeader, filler: bytes | None) -> None:
-        """The last batch goes; a filler stands in its place, which it may be already (None)."""
+        """Replace the last batch with a filler. Pass None if that batch is already a filler."""
         if filler is None:
             self.keep(position, header)
         else:
@@ -66,15 +65,15 @@ class SegmentPiece:
         self._filler_size = header.size_bytes if filler is None else len(filler)
 
     def finish(self) -> None:
-        """There are no more batches."""
+        """Write the buffered batches."""
         self._write()
 
     def open(self) -> File:
-        """The file that holds what is left, in its first `size` bytes."""
+        """Return the file whose first `size` bytes are the surviving batches."""
         return self.open_source() if self._file is None else self._file
 
     def open_source(self) -> File:
-        """The file of the segment."""
+        """Open the original segment file."""
         return self._filesystem.open(self.source.path, read_only=True)
 
     def _add(self, batch: bytes) -> None:
@@ -90,6 +89,6 @@ class SegmentPiece:
 
 
 def copy_bytes(source: File, target: File, *, size: int, position: int) -> None:
-    """The first bytes of a file, copied into another one from a position on."""
+    """Copy the first `size` bytes of `source` to `position` in `target`."""
     for start in range(0, size, _CHUNK_BYTES):
         target.write_at((source.read_at(min(_CHUNK_BYTES, size - start), start),), position + start)

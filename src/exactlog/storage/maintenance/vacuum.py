@@ -1,7 +1,7 @@
-"""Vacuum: the one way in which delta versions expire. It needs the data directory for itself.
+"""Vacuum, the only operation that expires delta versions. It needs exclusive access to the data directory.
 
-What goes is decided first, by the rules of `core.deltalog.version_cleanup`, and then removed from the lowest version
-on: a crash in the middle leaves a table whose oldest version is higher than before, and that opens as it did.
+`core.deltalog.version_cleanup` plans the removal. Files are then removed from the lowest version up, so a crash midway
+only raises the oldest version, and the table still opens.
 """
 
 from collections.abc import Iterator
@@ -28,15 +28,15 @@ from exactlog.storage.fs.filesystem import Filesystem
 
 
 class VacuumReport(Struct, frozen=True, kw_only=True):
-    """What a vacuum removed, or would.
+    """What a vacuum removed, or would remove in a dry run.
 
     Attributes:
-        versions_expired: how many versions cannot be read any more.
-        files_removed: how many files held them, and checkpoints among them.
-        bytes_freed: what these files had.
-        oldest_version: the oldest version that is left.
-        newest_version: the newest one.
-        reason: why nothing expired; empty where something did.
+        versions_expired: the number of versions that can no longer be read.
+        files_removed: the number of commit files, packs and checkpoints removed.
+        bytes_freed: their total size.
+        oldest_version: the oldest remaining version.
+        newest_version: the newest version.
+        reason: why nothing expired. Empty if something did.
     """
 
     versions_expired: int = 0
@@ -50,18 +50,19 @@ class VacuumReport(Struct, frozen=True, kw_only=True):
 def vacuum(
     filesystem: Filesystem, partition_directory: str, *, versions_keep: int, dry_run: bool = False
 ) -> VacuumReport:
-    """Lets the versions of a partition expire that are older than the newest so many; blocks.
+    """Expire all but the newest `versions_keep` versions of a partition. Blocks.
 
-    More than these stay where what is kept would not begin with a checkpoint, or be part of a pack.
+    More versions are kept if necessary, because the remaining history must start at a checkpoint and packs are not
+    split.
 
     Args:
-        versions_keep: how many of the newest versions stay at least, 1 or more.
-        dry_run: only say what would go.
+        versions_keep: the minimum number of versions to keep, at least 1.
+        dry_run: report the result without removing anything.
 
     Raises:
         InvariantError: `versions_keep` is less than 1.
-        DamageError: a version that is to stay is missing; nothing was removed.
-        SyncFailedError: whether what was removed comes back after a crash cannot be told.
+        DamageError: a version that must be kept is missing. Nothing was removed.
+        SyncFailedError: the removed files may reappear after a crash.
         OSError: a file could not be read or removed.
     """
     delta_log = DeltaLogFiles(filesystem, partition_directory)
@@ -101,7 +102,7 @@ def vacuum(
 def _find_checkpoints(
     filesystem: Filesystem, directory: str, delta_log: DeltaLogFiles, cutoff: DeltaVersion
 ) -> tuple[DeltaVersion | None, list[DeltaVersion]]:
-    """The newest good checkpoint at or below the cutoff, and the newest ones that a start could begin from."""
+    """Return the newest valid checkpoint at or below the cutoff, and the newest ones that recovery could use."""
     base: DeltaVersion | None = None
     newest: list[DeltaVersion] = []
     for version in delta_log.checkpoint_versions:
@@ -112,7 +113,7 @@ def _find_checkpoints(
         try:
             checkpoint = delta_log.read_checkpoint(version)
         except DamageError:
-            continue  # nothing is kept for its sake
+            continue  # a corrupt checkpoint is no reason to keep anything
         if is_wanted_as_base:
             base = version
         if is_wanted_to_start and _has_its_bytes(filesystem, directory, checkpoint):
@@ -121,7 +122,7 @@ def _find_checkpoints(
 
 
 def _has_its_bytes(filesystem: Filesystem, directory: str, checkpoint: Checkpoint) -> bool:
-    """Whether the segments it names are there: without syncs (`interval`, `none`) a power cut may have taken them."""
+    """Return whether the checkpoint's segments are complete. Without syncs, a power cut may have shortened them."""
     try:
         return all(filesystem.file_size(f"{directory}/{entry.name}") >= entry.size for entry in checkpoint.segments)
     except FileNotFoundError:
@@ -129,17 +130,17 @@ def _has_its_bytes(filesystem: Filesystem, directory: str, checkpoint: Checkpoin
 
 
 def _refuse_gap(delta_log: DeltaLogFiles, plan: VacuumPlan) -> None:
-    """Without all that is to stay, what is older may still be needed."""
+    """Raise if a version to keep is missing, because the older versions may then be needed for recovery."""
     oldest = delta_log.oldest_version
     if oldest > plan.oldest_version:
         raise DamageError(
             f"{delta_log.directory}: delta version {oldest - 1} is missing, though later ones exist",
-            hint="restore the file from a copy; until then nothing expires",
+            hint="restore the file from a backup; no version expires until then",
         )
 
 
 def _names_of(plan: VacuumPlan) -> Iterator[str]:
-    """The files of a plan, those of the lowest versions first."""
+    """Return the names of the files to remove, lowest version first."""
     names = [(version, print_commit_name(version)) for version in plan.commits]
     names += [(version, print_checkpoint_name(version)) for version in plan.checkpoints]
     names += [(pack.first_version, print_pack_name(pack)) for pack in plan.packs]

@@ -1,4 +1,4 @@
-"""Which checkpoint a partition is opened from: the newest one that is good, of this history, and has its bytes."""
+"""Chooses the checkpoint for recovery: the newest valid one that matches the commits and has all its bytes."""
 
 import logging
 from typing import Final
@@ -20,13 +20,13 @@ _CREATION: Final = DeltaVersion(0)
 def choose_checkpoint(
     history: PartitionHistory, files: SegmentFiles, *, boot_epoch: LeaderEpoch | None
 ) -> Checkpoint | None:
-    """The checkpoint to begin from; None where everything is replayed from version 0.
+    """Return the checkpoint to recover from, or None to replay from version 0.
 
     Args:
         boot_epoch: see `recover`.
 
     Raises:
-        DamageError: acknowledged bytes are missing, or there is nothing to begin from.
+        DamageError: acknowledged bytes are missing, or there is neither a usable checkpoint nor version 0.
     """
     newest_fault: str | None = None
     for found in history.delta_log.checkpoints():
@@ -39,21 +39,21 @@ def choose_checkpoint(
                 _warn_of_gap(history)
                 return found
             if is_synced:
-                raise DamageError(f"{history.name}: {fault}, as version {found.version} says", hint=RESTORE_BYTES)
-        _logger.warning("%s: checkpoint %d is passed over: %s", history.name, found.version, fault)
+                raise DamageError(f"{history.name}: checkpoint {found.version}: {fault}", hint=RESTORE_BYTES)
+        _logger.warning("%s: skipping checkpoint %d: %s", history.name, found.version, fault)
         newest_fault = newest_fault or fault
     if _CREATION not in history.delta_log.versions:
         raise history.refusal(
             _CREATION,
-            f"{history.path_of(_CREATION)} is not there to replay from, and no checkpoint can be used instead "
+            f"{history.path_of(_CREATION)} is missing, and there is no usable checkpoint "
             f"({newest_fault or 'there is none'})",
-            hint=f"restore a checkpoint of {history.delta_log.directory} from a copy",
+            hint=f"restore a checkpoint of {history.delta_log.directory} from a backup",
         )
     return None
 
 
 def _find_contradiction(history: PartitionHistory, checkpoint: Checkpoint) -> str | None:
-    """What shows that a checkpoint is not of this partition, or not of the history that its delta commits tell."""
+    """Return the reason why a checkpoint belongs to another partition or history, or None if it matches."""
     misfit = history.find_misfit(checkpoint.metadata)
     if misfit is not None:
         return misfit
@@ -61,21 +61,23 @@ def _find_contradiction(history: PartitionHistory, checkpoint: Checkpoint) -> st
     following = history.find_good(DeltaVersion(checkpoint.version + 1)) if same is None else None
     told = same.chain_crc if same is not None else following.commit.prev_crc if following is not None else None
     if told not in (None, checkpoint.chain_crc):
-        return f"it is of another history: its chain_crc is {checkpoint.chain_crc}, the delta commits say {told}"
+        return (
+            f"it belongs to another history: its chain_crc is {checkpoint.chain_crc}, but the delta commits say {told}"
+        )
     return None
 
 
 def _find_missing_bytes(
     history: PartitionHistory, files: SegmentFiles, checkpoint: Checkpoint, *, is_trusted: bool
 ) -> str | None:
-    """What a checkpoint counts and is not there, but for segments that were removed later: they may be gone."""
+    """Describe the first bytes of a checkpoint that are missing. Segments that a later version removed may be."""
     for entry in checkpoint.segments:
         path = f"{history.directory}/{entry.name}"
         if not files.filesystem.exists(path):
             if entry.name not in history.find_removals(checkpoint.version):
                 return f"{path} is missing"
         elif (size := files.filesystem.file_size(path)) < entry.size:
-            return f"{path} has {size} bytes of {entry.size}"
+            return f"{path} has only {size} of {entry.size} bytes"
         elif not is_trusted:
             torn = find_torn_batch(files.open(path), entry, newest_epoch=checkpoint.leader_epoch)
             if torn is not None:
@@ -84,12 +86,12 @@ def _find_missing_bytes(
 
 
 def _warn_of_gap(history: PartitionHistory) -> None:
-    """Versions before a checkpoint are not needed to open a table; to read it as of them, they are."""
+    """Warn about a missing old version. The table opens without it, but reads as of earlier versions fail."""
     oldest, runs = history.delta_log.oldest_version, history.delta_log.versions.runs
     if runs and runs[0].first_version < oldest:
         missing = DeltaVersion(oldest - 1)
         _logger.warning(
-            "%s: delta version %d is missing, the versions before it cannot be read any more: %s",
+            "%s: delta version %d is missing, so earlier versions can no longer be read: %s",
             history.name,
             missing,
             history.path_of(missing),

@@ -1,15 +1,17 @@
-"""Opening a partition: from what is on disk to a log that can be read and appended to.
+"""Recovers a partition from disk into a log that can be read and appended to.
 
-The newest checkpoint that holds gives the table, the producers and the indexes up to its version; the delta commits
-behind it are replayed one by one, their bytes checked against `data_crc` and their batch headers replayed into producer
-state and indexes. What comes out equals a full replay from version 0, which is also what happens without a checkpoint.
-What cannot be made equal is refused: the error names the partition, the version, the file and what to do.
+The newest usable checkpoint provides the table, the producer state and the indexes up to its version. Later delta
+commits are replayed in order: their bytes are checked against `data_crc`, and their batch headers update the producer
+state and the indexes. The result equals a full replay from version 0, which is what happens if there is no checkpoint.
+If that result cannot be reached, recovery fails with an error that names the partition, version and file.
 
-Bytes behind the last version are cut off: nobody was told of them. In flush modes `interval` and `none` a power cut may
-have taken pages and names that were not synced. There, trailing versions whose document or bytes it may have taken are
-dropped, and valid batches behind the last version are adopted as a version of their own, each with a warning; what it
-cannot have done is refused there, too. With a commit journal, the batches that it has are adopted, and all of them must
-be there.
+What happens to bytes after the last version depends on how they were written:
+
+- In flush mode `commit` they were never acknowledged, and are truncated.
+- Batches that the commit journal holds were acknowledged. They are adopted as a new version and must all be present.
+- In flush modes `interval` and `none`, a power cut may have lost unsynced pages and names. Trailing versions whose
+  commit file or bytes were lost are dropped, and valid batches after the last version are adopted, each with a warning.
+  Corruption that a power cut cannot explain is still an error.
 """
 
 import logging
@@ -57,30 +59,31 @@ _logger = logging.getLogger(__name__)
 
 
 class RecoveredLog(Struct):
-    """A partition as recovery leaves it."""
+    """The state of a partition after recovery."""
 
     table: TableState
     producers: ProducerStates
     segments: list[Segment]
-    """In order of base offset; empty before the first record."""
+    """Sorted by base offset. Empty if the partition has no records yet."""
     last_checkpoint: LastCheckpoint | None
     commit_bytes_since_checkpoint: int
     adopted: list[Group]
-    """Valid batches behind the last version (`interval` and `none`, and those of a commit journal); producers and
-    indexes know them, the table does not yet: a version must be made of them."""
+    """Valid batches after the last version, from the commit journal or from flush modes `interval` and `none`.
+
+    The producer state and the indexes include them, but the table does not. The caller must publish a version for them.
+    """
     adopted_crc: int
     delta_log: DeltaLogFiles
-    """The names in its `_delta_log`, as recovery leaves them."""
+    """The listing of `_delta_log` after recovery."""
     adopted_leader_epoch: LeaderEpoch = LeaderEpoch(-1)
-    """That of the newest adopted batch, which the version that is made of them must have; -1 where there are none."""
+    """The leader epoch of the newest adopted batch, which the new version must use. -1 if nothing was adopted."""
     checkpoint_version: DeltaVersion | None = None
-    """The checkpoint it began from; None where everything was replayed."""
+    """The checkpoint that recovery started from, or None after a full replay."""
     removed_files: list[str] = msgspec.field(default_factory=list)
-    """Segment files whose records have been removed from the table: they go once no checkpoint can need them."""
+    """Segment files that are no longer in the table. They are deleted once no checkpoint can need them."""
     replayed_versions: int = 0
-    """How many versions were replayed."""
     replayed_bytes: int = 0
-    """How many bytes of records these added: all of them were read."""
+    """The size of the batches that the replayed versions added. Recovery read all of them."""
 
 
 def recover(
@@ -92,18 +95,18 @@ def recover(
     boot_epoch: LeaderEpoch | None,
     journaled: Mapping[str, int] = MappingProxyType({}),
 ) -> RecoveredLog:
-    """Opens a partition for writing, and leaves nothing on disk behind its end.
+    """Recover a partition for writing, and remove everything on disk after its end.
 
     Args:
-        name: what to call the partition in messages.
-        journaled: where the bytes end in segments, by name, that a commit journal says are committed: what of them no
-            version names yet is adopted, and must be there.
-        boot_epoch: the leader epoch of the first start since the machine was started, None if that is not known. A
-            checkpoint is synced, in `interval` and `none` the bytes it counts are not: a power cut may have taken them.
-            So every batch is checked that a checkpoint of an earlier epoch counts.
+        name: the partition's name in messages.
+        journaled: for each segment name, the end position of the bytes that the commit journal has acknowledged. These
+            bytes must be present, and are adopted if no version includes them.
+        boot_epoch: the leader epoch of the first startup since the machine booted, or None if unknown. In flush modes
+            `interval` and `none` a power cut may have lost bytes that a checkpoint covers, so all batches of a
+            checkpoint from an earlier epoch are checked.
 
     Raises:
-        DamageError: the partition cannot be opened without losing what was acknowledged.
+        DamageError: opening the partition would lose acknowledged records.
         OSError: a file could not be read or written.
     """
     try:
@@ -121,20 +124,19 @@ def recover(
     except DamageError as error:
         if str(error).startswith(f"{name}: ") and error.hint:
             raise
-        hint = error.hint or f"look what is wrong with `exactlog log verify {directory}`"
+        hint = error.hint or f"run `exactlog log verify {directory}` for details"
         raise DamageError(f"{name}: {error}", hint=hint) from error
     return recovery.log
 
 
 class _Added(Struct, frozen=True):
-    """What a version adds: batches at the end, or segments in the place of others."""
+    """The data that a version adds: appended batches, or compacted segments that replace others."""
 
     batches: Sequence[PlacedBatch]
     segments: Sequence[Segment]
 
     @property
     def size_bytes(self) -> int:
-        """How many bytes they are."""
         batches = sum(batch.header.size_bytes for batch in self.batches)
         return batches + sum(segment.size for segment in self.segments)
 
@@ -152,17 +154,17 @@ class _Recovery:
         self._delta_log = history.delta_log
         self.log = RecoveredLog(TableState(table=history.name), ProducerStates(), [], None, 0, [], 0, history.delta_log)
         self._tail_epoch_max: LeaderEpoch | None = None
-        """What the document of the bytes behind the end said, if it was there: no CRC covers their own."""
+        """The leader epoch of a dropped commit. It bounds the epochs of adopted batches, which no CRC covers."""
         self._rewritten: set[Segment] = set()
 
     @property
     def _is_lenient(self) -> bool:
-        """Whether what comes next was written without syncs, so that a power cut may have taken it."""
+        """Whether the next version was written without syncs, so that a power cut may have lost it."""
         metadata = self.log.table.metadata
         return metadata is not None and recorded_flush_mode(metadata) is not FlushMode.COMMIT
 
     def start_from(self, checkpoint: Checkpoint) -> None:
-        """Takes up a checkpoint."""
+        """Load the state of a checkpoint."""
         self.log.table = TableState.from_checkpoint(checkpoint, table=self._name)
         self.log.producers = producers_of(checkpoint)
         self.log.segments = [self._files.attach(self._directory, entry) for entry in checkpoint.segments]
@@ -175,7 +177,7 @@ class _Recovery:
     # --- versions -----------------------------------------------------------------------------------------------
 
     def replay_commits(self) -> None:
-        """Replays the delta commits behind the checkpoint, their bytes and batches checked."""
+        """Replay the delta commits after the checkpoint, checking their bytes and batches."""
         version, newest = DeltaVersion(self.log.table.version + 1), self._delta_log.newest_version
         while version <= newest:
             try:
@@ -194,9 +196,10 @@ class _Recovery:
             version = DeltaVersion(version + 1)
 
     def finish_publications(self) -> None:
-        """In `interval` and `none`: gives the documents their names whose bytes are there and whose names were to come.
+        """Publish temporary commit files whose bytes are intact. Applies to flush modes `interval` and `none`.
 
-        Such a document says what cannot be told from the bytes: ids of clients, and who supplied a sequence.
+        This is better than adopting the batches, because a commit file also records idempotency keys and origin
+        sequences.
         """
         version = DeltaVersion(self.log.table.version + 1)
         while self._is_lenient and version not in self._delta_log.versions:
@@ -210,12 +213,14 @@ class _Recovery:
                 self.log.table.check_follows(decoded.commit)
                 added = self._check_bytes(decoded.commit)
             except (UnusableBytesError, DamageError) as error:
-                _logger.warning("%s: version %d had no name yet and is dropped: %s", self._name, version, error)
+                _logger.warning("%s: dropping unpublished version %d: %s", self._name, version, error)
                 return
             self._take_in(decoded, added)
             publish_new(self._filesystem, self._delta_log.directory, name, document, durable=False)
             self._delta_log.temporary_names.remove(print_temporary_name(name))
-            _logger.warning("%s: version %d had no name yet and gets it now", self._name, version)
+            _logger.warning(
+                "%s: published version %d, which the previous run had left unpublished", self._name, version
+            )
             self.log.commit_bytes_since_checkpoint += len(document)
             version = DeltaVersion(version + 1)
 
@@ -231,11 +236,11 @@ class _Recovery:
             raise self._history.refusal(commit.version, f"{path}: {misfit}", hint=RESTORE_DOCUMENT)
 
     def _check_bytes(self, commit: DeltaCommit) -> "_Added":
-        """What a version adds, all of which is there and as it was committed.
+        """Return the data that a version adds, after checking it against the commit.
 
         Raises:
-            UnusableBytesError: it is not; says in which file.
-            DamageError: it cannot be added to this table.
+            UnusableBytesError: the data is missing or corrupt. The message names the file.
+            DamageError: the version does not apply to this table.
         """
         if not commit.is_rewriting:
             return _Added(check_added_bytes(self._files, self._directory, commit), ())
@@ -246,7 +251,7 @@ class _Recovery:
             raise self._history.broken_history(commit.version, damage) from error
         bases = {operation.segment: operation.offset_start for operation in commit.operations}
         segments: list[Segment] = []
-        for batch in walk_added_bytes(self._files, self._directory, commit):  # of a whole partition: not all at once
+        for batch in walk_added_bytes(self._files, self._directory, commit):  # lazily: it may be the whole partition
             if not segments or segments[-1].name != batch.segment:
                 base_offset = bases[batch.segment]
                 segments.append(self._files.named(self._directory, batch.segment, base_offset=base_offset))
@@ -254,7 +259,7 @@ class _Recovery:
         return _Added((), segments)
 
     def _take_in(self, decoded: DecodedCommit, added: "_Added") -> None:
-        """One more version, its bytes checked."""
+        """Apply a version whose bytes have been checked."""
         commit = decoded.commit
         try:
             self.log.table.replay(decoded)
@@ -276,7 +281,7 @@ class _Recovery:
             self._follow_producer(batch.header, batch.marker, segment)
 
     def _rewrite(self, added: Sequence[Segment]) -> None:
-        """Takes up the segments of a rewriting version; what they say of producers is known already."""
+        """Swap in the segments of a compaction. The producer state already reflects their batches."""
         for segment in added:
             segment.seal_now()
         self._rewritten.update(added)
@@ -300,21 +305,22 @@ class _Recovery:
         self._tail_epoch_max = commit.leader_epoch
 
     def _drop_from(self, version: DeltaVersion, reason: str) -> None:
-        """Drops trailing versions, unless those before them need a segment that one of these had removed."""
+        """Drop `version` and all later ones. Fails if the remaining table needs a segment that they removed."""
         for segment in self.log.segments:
             if not self._filesystem.exists(segment.path):
                 removed_by = self._history.find_removals(version)[segment.name]
                 raise self._history.removed_bytes(version, f"{segment.path} is missing", removed_by=removed_by)
         newest = self._delta_log.newest_version
-        _logger.warning("%s: versions %d to %d are dropped: %s", self._name, version, newest, reason)
+        _logger.warning("%s: dropping versions %d to %d: %s", self._name, version, newest, reason)
         self._delta_log.remove_from(version)
 
-    # --- what is behind the last version ------------------------------------------------------------------------
+    # --- bytes after the last version -----------------------------------------------------------------------------
 
     def adopt_tail(self) -> None:
-        """Takes in the batches behind the last version whose document was still to come.
+        """Adopt the batches after the last version, whose commit file was never written.
 
-        In `interval` and `none` all that are whole; else those that a journal has, and no other.
+        In flush modes `interval` and `none`, all valid batches are adopted. Otherwise only those in the commit journal
+        are.
         """
         if not self._is_lenient and not self._journaled:
             return
@@ -326,7 +332,7 @@ class _Recovery:
             group = self._adopt(segment, next_offset)
             next_offset = Offset(group.end_offset)
             following = self._files.new(self._directory, base_offset=next_offset)
-            # Bytes that no journal has may stand behind those that it has: a round that was refused, after a power cut.
+            # With a commit journal, extra bytes do not end the log: a power cut can bring back a rejected group commit.
             is_torn = self._is_lenient and segment.size < self._filesystem.file_size(segment.path)
             if is_torn or following.name == segment.name:
                 break
@@ -334,24 +340,26 @@ class _Recovery:
         if self.log.adopted:
             first, last = self.log.adopted[0].base_offset, self.log.adopted[-1].end_offset - 1
             level = logging.WARNING if self._is_lenient else logging.INFO
-            _logger.log(level, "%s: offsets %d to %d had no delta version yet and get one now", self._name, first, last)
+            _logger.log(
+                level, "%s: recovered offsets %d to %d, which had no delta version yet", self._name, first, last
+            )
         self._check_journaled(next_offset)
 
     def _check_journaled(self, end_offset: Offset) -> None:
-        """All that the journal has is there, unless it has been removed since."""
+        """Check that all bytes acknowledged by the commit journal are present, except in segments removed since."""
         sizes = {segment.name: segment.size for segment in self.log.segments}
         for name, end in self._journaled.items():
             parsed = parse_segment_file_name(name)
             is_due = name in sizes or parsed is None or parsed.base >= end_offset
             if is_due and sizes.get(name, 0) < end:
                 raise DamageError(
-                    f"{self._name}: {self._directory}/{name} has {sizes.get(name, 0)} bytes that can be used, and "
-                    f"the commit journal has acknowledged {end}",
+                    f"{self._name}: {self._directory}/{name} has {sizes.get(name, 0)} valid bytes, but the "
+                    f"commit journal has acknowledged {end}",
                     hint=RESTORE_BYTES,
                 )
 
     def _adopt(self, segment: Segment, next_offset: Offset) -> Group:
-        """Takes in the valid batches behind the end of a segment: a group, which is empty where there are none."""
+        """Adopt the valid batches after the end of a segment, and return them as a group, which may be empty."""
         group = Group(segment, position=segment.size, base_offset=next_offset)
         leader_epoch = max(self.log.table.leader_epoch, self.log.adopted_leader_epoch)
         file = self._files.open(segment.path)
@@ -367,7 +375,7 @@ class _Recovery:
             if group.size == group.position == 0:
                 self._begin_segment(segment)
             group.add(found.header, found.content, None)
-            group.buffers.clear()  # they are on the disk
+            group.buffers.clear()  # the bytes are already on disk
             segment.on_appended((found.header,), found.position)
             self._follow_producer(found.header, marker, segment)
             group.first_undecided_offset = self.log.producers.first_undecided_offset
@@ -378,17 +386,17 @@ class _Recovery:
         return group
 
     def mend_aborted_indexes(self) -> None:
-        """Makes the indexes of aborted transactions anew that are not as the checkpoint says."""
+        """Rebuild the aborted-transaction indexes that do not match the checkpoint or whose segment was compacted."""
         segments = self.log.segments
         damaged = [segment for segment in segments if segment in self._rewritten or not segment.aborted.is_good()]
         rebuild_aborted(segments, damaged)
         for segment in damaged:
             if segment not in self._rewritten:
-                _logger.warning("%s: the index of aborted transactions was made anew", segment.path)
+                _logger.warning("%s: rebuilt the index of aborted transactions", segment.path)
             segment.aborted.write_anew(self._filesystem, is_sealed=segment is not segments[-1])
 
     def cut_off(self) -> None:
-        """Removes what is behind the end: torn or unacknowledged bytes, segments of no version, temporary files."""
+        """Remove torn or unacknowledged bytes after the end, segments of no version, and temporary files."""
         segments = self.log.segments
         self.log.removed_files = sweep_leftovers(
             self._files,
@@ -404,15 +412,15 @@ class _Recovery:
         active.aborted.cut_file(self._filesystem)
         surplus = self._filesystem.file_size(active.path) - active.size
         if surplus > 0:
-            _logger.warning("%s: %d bytes of no delta version are cut off %s", self._name, surplus, active.name)
+            _logger.warning("%s: truncating %d uncommitted bytes from %s", self._name, surplus, active.name)
             RECOVERY_BEFORE_TRUNCATE.reach()
             active.truncate_file()
             RECOVERY_AFTER_TRUNCATE.reach()
 
     def keep_names(self) -> None:
-        """Makes the names of the versions durable: a killed process may have left the newest one unsynced.
+        """Sync the `_delta_log` directory, because a killed process may have left the newest version's name unsynced.
 
-        It is served from here on, and who comes again with its id is told of it.
+        That version is served from now on, and a retry with its idempotency key is acknowledged as committed.
         """
         if not self._is_lenient:
             sync_names(self._filesystem, self._delta_log.directory)
@@ -426,13 +434,13 @@ class _Recovery:
         return self.log.segments[-1]
 
     def _begin_segment(self, segment: Segment) -> None:
-        """The one before it will not grow any more."""
+        """Seal the current last segment and add a new one."""
         if self.log.segments:
             self.log.segments[-1].seal_now()
         self.log.segments.append(segment)
 
     def _follow_producer(self, header: BatchHeader, marker: TransactionMarker | None, segment: Segment | None) -> None:
-        """What a batch makes of its producer; and of the index of its segment, unless that is removed."""
+        """Apply a batch to the producer state, and to its segment's aborted index unless the segment was removed."""
         if not header.is_control:
             self.log.producers.replay(header)
         elif marker is not None:

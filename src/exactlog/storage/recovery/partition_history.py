@@ -1,4 +1,4 @@
-"""The delta log of one partition as recovery asks it: what it says, where that stands, how to tell what is wrong."""
+"""Recovery's view of a partition's delta log, and the errors that it reports about it."""
 
 from typing import Final
 
@@ -13,21 +13,21 @@ from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode
 
 RESTORE_BYTES: Final = (
-    "restore the file from a copy; the partition stays closed, since acknowledged records are missing"
+    "restore the file from a backup; the partition stays offline because acknowledged records are missing"
 )
-RESTORE_DOCUMENT: Final = "restore the file from a copy; nothing behind it can be trusted without it"
+RESTORE_DOCUMENT: Final = "restore the file from a backup; later versions cannot be trusted without it"
 
 
 class PartitionHistory:
-    """The delta commits of a partition, and how to speak of them.
+    """Looks up a partition's delta commits and builds errors that name them.
 
     Attributes:
-        name: what to call the partition in messages.
-        directory: its path.
-        delta_log: the names in its `_delta_log`.
+        name: the partition's name in messages.
+        directory: the partition's directory.
+        delta_log: the listing of its `_delta_log`.
 
     Raises:
-        DamageError: there is no delta log.
+        DamageError: the partition has no delta log.
     """
 
     def __init__(self, filesystem: Filesystem, directory: str, *, name: str) -> None:
@@ -38,7 +38,7 @@ class PartitionHistory:
         self._owner = parse_partition_directory_name(directory.rpartition("/")[2])
 
     def find_good(self, version: DeltaVersion) -> DecodedCommit | None:
-        """The delta commit of a version, if it is there and not damaged."""
+        """Return a version's delta commit, or None if it is missing or corrupt."""
         if version not in self.delta_log.versions:
             return None
         try:
@@ -47,7 +47,7 @@ class PartitionHistory:
             return None
 
     def find_removals(self, after: DeltaVersion) -> dict[str, DeltaVersion]:
-        """Which segments are removed behind a version, and by which versions: all that are there and can be read."""
+        """Map each segment that a readable commit after version `after` removes to that commit's version."""
         removals = {}
         for version in self.delta_log.versions:
             decoded = self.find_good(version) if version > after else None
@@ -57,7 +57,7 @@ class PartitionHistory:
         return removals
 
     def path_of(self, version: DeltaVersion) -> str:
-        """The file that a delta commit is in, or should be in."""
+        """Return the path of the file that holds, or should hold, a delta commit."""
         file_name = print_commit_name(version)
         if version not in self.delta_log.loose_versions:
             packs = (pack for pack in self.delta_log.packs if pack.first_version <= version <= pack.last_version)
@@ -65,9 +65,9 @@ class PartitionHistory:
         return f"{self.delta_log.directory}/{file_name}"
 
     def may_be_lost(self, version: DeltaVersion) -> bool:
-        """Whether a power cut may have left so little of a document, if it was not synced.
+        """Return whether a power cut could explain a missing or corrupt commit file that was not synced.
 
-        What is packed is synced, and so is all that lies before it.
+        Packed versions and all versions before them were synced.
         """
         if any(pack.last_version >= version for pack in self.delta_log.packs):
             return False
@@ -77,26 +77,28 @@ class PartitionHistory:
             return True
 
     def find_misfit(self, metadata: TableMetadata) -> str | None:
-        """What shows that metadata are not of this partition, or not for this exactlog."""
+        """Return the reason why metadata belongs to another partition or is unsupported, or None if it is usable."""
         owner = self._owner
         if owner is not None and (metadata.partition != owner.partition or owner.topic not in (None, metadata.topic)):
-            return f"it is of partition {metadata.topic}-{metadata.partition}"
+            return f"it belongs to partition {metadata.topic}-{metadata.partition}"
         flush_mode = metadata.config.get(FLUSH_MODE_KEY, FlushMode.COMMIT)
-        return None if flush_mode in set(FlushMode) else f"it is written in flush mode {flush_mode!r}, which is unknown"
+        return None if flush_mode in set(FlushMode) else f"it was written in the unknown flush mode {flush_mode!r}"
 
     def refusal(self, version: DeltaVersion, reason: str, *, hint: str) -> DamageError:
-        """Why the partition cannot be opened."""
+        """Build the error for a version that prevents the partition from opening."""
         return DamageError(f"{self.name}: delta version {version}: {reason}", hint=hint)
 
     def broken_history(self, version: DeltaVersion, error: DamageError) -> DamageError:
-        """Why a commit cannot be the next one, from what the table said of it."""
+        """Add the file path and a hint to the table's error for a commit that does not follow the previous one."""
         return DamageError(f"{error} ({self.path_of(version)})", hint=RESTORE_DOCUMENT)
 
     def removed_bytes(self, version: DeltaVersion, reason: str, *, removed_by: DeltaVersion) -> DamageError:
-        """Why a version cannot be replayed whose bytes a later one removed."""
+        """Build the error for a version that cannot be replayed because a later version deleted its bytes."""
         return self.refusal(
             version,
-            f"{reason}, since version {removed_by} removed its records",
-            hint=f"restore a checkpoint of {self.delta_log.directory} from a copy: what the removed records said of "
-            "their producers cannot be found again without them",
+            f"{reason}, because version {removed_by} removed its records",
+            hint=(
+                f"restore a checkpoint of {self.delta_log.directory} from a backup; the producer state cannot "
+                "be rebuilt without the removed records"
+            ),
         )

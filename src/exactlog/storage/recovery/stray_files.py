@@ -1,4 +1,4 @@
-"""What a crash leaves beside a table: found when a partition is opened, and taken away as far as nobody can need it."""
+"""Removes the files that a crash left in a partition's directory."""
 
 import logging
 from collections.abc import Iterable
@@ -16,17 +16,17 @@ _logger = logging.getLogger(__name__)
 
 
 def sweep_leftovers(files: SegmentFiles, directory: str, *, segments: Iterable[str], end_offset: int) -> list[str]:
-    """Removes files that never got their name, segments of no version behind the end, indexes without a segment.
+    """Remove temporary files, segments past the end of the table, and indexes without a segment.
 
-    Segments below the end that are not in the table any more stay: a start from an older checkpoint may need them.
-    Foreign names stay, whatever they are.
+    Segments below the end that are no longer in the table are kept, because recovery from an older checkpoint may need
+    them. Files with unknown names are kept too.
 
     Args:
-        segments: the names of those in the table.
-        end_offset: where the table ends.
+        segments: the names of the table's segments.
+        end_offset: the table's end offset.
 
     Returns:
-        the names of the segments that were removed from the table, by base offset.
+        the names of the kept segments that are no longer in the table, sorted by base offset.
     """
     in_table = set(segments)
     names = files.filesystem.list_names(directory)
@@ -50,8 +50,8 @@ def sweep_leftovers(files: SegmentFiles, directory: str, *, segments: Iterable[s
 
 
 def remove_temporary(filesystem: Filesystem, path: str) -> None:
-    """Removes a file that never got its name; a directory is not ours, and stays."""
+    """Remove a temporary file. A directory with such a name was not created by exactlog and is kept."""
     try:
         filesystem.remove(path)
     except (IsADirectoryError, PermissionError) as error:
-        _logger.warning("%s stays, and is no part of the table: %s", path, error)
+        _logger.warning("cannot remove %s, which is not part of the table: %s", path, error)

@@ -1,9 +1,10 @@
-"""The aborted transactions of one segment: older rows in its `.txnindex`, the newest ones in memory.
+"""The index of one segment's aborted transactions. Older rows are in its `.txnindex` file, newer ones in memory.
 
-Rows go to the file when a checkpoint is written and when the segment is sealed. Those that had arrived there by the
-checkpoint after it are read there; the others are in memory, packed as in the file: so what is kept does not grow with
-the log. A reader cannot see from the log near by that a row is missing or wrong, so a checkpoint says how many there
-are and their CRC-32C, and the rows it counts are synced before it.
+Rows are written to the file at each checkpoint and when the segment is sealed. Written rows are dropped from memory at
+the following checkpoint, so memory use does not grow with the log.
+
+A reader cannot detect a missing or wrong row from the nearby batches. The checkpoint therefore records the row count
+and CRC-32C, and the rows are synced before the checkpoint is written.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,10 +31,10 @@ _ROWS_PER_READ: Final = 128  # one disk page
 
 
 class AbortedIndex:
-    """Finds the aborted transactions whose markers a segment holds.
+    """Finds the aborted transactions whose markers are in one segment.
 
     Attributes:
-        crc: CRC-32C of all rows.
+        crc: the CRC-32C of all rows.
     """
 
     __slots__ = ("_file_crc", "_file_end", "_file_rows", "_files", "_memory", "_path", "_taken", "_taken_bytes", "crc")
@@ -49,35 +50,35 @@ class AbortedIndex:
         self.attach(rows=0, crc=0)
 
     def attach(self, *, rows: int, crc: int) -> None:
-        """So many rows of the file are good, with that CRC-32C, and there are no others."""
+        """Reset the index to the first `rows` rows of the file, which have this CRC-32C."""
         self._file_rows, self._file_crc, self.crc = rows, crc, crc
         self._memory.clear()
-        self._taken_bytes = 0  # of the bytes in memory
-        self._file_end: Offset | None = None  # that of the last marker in the file, where it is known
-        self._taken = TakenRows()  # another one: what is on its way does not count any more
+        self._taken_bytes = 0  # the prefix of `_memory` that was handed out for writing
+        self._file_end: Offset | None = None  # the offset of the last marker in the file, if known
+        self._taken = TakenRows()  # a new object, so that writes still in flight are ignored
 
     def __len__(self) -> int:
         return self._file_rows + len(self._memory) // ABORTED_INDEX_ROW_SIZE
 
     def append(self, aborted: AbortedTransaction) -> None:
-        """A marker that aborts a transaction is committed at the end of the segment."""
+        """Add the transaction of an abort marker that was committed at the end of the segment."""
         row = encode_aborted_transaction(aborted)
         self._memory += row
         self.crc = crc32c.crc32c(row, self.crc)
 
     def replace(self, transactions: Iterable[AbortedTransaction]) -> None:
-        """These are all there are, whatever the file says."""
+        """Replace all rows in memory, ignoring the file."""
         self.attach(rows=0, crc=0)
         for aborted in transactions:
             self.append(aborted)
 
     def find(self, start_offset: Offset, end_offset: Offset) -> AbortedInRange:
-        """Those that reach into a range of offsets; see `find_aborted_in_range`.
+        """Return the aborted transactions that overlap an offset range. See `find_aborted_in_range`.
 
         Raises:
-            DamageError, OSError: the file cannot be read, or does not hold what it should.
+            DamageError, OSError: the file is corrupt or cannot be read.
         """
-        # Who reads at the end of the log needs no row of the file, and does not read it.
+        # A read at the end of the log needs no row from the file, so skip the file.
         first_row = self._file_rows if self._file_end is not None and self._file_end < start_offset else 0
         window = _RowWindow(self._read_rows)
         return find_aborted_in_range(
@@ -88,7 +89,7 @@ class AbortedIndex:
         )
 
     def is_good(self) -> bool:
-        """Whether the file holds the rows that it should; reads all of them."""
+        """Read the file's rows and return whether they match the expected count and CRC."""
         if not self._file_rows:
             return True
         size = self._file_rows * ABORTED_INDEX_ROW_SIZE
@@ -100,14 +101,14 @@ class AbortedIndex:
 
     @property
     def has_new_rows(self) -> bool:
-        """Whether there are rows that the file does not have yet."""
+        """Whether some rows have not been written to the file yet."""
         return len(self._memory) > self._taken_bytes or bool(self._taken)
 
     def take_new_rows(self, *, is_last: bool = False) -> list[NewRows]:
-        """The rows that the file does not have yet, for the caller to write; with the trailer when it is sealed.
+        """Return the unwritten rows for the caller to write. `is_last` adds the trailer of a sealed segment.
 
-        Nothing where there are no rows at all: then there is no file either. Of those that were taken before, what has
-        arrived in the file is from now on read there.
+        An index without rows returns nothing and has no file. Rows from earlier calls that have been written are
+        dropped from memory.
         """
         if not len(self):
             return []
@@ -119,7 +120,7 @@ class AbortedIndex:
         return self._taken.hand_out(rows)
 
     def _drop_arrived(self) -> None:
-        """Takes rows out of the memory that are in the file."""
+        """Drop from memory the rows that have been written to the file."""
         arrived = b"".join(rows.content for rows in self._taken.pop_written())
         if arrived:
             del self._memory[: len(arrived)]
@@ -129,14 +130,14 @@ class AbortedIndex:
             self._file_end = decode_aborted_transaction(arrived[-ABORTED_INDEX_ROW_SIZE:]).last_offset
 
     def drop_memory(self) -> None:
-        """All rows are in the file of a sealed segment: from now on they are read there."""
+        """Drop all rows from memory. The segment must be sealed and its file complete."""
         self.attach(rows=len(self), crc=self.crc)
 
     def write_anew(self, filesystem: Filesystem, *, is_sealed: bool) -> None:
-        """Puts the rows in the place of whatever the file holds, once `replace` has made them.
+        """Overwrite the file with the rows that `replace` set.
 
         Raises:
-            SyncFailedError, OSError: they could not be written.
+            SyncFailedError, OSError: the rows could not be written.
         """
         for rows in self.take_new_rows(is_last=is_sealed):
             rows.write(filesystem)
@@ -147,17 +148,17 @@ class AbortedIndex:
             self.drop_memory()
 
     def cut_file(self, filesystem: Filesystem) -> None:
-        """Takes rows out of the file of an active segment that are not counted: their markers never were, or are gone.
+        """Truncate an active segment's file to the known rows. Markers of later rows are not in the log.
 
         Raises:
-            OSError: it could not be done.
+            OSError: the file could not be truncated.
         """
         size = self._file_rows * ABORTED_INDEX_ROW_SIZE + self._taken_bytes
         if filesystem.exists(self._path) and filesystem.file_size(self._path) > size:
             filesystem.open(self._path).truncate(size)
 
     def _read_rows(self, row: int) -> bytes:
-        """A row and some that follow it."""
+        """Return the bytes of a row and of up to a page of following rows."""
         if row < self._file_rows:
             size = min(_ROWS_PER_READ, self._file_rows - row) * ABORTED_INDEX_ROW_SIZE
             return self._files.get(self._path).read_at(size, row * ABORTED_INDEX_ROW_SIZE)
@@ -166,7 +167,7 @@ class AbortedIndex:
 
 
 class _RowWindow:
-    """Reads row by row, from what was read at once: behind a long transaction there may be many to look at."""
+    """Buffers row reads, because a long transaction can make a lookup scan many rows."""
 
     def __init__(self, read_rows: Callable[[int], bytes]) -> None:
         self._read_rows = read_rows

@@ -1,4 +1,4 @@
-"""Which transactions were aborted, over the segments of a partition; and their indexes made anew from the log."""
+"""Finds aborted transactions across a partition's segments, and rebuilds their indexes from the log."""
 
 import logging
 from collections.abc import Collection, Sequence
@@ -18,15 +18,15 @@ _logger = logging.getLogger(__name__)
 def find_aborted(
     segments: Sequence[Segment], start_offset: Offset, end_offset: Offset
 ) -> tuple[AbortedTransaction, ...]:
-    """The aborted transactions that reach into a range of offsets, by first offset.
+    """Return the aborted transactions that overlap an offset range, sorted by first offset.
 
     Args:
-        segments: of the partition.
-        start_offset: the first offset of the range; a transaction may have begun before it.
-        end_offset: its exclusive end, at most the last stable offset.
+        segments: all segments of the partition.
+        start_offset: the first offset of the range. A transaction may have begun before it.
+        end_offset: the exclusive end, at most the last stable offset.
 
     Raises:
-        DamageError, OSError: an index is damaged and the segments, from which it could be made anew, are too.
+        DamageError, OSError: an index is corrupt and cannot be rebuilt from the segments.
     """
     found: list[AbortedTransaction] = []
     for segment in segments[segment_of(segments, start_offset) :]:
@@ -41,12 +41,12 @@ def find_aborted(
 
 
 def rebuild_aborted(segments: Sequence[Segment], damaged: Collection[Segment]) -> None:
-    """Makes the indexes of segments anew, in memory, by a walk through all segments up to the last of them.
+    """Rebuild the `damaged` segments' indexes in memory, by scanning from the first segment to the last damaged one.
 
-    Where the beginning of a transaction has been removed, its row has the first offset that is left of it.
+    If the start of a transaction has been deleted, its row records the first offset that remains.
 
     Raises:
-        DamageError, OSError: the segments' bytes are not batches, or cannot be read.
+        DamageError, OSError: a segment is corrupt or cannot be read.
     """
     left, producers = set(damaged), ProducerStates()
     for segment in segments:
@@ -68,14 +68,14 @@ def _ask(segments: Sequence[Segment], segment: Segment, start_offset: Offset, en
     except (DamageError, OSError) as error:
         _logger.warning("%s: its index of aborted transactions cannot be used: %s", segment.path, error)
         rebuild_aborted(segments, [segment])
-        _logger.warning("%s: the index of aborted transactions was made anew", segment.path)
+        _logger.warning("%s: rebuilt the index of aborted transactions", segment.path)
         return segment.aborted.find(start_offset, end_offset)
 
 
 def _follow(
     producers: ProducerStates, segment: Segment, position: int, header: BatchHeader
 ) -> AbortedTransaction | None:
-    """One more batch; the transaction that it aborts, if it is the marker of one."""
+    """Apply one batch to the producer state. Return the transaction that it aborts, if any."""
     if header.is_control:
         try:
             marker = decode_marker_batch(segment.read_batch(position, header))

@@ -1,4 +1,4 @@
-"""The bytes of segments as recovery looks at them: whole batch by whole batch, a bounded read at a time."""
+"""Scans and validates the batches of segment files for recovery, using reads of bounded size."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -19,10 +19,10 @@ _WINDOW_BYTES: Final = 1024 * 1024
 
 
 class UnusableBytesError(Exception):
-    """The bytes of a version are not there, or not what its delta commit says.
+    """A version's bytes are missing or do not match its delta commit.
 
     Attributes:
-        missing_segment: the segment whose file is not there at all; None where it is.
+        missing_segment: the segment whose file does not exist, if that is the cause.
     """
 
     def __init__(self, message: str, *, missing_segment: str | None = None) -> None:
@@ -31,7 +31,7 @@ class UnusableBytesError(Exception):
 
 
 class FoundBatch(NamedTuple):
-    """A batch in a file; the content is valid until the next one is asked for."""
+    """A batch in a file. `content` is valid only until the scan advances."""
 
     position: int
     header: BatchHeader
@@ -39,7 +39,7 @@ class FoundBatch(NamedTuple):
 
 
 class PlacedBatch(NamedTuple):
-    """A batch that a version adds: in which segment, and where; and what it says if it is a transaction marker."""
+    """A batch that a version adds, with its location and, for a control batch, its transaction marker."""
 
     segment: str
     position: int
@@ -48,19 +48,19 @@ class PlacedBatch(NamedTuple):
 
 
 def marker_of(found: FoundBatch) -> TransactionMarker | None:
-    """The transaction marker that a batch is; None for another one.
+    """Return the batch's transaction marker, or None if it is not a marker.
 
     Raises:
-        DecodeError: it should be one, and its record is malformed.
+        DecodeError: it is a control batch with a malformed record.
     """
     return decode_marker_batch(found.content) if found.header.is_control else None
 
 
 def walk_batches(file: File, start: int, end: int) -> Iterator[FoundBatch]:
-    """The batches between two positions of a file; ends before one that is not whole.
+    """Yield the batches between two file positions, stopping before an incomplete batch.
 
     Raises:
-        DecodeError: something else is there.
+        DecodeError: the bytes are not a batch.
     """
     window, window_start, position = memoryview(b""), start, start
     while end - position >= BATCH_OVERHEAD:
@@ -78,7 +78,7 @@ def walk_batches(file: File, start: int, end: int) -> Iterator[FoundBatch]:
 
 
 def find_valid_tail(file: File, start: int, *, next_offset: int, leader_epoch: int) -> Iterator[FoundBatch]:
-    """The batches behind a position that are whole, have their CRC, and follow each other and what is before them."""
+    """Yield batches from `start` while they are complete, match their CRC, and continue the offsets and epochs."""
     try:
         for found in walk_batches(file, start, file.size()):
             header = found.header
@@ -88,16 +88,16 @@ def find_valid_tail(file: File, start: int, *, next_offset: int, leader_epoch: i
             yield found
             next_offset, leader_epoch = header.next_offset, header.leader_epoch
     except DecodeError:
-        return  # the first bytes that are no batch end the log: what a crash tore
+        return  # a write torn by a crash ends the log
 
 
 def find_torn_batch(file: File, segment: SegmentEntry, *, newest_epoch: int) -> str | None:
-    """What is wrong with the first batch of a segment that is not whole or not what was written.
+    """Describe the first incomplete or corrupt batch of a segment, or return None if there is none.
 
-    A batch's CRC does not cover its offset and its leader epoch; those follow from the batches around it.
+    A batch's CRC does not cover its offset or leader epoch, so these are checked against the adjacent batches.
 
     Args:
-        newest_epoch: no batch is of a later leader epoch.
+        newest_epoch: the highest leader epoch that a batch may have.
     """
     position, next_offset, leader_epoch = 0, segment.base, -1
     try:
@@ -106,27 +106,29 @@ def find_torn_batch(file: File, segment: SegmentEntry, *, newest_epoch: int) -> 
             if not crc_is_valid(found.content):
                 return f"the batch at byte {position} does not match its checksum"
             if not next_offset <= header.base_offset < header.next_offset <= segment.next_offset:
-                return f"the batch at byte {position} has offsets {header.base_offset} to {header.last_offset}"
+                return (
+                    f"the batch at byte {position} has unexpected offsets {header.base_offset} to {header.last_offset}"
+                )
             if not leader_epoch <= header.leader_epoch <= newest_epoch:
-                return f"the batch at byte {position} is of leader epoch {header.leader_epoch}"
+                return f"the batch at byte {position} has unexpected leader epoch {header.leader_epoch}"
             position += header.size_bytes
             next_offset, leader_epoch = header.next_offset, header.leader_epoch
     except DecodeError as error:
-        return f"behind byte {position}: {error}"
-    return None if position == segment.size else f"the batch at byte {position} is not whole"
+        return f"at byte {position}: {error}"
+    return None if position == segment.size else f"the batch at byte {position} is incomplete"
 
 
 def check_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> list[PlacedBatch]:
-    """The batches of a version, which are all there and as they were committed.
+    """Return the batches that a version adds, after checking them against its commit.
 
     Raises:
-        UnusableBytesError: they are not; says in which file.
+        UnusableBytesError: they are missing or corrupt. The message names the file.
     """
     return list(walk_added_bytes(files, directory, commit))
 
 
 def walk_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> Iterator[PlacedBatch]:
-    """The same one by one: that all of them are as they were committed is known when they end."""
+    """Yield the batches of `check_added_bytes` lazily. They are fully verified only when the iterator ends."""
     adds = [operation for operation in commit.operations if operation.type == "add"]
     crc = 0
     for add in adds:
@@ -142,17 +144,17 @@ def walk_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -
             yield PlacedBatch(add.segment, found.position, found.header, marker)
         if next_offset != add.offset_end + 1:
             raise UnusableBytesError(
-                f"{_where(directory, add)}: the batches end before offset {next_offset}, not with {add.offset_end}"
+                f"{_where(directory, add)}: the batches end at offset {next_offset - 1}, expected {add.offset_end}"
             )
     if print_crc(crc) != commit.data_crc:
         raise UnusableBytesError(
-            f"{', '.join(_where(directory, add) for add in adds)}: they have CRC {print_crc(crc)}, "
-            f"the delta commit says {commit.data_crc}"
+            f"{', '.join(_where(directory, add) for add in adds)}: the bytes have CRC {print_crc(crc)}, "
+            f"but the delta commit says {commit.data_crc}"
         )
 
 
 def _batches_of(files: SegmentFiles, directory: str, add: Operation) -> Iterator[FoundBatch]:
-    """The batches of one add, which fill it and follow each other; compaction leaves gaps between them."""
+    """Yield the batches of one add operation. They must fill its byte range and, unless compacted, have no gaps."""
     path = f"{directory}/{add.segment}"
     try:
         file = files.open(path)
@@ -160,7 +162,7 @@ def _batches_of(files: SegmentFiles, directory: str, add: Operation) -> Iterator
         raise UnusableBytesError(f"{path} is missing", missing_segment=add.segment) from None
     size = max(0, min(add.size, file.size() - add.position))
     if size < add.size:
-        raise UnusableBytesError(f"{_where(directory, add)}: only {size} bytes are there")
+        raise UnusableBytesError(f"{_where(directory, add)}: only {size} of these bytes exist")
     position, next_offset, may_have_gaps = add.position, add.offset_start, is_rewritten(add.segment)
     try:
         for found in walk_batches(file, position, position + size):
@@ -174,14 +176,14 @@ def _batches_of(files: SegmentFiles, directory: str, add: Operation) -> Iterator
     except DecodeError as error:
         raise UnusableBytesError(f"{_where(directory, add)}: {error}") from error
     if position != add.position + size:
-        raise UnusableBytesError(f"{_where(directory, add)}: the batch at byte {position} is not whole")
+        raise UnusableBytesError(f"{_where(directory, add)}: the batch at byte {position} is incomplete")
 
 
 def _read(file: File, position: int, size: int) -> memoryview:
-    """Bytes that are there: whoever asks has looked at the size.
+    """Read exactly `size` bytes. The caller has checked the file size.
 
     Raises:
-        DecodeError: they have gone since.
+        DecodeError: the file has become shorter since.
     """
     content = file.read_at(size, position)
     if len(content) < size:

@@ -1,4 +1,4 @@
-"""Looking things up in the segments of a partition: bytes by offset, offsets by time."""
+"""Lookups across a partition's segments: batches by offset, and offsets by timestamp."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from exactlog.storage.segments.segment import Segment
 
 
 class FoundRecord(Struct, frozen=True):
-    """Where a record is, and how old it is."""
+    """The result of a lookup by timestamp."""
 
     offset: int
     timestamp_ms: int
@@ -21,30 +21,30 @@ class FoundRecord(Struct, frozen=True):
 
 
 def segment_of(segments: Sequence[Segment], offset: int) -> int:
-    """The index of the segment that holds an offset: the last one that does not begin behind it."""
+    """Return the index of the last segment that starts at or before an offset."""
     return max(0, bisect_right(segments, offset, key=_base_offset) - 1)
 
 
 def read_batches(
     segments: Sequence[Segment], offset: int, *, end_offset: int, bytes_max: int, at_least_one_batch: bool
 ) -> Buffer:
-    """Whole batches from the one that holds `offset` on, as many as fit; of one segment, so that the next call goes on.
+    """Read whole batches from one segment, starting with the batch that holds `offset`, up to `bytes_max`.
 
-    Batches that compaction has emptied are passed over where they would come first, unless nothing else is left: there
-    are clients that never get on from an answer without a record.
+    Leading batches that compaction has emptied are skipped unless nothing else is left, because some clients never
+    advance past a response without records.
 
     Args:
-        end_offset: what is read ends before it; the boundary of a batch.
-        at_least_one_batch: whether the first batch is returned whatever its size.
+        end_offset: the exclusive end, which must be a batch boundary.
+        at_least_one_batch: return the first batch even if it exceeds `bytes_max`.
 
     Raises:
-        DamageError: the segment's bytes are not batches.
-        OSError: they could not be read.
+        DamageError: the segment is corrupt.
+        OSError: the segment could not be read.
     """
     if offset >= end_offset:
         return b""
     index = segment_of(segments, offset)
-    if offset >= segments[index].next_offset:  # what stood between has been compacted away
+    if offset >= segments[index].next_offset:  # the offset is in a gap left by compaction
         index += 1
     if segments[index].is_rewritten:
         index, offset = _pass_over_emptied(segments, index, offset, end_offset)
@@ -56,7 +56,7 @@ def read_batches(
 def find_by_time(
     segments: Sequence[Segment], timestamp_ms: int, *, start_offset: int, end_offset: int
 ) -> FoundRecord | None:
-    """The first data record from `start_offset` to below `end_offset` that is not older than a time, in ms."""
+    """Return the first data record in the offset range with a timestamp at or after `timestamp_ms`."""
     for segment in segments:
         for position, header in segment.first_at_or_after(timestamp_ms):
             if header.base_offset >= end_offset:
@@ -70,7 +70,7 @@ def find_by_time(
 
 
 def find_latest_in_time(segments: Sequence[Segment], *, start_offset: int, end_offset: int) -> FoundRecord | None:
-    """The record in that range with the greatest timestamp; the first of several (KIP-734)."""
+    """Return the first record in the offset range that has the greatest timestamp (KIP-734)."""
     if start_offset >= end_offset:
         return None
     latest: int = NO_TIMESTAMP
@@ -85,10 +85,10 @@ def find_latest_in_time(segments: Sequence[Segment], *, start_offset: int, end_o
 
 
 def bytes_between(segments: Sequence[Segment], start_offset: int, end_offset: int) -> int:
-    """How many bytes the batches take from the one that holds an offset up to another offset.
+    """Return the size of the batches from the one that holds `start_offset` up to `end_offset`.
 
     Raises:
-        DamageError, OSError: as `read_batches`.
+        DamageError, OSError: as for `read_batches`.
     """
     size = 0
     for segment in segments if start_offset < end_offset else ():
@@ -101,7 +101,7 @@ def bytes_between(segments: Sequence[Segment], start_offset: int, end_offset: in
 
 
 def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) -> int:
-    """The offset behind the batches that `read_batches` has just read from an offset on."""
+    """Return the offset that follows `content`, which `read_batches` has just returned for `offset`."""
     if not len(content):
         return offset
     first_offset = decode_header(content).base_offset
@@ -110,7 +110,7 @@ def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) ->
 
 
 def _pass_over_emptied(segments: Sequence[Segment], index: int, offset: int, end_offset: int) -> tuple[int, int]:
-    """The segment and the offset to read from: of the next batch with a record, or as asked where there is none."""
+    """Return the segment index and offset of the next batch with records, or the arguments if there is none."""
     for number in range(index, len(segments)):
         segment = segments[number]
         start = max(offset, segment.base_offset)

@@ -1,9 +1,11 @@
-"""One segment of a partition: a file of record batches, and the sparse indexes that find an offset or a time in it.
+"""A segment: a file of record batches, with sparse indexes by offset and by timestamp.
 
-A lookup takes the nearest index row at or below what is asked and walks batch headers from there, over no more bytes
-than the index interval: O(log n) whatever the size of the log. Rows of what was appended since the segment was opened
-are in memory; older ones are read from the index file row by row. A row is trusted only when the batch it points to
-has the offset it says, so a damaged index costs a rebuild of itself and never a wrong answer.
+A lookup finds the nearest index row at or below its target, then scans batch headers for at most one index interval. It
+takes O(log n) time. Rows added since the segment was opened are in memory; older rows are read from the index file one
+at a time.
+
+A row is trusted only if the batch that it points to has the expected offset. A corrupt index therefore causes a
+rebuild, never a wrong result.
 """
 
 import logging
@@ -39,11 +41,11 @@ _logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _STRIDES_MAX = 8
-"""How many index intervals a walk may take before the index is thought to lack rows."""
+"""If a lookup scans more than this many index intervals, the index lacks rows and is rebuilt."""
 
 
 class SegmentFiles:
-    """Makes segments, and reads their files through one bounded set of open files."""
+    """Creates `Segment` objects and reads their files through a shared file cache."""
 
     def __init__(
         self,
@@ -59,15 +61,15 @@ class SegmentFiles:
         self.index_interval_bytes = index_interval_bytes
 
     def new(self, directory: str, *, base_offset: int) -> "Segment":
-        """A segment that begins at an offset; its file appears with its first bytes."""
+        """Return an empty segment. Its file is created by the first write."""
         return Segment(self, directory, print_segment_file_name(Offset(base_offset)), base_offset)
 
     def named(self, directory: str, name: str, *, base_offset: int) -> "Segment":
-        """A segment by its name, which a rewritten one has of its own."""
+        """Return an empty segment with an explicit file name, as a compacted segment needs."""
         return Segment(self, directory, name, base_offset)
 
     def attach(self, directory: str, entry: SegmentEntry) -> "Segment":
-        """A segment as a checkpoint describes it."""
+        """Return a segment with the state that a checkpoint recorded."""
         segment = Segment(self, directory, entry.name, entry.base)
         segment.size = entry.size
         segment.next_offset = entry.next_offset
@@ -78,24 +80,24 @@ class SegmentFiles:
         return segment
 
     def open(self, path: str) -> File:
-        """The file at a path."""
         return self.open_files.get(path)
 
     def read(self, path: str, *, size: int, position: int) -> bytes:
-        """Bytes of a file."""
         return self.open_files.get(path).read_at(size, position)
 
     def forget(self, path: str) -> None:
-        """Lets go of a file that is about to be removed."""
+        """Evict a file that is about to be removed from the cache."""
         self.open_files.forget(path)
 
 
 class Segment:
-    """One segment. `size` and `next_offset` are what is committed: bytes behind them do not exist for readers.
+    """One segment. `size` and `next_offset` cover committed batches only; readers never see later bytes.
 
-    `is_rewritten`: compaction has made it, so there may be gaps between its batches, and batches without records.
-    `max_timestamp` is the greatest of all its batches, `data_max_timestamp` that of those that are no markers; where
-    that is not known, since the segment was opened, it is as high as the other one.
+    Attributes:
+        is_rewritten: whether compaction wrote it. If so, it may have offset gaps and empty batches.
+        max_timestamp: the greatest timestamp of all batches.
+        data_max_timestamp: the same without transaction markers. A checkpoint does not record it, so it starts at
+            `max_timestamp` when the segment is opened.
     """
 
     __slots__ = (
@@ -126,15 +128,15 @@ class Segment:
         self.next_offset = base_offset
         self.max_timestamp: int = NO_TIMESTAMP
         self.data_max_timestamp: int = NO_TIMESTAMP
-        self._youngest: BatchHeader | None = None  # where `data_max_timestamp` is from, when that has been seen
-        self._indexed_position: int | None = None  # where the last row of the index points to; None: not looked up yet
+        self._youngest: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
+        self._indexed_position: int | None = None  # the position in the last index row; None until it is read
         self.index = SegmentIndex(files.open_files, directory, name)
         self.aborted = AbortedIndex(files.open_files, directory, name)
 
-    # --- growing ----------------------------------------------------------------------------------------------
+    # --- appending ------------------------------------------------------------------------------------------------
 
     def on_appended(self, headers: Sequence[BatchHeader], position: int) -> None:
-        """Batches are committed one behind the other, from a position on, which is the end of the segment."""
+        """Add and index consecutive committed batches. `position` must be the current end of the segment."""
         if position != self.size:
             raise InvariantError(f"{self.path}: a batch is committed at {position}, the segment ends at {self.size}")
         if self._indexed_position is None:
@@ -155,7 +157,7 @@ class Segment:
             self.size, self.next_offset = position, headers[-1].next_offset
 
     def _add_to_index(self, header: BatchHeader, position: int) -> None:
-        """A row for a batch, and one for the youngest so far."""
+        """Add an offset row for a batch, and a time row for the batch with the greatest timestamp so far."""
         youngest = self._youngest
         time_row = (
             None if youngest is None else TimeIndexRow(youngest.max_timestamp, youngest.last_offset - self.base_offset)
@@ -164,19 +166,19 @@ class Segment:
         self._indexed_position = position
 
     def in_table(self) -> TableSegment:
-        """What the delta log knows of it."""
+        """Return the segment's entry in the delta log's table state."""
         base, next_offset = Offset(self.base_offset), Offset(self.next_offset)
         return TableSegment(name=self.name, base=base, next_offset=next_offset, size=self.size)
 
     # --- reading ----------------------------------------------------------------------------------------------
 
     def read(self, offset: int, *, bytes_max: int, end_position: int, at_least_one_batch: bool) -> Buffer:
-        """Whole batches from the one that holds `offset` on, as many as fit `bytes_max`.
+        """Read whole batches, starting with the one that holds `offset`, up to `bytes_max`.
 
         Args:
-            offset: one that this segment holds.
-            end_position: where to stop at the latest; a boundary between batches.
-            at_least_one_batch: whether the first batch is returned whatever its size.
+            offset: an offset in this segment.
+            end_position: the exclusive end, which must be a batch boundary.
+            at_least_one_batch: return the first batch even if it exceeds `bytes_max`.
         """
         position, first = self.locate(offset)
         size = min(bytes_max, end_position - position)
@@ -190,23 +192,23 @@ class Segment:
         return memoryview(content)[: self._last_boundary(content, position)]
 
     def _last_boundary(self, content: bytes, position: int) -> int:
-        """Where the last whole batch of `content`, which was read from `position`, ends."""
+        """Return the end of the last complete batch in `content`, which was read at `position`."""
         end = len(content)
         boundary = max(0, self._ask_index(lambda: self._floor_by_position(position + end)) - position)
         while boundary + BATCH_OVERHEAD <= end:
             size = batch_size(content, boundary)
             if size < BATCH_OVERHEAD:
-                raise self._damage(position + boundary, f"a batch of {size} bytes")
+                raise self._damage(position + boundary, f"invalid batch size {size}")
             if boundary + size > end:
                 break
             boundary += size
         return boundary
 
     def locate(self, offset: int) -> tuple[int, BatchHeader]:
-        """The position and header of the batch that holds an offset (or the next one, where compaction left a gap).
+        """Return the position and header of the batch that holds an offset, or of the next batch after a gap.
 
         Raises:
-            DamageError: the segment's bytes are not batches.
+            DamageError: the segment is corrupt.
         """
         start = self._ask_index(lambda: self._floor(offset))
         for position, header in self.headers_from(start):
@@ -217,10 +219,10 @@ class Segment:
         raise DamageError(f"{self.path}: no batch holds offset {offset}, though the segment ends at {self.next_offset}")
 
     def headers_from(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
-        """The batch headers from a boundary on, with their positions; a bounded read at a time.
+        """Yield the position and header of each batch from a batch boundary on, using reads of bounded size.
 
         Raises:
-            DamageError: there is something else than batches.
+            DamageError: the segment is corrupt.
         """
         file = self._file()
         chunk_size = self._files.index_interval_bytes + BATCH_OVERHEAD
@@ -236,12 +238,14 @@ class Segment:
                 raise self._damage(position, str(error)) from error
             end, following = position + header.size_bytes, header.next_offset
             if not next_offset <= header.base_offset < following <= self.next_offset or end > self.size:
-                raise self._damage(position, f"a batch of offsets {header.base_offset} to {header.last_offset}")
+                raise self._damage(
+                    position, f"unexpected batch of offsets {header.base_offset} to {header.last_offset}"
+                )
             yield position, header
             position, next_offset = end, following
 
     def first_at_or_after(self, timestamp_ms: int) -> Iterator[tuple[int, BatchHeader]]:
-        """Batches with a record that is not older than a time, in order; the first of them is found by the index."""
+        """Yield, in offset order, the batches that have a timestamp at or after `timestamp_ms`."""
         if timestamp_ms > self.max_timestamp:
             return
         start = self._ask_index(lambda: self._floor_by_time(timestamp_ms))
@@ -250,9 +254,9 @@ class Segment:
                 yield position, header
 
     def latest_time(self, *, start_offset: int, end_offset: int) -> int:
-        """The greatest timestamp of the records in a range of offsets; -1 where there are none.
+        """Return the greatest record timestamp in an offset range, or -1 if the range has no records.
 
-        Transaction markers do not count. The range ends between two batches.
+        Transaction markers are ignored. `end_offset` must be a batch boundary.
         """
         latest, position = self._ask_index(lambda: self._youngest_below(start_offset, end_offset))
         for at, header in self.headers_from(position):
@@ -270,52 +274,51 @@ class Segment:
         return latest
 
     def offset_at(self, position: int) -> int:
-        """The first offset behind a boundary between batches."""
+        """Return the first offset after a batch boundary."""
         if position >= self.size:
             return self.next_offset
         return next(self.headers_from(position))[1].base_offset
 
     def read_batch(self, position: int, header: BatchHeader) -> bytes:
-        """The bytes of one batch."""
         return self._file().read_at(header.size_bytes, position)
 
     def read_file(self, position: int) -> bytes:
-        """All bytes of the file from a position on, committed or not: recovery only."""
+        """Read from `position` to the end of the file, including uncommitted bytes. Only for recovery."""
         file = self._file()
         return file.read_at(max(0, file.size() - position), position)
 
     # --- files ------------------------------------------------------------------------------------------------
 
     def truncate_file(self) -> None:
-        """Cuts off what is behind the committed end."""
+        """Remove the bytes after the committed end."""
         self._file().truncate(self.size)
 
     def sync(self) -> None:
-        """Makes the segment's bytes durable; blocks."""
+        """Make the segment's bytes durable. Blocks."""
         self._file().sync()
 
     def seal_now(self) -> None:
-        """Completes the index files of a segment that will not grow any more; blocks."""
+        """Complete the index files of a segment that will not grow again. Blocks."""
         for rows in self.take_new_rows(is_last=True):
             rows.write(self._files.filesystem)
         self.drop_memory()
 
     @property
     def has_new_rows(self) -> bool:
-        """Whether there are rows that no index file has yet."""
+        """Whether some index rows have not been written to their files yet."""
         return self.index.has_new_rows or self.aborted.has_new_rows
 
     def take_new_rows(self, *, is_last: bool = False) -> list[NewRows]:
-        """The rows that no index file has yet, for the caller to write; with trailers when the segment is sealed."""
+        """Return the unwritten index rows for the caller to write. `is_last` adds a sealed segment's trailers."""
         return self.index.take_new_rows(is_last=is_last) + self.aborted.take_new_rows(is_last=is_last)
 
     def drop_memory(self) -> None:
-        """All rows are in the index files of a sealed segment: from now on they are read there."""
+        """Drop the index rows from memory. The segment must be sealed and its index files complete."""
         self.index.drop_memory()
         self.aborted.drop_memory()
 
     def details(self) -> SegmentDetails:
-        """What a checkpoint says of this segment besides what the delta log knows."""
+        """Return the fields that a checkpoint stores in addition to the segment's delta log entry."""
         rows, time_rows = self.index.row_counts
         return SegmentDetails(
             max_timestamp=TimestampMs(self.max_timestamp),
@@ -330,42 +333,42 @@ class Segment:
 
     def _damage(self, position: int, found: str) -> DamageError:
         return DamageError(
-            f"{self.path}, byte {position}: {found}", hint="check the directory with `exactlog log inspect`"
+            f"{self.path}, byte {position}: {found}", hint="run `exactlog log verify` on the partition's directory"
         )
 
-    # --- the index, which is believed only as far as it fits the batches ---------------------------------------------
+    # --- index lookups, each checked against the batches ----------------------------------------------------------
 
     def _ask_index(self, find: Callable[[], T | None]) -> T:
-        """What `find` gives; the index is rebuilt when it cannot be read or says what is not so (None)."""
+        """Return `find()`. If it raises or returns None, the index is unusable: rebuild it and try again."""
         try:
             position = find()
-            reason = "a row fits no batch"
+            reason = "a row does not match any batch"
         except (OSError, DecodeError, DamageError) as error:
             position, reason = None, str(error)
         if position is None:
             self._rebuild_index(reason)
             position = find()
         if position is None:
-            raise InvariantError(f"{self.path}: the index does not fit the segment it was just built from")
+            raise InvariantError(f"{self.path}: the index does not match the segment that it was just built from")
         return position
 
     def _floor(self, offset: int) -> int | None:
-        """A boundary at or before the batch that holds an offset, near it."""
+        """Return a nearby batch boundary at or before the batch that holds an offset."""
         return self._check(self.index.floor(offset - self.base_offset))
 
     def _floor_by_position(self, position: int) -> int | None:
-        """A boundary at or before a position, near it."""
+        """Return a nearby batch boundary at or before a position."""
         return self._check(self.index.floor_by_position(position))
 
     def _floor_by_time(self, timestamp_ms: int) -> int | None:
-        """A boundary before which no record is as young as a time, near the first that is."""
+        """Return a nearby batch boundary before which every timestamp is less than `timestamp_ms`."""
         row = self.index.floor_by_time(timestamp_ms - 1)
         return 0 if row is None else self._position_of(row)
 
     def _youngest_below(self, start_offset: int, end_offset: int) -> tuple[int, int] | None:
-        """The greatest time in a range, as far as the index knows; and a boundary before which there is none greater.
+        """Return the greatest indexed timestamp in an offset range (-1 if none), and the position to scan on from.
 
-        -1 where it does not know of any in the range.
+        No record of the range before that position has a greater timestamp.
         """
         row = self.index.floor_time_by_offset(end_offset - 1 - self.base_offset)
         if row is None or self.base_offset + row.relative_offset < start_offset:
@@ -377,7 +380,7 @@ class Segment:
         return (row.timestamp if is_whole else NO_TIMESTAMP), position
 
     def _position_of(self, row: TimeIndexRow) -> int | None:
-        """Where the batch is that a row of times points to, if it is the one it says."""
+        """Return the position of the batch that a time row points to, or None if the row does not match it."""
         offset = self.base_offset + row.relative_offset
         if offset >= self.next_offset:
             return None
@@ -385,7 +388,7 @@ class Segment:
         return position if header.last_offset == offset and header.max_timestamp == row.timestamp else None
 
     def _check(self, row: IndexRow | None) -> int | None:
-        """The position a row points to, if there is the batch it says; 0 without a row."""
+        """Return the row's position, 0 if there is no row, or None if the row does not match the batch there."""
         if row is None:
             return 0
         if row.position >= self.size:
@@ -401,9 +404,9 @@ class Segment:
             return self.index.last_position
 
     def _rebuild_index(self, reason: str) -> None:
-        # Beside a broker rows are expected to be missing: the youngest ones are in the broker's memory.
+        # A reader next to a running broker expects missing rows, because the newest are still in the broker's memory.
         level = logging.INFO if self._files.is_read_only else logging.WARNING
-        _logger.log(level, "%s: the index is rebuilt: %s", self.path, reason)
+        _logger.log(level, "%s: rebuilding the index: %s", self.path, reason)
         headers = [header for _, header in self.headers_from(0)]
         self.index.clear()
         self.size, self._youngest, self._indexed_position = 0, None, None

@@ -1,7 +1,7 @@
-"""The two sparse indexes of one segment: older rows in their files, the newest ones in memory.
+"""The offset index and the time index of one segment. Older rows are in files, newer ones in memory.
 
-Rows go to the files when a checkpoint is written and when the segment is sealed, unsynced: whoever reads one back
-checks it against the log. Until the segment is sealed all rows since it was opened also stay in memory.
+Rows are written to the files at each checkpoint and when the segment is sealed. They are not synced, because readers
+check each row against the log. All rows added since the segment was opened also stay in memory until it is sealed.
 """
 
 from bisect import bisect_right
@@ -32,33 +32,33 @@ _NO_TIME: Final = -(2**63) - 1
 
 
 class _LastRows(NamedTuple):
-    """Where the last row points to, and the greatest time that stands in a time row."""
+    """The position in the last offset row and the timestamp in the last time row."""
 
     position: int
     timestamp: int
 
 
 class NewRows(Struct):
-    """Rows on their way to one index file; they may be written by another thread."""
+    """Rows to be written to one index file, possibly by another thread."""
 
     path: str
     row_size: int
     first_row: int
     content: bytes
     is_last: bool
-    """Whether the segment is sealed: the file ends here, with a trailer."""
+    """Whether the segment is sealed, so that a trailer follows these rows."""
     is_synced: bool = False
-    """Whether they are to be durable, since whoever reads them back cannot check them."""
+    """Whether to sync the rows. That is necessary if readers cannot check them against the log."""
     is_written: bool = False
 
     def write(self, filesystem: Filesystem) -> None:
-        """Puts the rows behind the good ones of the file, in place of whatever is there; once.
+        """Write the rows at `first_row`, replacing the rest of the file. A second call does nothing.
 
         Raises:
             SyncFailedError: a sync failed.
-            OSError: they could not be written.
+            OSError: the rows could not be written.
         """
-        if self.is_written:  # later rows may stand behind them by now
+        if self.is_written:  # writing again would truncate later rows
             return
         file = filesystem.open(self.path, create=True)
         start = self.first_row * self.row_size
@@ -75,10 +75,10 @@ class NewRows(Struct):
 
 
 class TakenRows:
-    """The rows of an index that were handed out to be written; true while some are not.
+    """The rows of an index that were handed out for writing. It is truthy while some are unwritten.
 
-    They are handed out again, before later ones, until they are. Whoever has them may fail, give up or be overtaken,
-    and a gap in a file would read as rows of zeros.
+    Unwritten rows are handed out again, ahead of newer ones. A writer can fail or be overtaken, and the resulting gap
+    in the file would read as rows of zeros.
     """
 
     __slots__ = ("_is_sealed", "_rows")
@@ -91,13 +91,16 @@ class TakenRows:
         return not all(rows.is_written for rows in self._rows)
 
     def pop_written(self) -> list[NewRows]:
-        """Forgets those that have come to their files since the last time, and gives them."""
+        """Remove and return the leading entries that have been written."""
         written = list(takewhile(lambda rows: rows.is_written, self._rows))
         del self._rows[: len(written)]
         return written
 
     def hand_out(self, *newest: NewRows) -> list[NewRows]:
-        """All that are to be written, in this order and no further than a failure; nothing comes behind a trailer."""
+        """Add `newest`, unless a trailer was added before, and return all entries.
+
+        The caller must write them in order and stop at the first failure.
+        """
         if not self._is_sealed:
             self._rows += newest
             self._is_sealed = newest[-1].is_last
@@ -105,10 +108,10 @@ class TakenRows:
 
 
 class SegmentIndex:
-    """Finds a position by offset, by time and by position.
+    """Looks up index rows by offset, timestamp or position.
 
-    Rows of the files are given as they are: whoever uses one checks it. What cannot be read raises `OSError`, or
-    `DamageError` for a row that is not there.
+    Rows from the files are not validated, so the caller must check them. Lookups raise `OSError` if a file cannot be
+    read, and `DamageError` if a row is missing.
     """
 
     __slots__ = (
@@ -139,27 +142,27 @@ class SegmentIndex:
         self.attach(rows=0, time_rows=0)
 
     def attach(self, *, rows: int, time_rows: int) -> None:
-        """So many rows of the files are good, and there are no others."""
+        """Reset the index to the first `rows` and `time_rows` rows of the files."""
         self._offsets.truncate(0)
         self._times.truncate(0)
         self._file_rows = rows
         self._file_time_rows = time_rows
-        self._taken_rows = self._taken_time_rows = 0  # of those in memory
+        self._taken_rows = self._taken_time_rows = 0  # in-memory rows that were handed out for writing
         self._taken = TakenRows()
         self._last: _LastRows | None = None
 
     @property
     def row_counts(self) -> tuple[int, int]:
-        """How many rows there are, of offsets and of times."""
+        """The number of offset rows and of time rows."""
         return self._file_rows + len(self._offsets), self._file_time_rows + len(self._times)
 
     @property
     def last_position(self) -> int:
-        """Where the last row points to; 0 without one."""
+        """The position in the last offset row, or 0 if there are no rows."""
         return self._last_rows().position
 
     def append(self, row: IndexRow, youngest: TimeIndexRow | None) -> None:
-        """A row, and a time row of the youngest record so far when it is younger than that of the last one."""
+        """Add an offset row, and also the time row if its timestamp exceeds the last one."""
         timestamp = self._last_rows().timestamp
         self._offsets.append(relative_offset=row.relative_offset, position=row.position)
         if youngest is not None and youngest.timestamp > timestamp:
@@ -168,25 +171,25 @@ class SegmentIndex:
         self._last = _LastRows(row.position, timestamp)
 
     def clear(self) -> None:
-        """Forgets all rows, those of the files too."""
+        """Forget all rows, including those in the files."""
         self.attach(rows=0, time_rows=0)
 
     def floor(self, relative_offset: int) -> IndexRow | None:
-        """The last row at or below an offset."""
+        """Return the last row at or below an offset."""
         row = self._offsets.floor(relative_offset)
         if row is None and self._file_rows:
             row = floor_index_row(self._read_row, row_count=self._file_rows, relative_offset=relative_offset)
         return row
 
     def floor_by_time(self, timestamp_ms: int) -> TimeIndexRow | None:
-        """The last time row at or before a time: up to its offset no record is younger."""
+        """Return the last time row at or before a timestamp. No record up to its offset has a later one."""
         row = self._times.floor(timestamp_ms)
         if row is None and self._file_time_rows:
             row = floor_time_index_row(self._read_time_row, row_count=self._file_time_rows, timestamp=timestamp_ms)
         return row
 
     def floor_time_by_offset(self, relative_offset: int) -> TimeIndexRow | None:
-        """The last time row at or below an offset: no record up to there is younger."""
+        """Return the last time row at or below an offset. No record up to the row has a later timestamp."""
         rows = self._times
         if len(rows) and rows[0].relative_offset <= relative_offset:
             return rows[bisect_right(range(len(rows)), relative_offset, key=lambda row: rows[row].relative_offset) - 1]
@@ -198,7 +201,7 @@ class SegmentIndex:
         return TimeIndex.decode(self._read_time_row(below - 1))[0] if below else None
 
     def floor_by_position(self, position: int) -> IndexRow | None:
-        """The last row that points to `position` or to a place before it."""
+        """Return the last row that points at or before `position`."""
         rows = self._offsets
         if len(rows) and rows[0].position <= position:
             low, high = 0, len(rows)
@@ -213,12 +216,12 @@ class SegmentIndex:
 
     @property
     def has_new_rows(self) -> bool:
-        """Whether there are rows that no file has yet."""
+        """Whether some rows have not been written to the files yet."""
         is_grown = len(self._offsets) > self._taken_rows or len(self._times) > self._taken_time_rows
         return is_grown or bool(self._taken)
 
     def take_new_rows(self, *, is_last: bool = False) -> list[NewRows]:
-        """The rows that no file has yet, for the caller to write; with the trailers when the segment is sealed."""
+        """Return the unwritten rows for the caller to write. `is_last` adds the trailers of a sealed segment."""
         self._taken.pop_written()
         taken = self._taken.hand_out(
             NewRows(
@@ -240,14 +243,14 @@ class SegmentIndex:
         return taken
 
     def drop_memory(self) -> None:
-        """All rows are in the files of a sealed segment: from now on they are read there."""
+        """Drop all rows from memory. The segment must be sealed and its files complete."""
         rows, time_rows = self.row_counts
         last = self._last
         self.attach(rows=rows, time_rows=time_rows)
         self._last = last
 
     def _last_rows(self) -> "_LastRows":
-        """What the last rows say, read from the files when it is not known yet."""
+        """Return the values of the last rows, reading the files if they are not cached."""
         if self._last is None:
             position, timestamp = 0, _NO_TIME
             if self._file_rows:
@@ -274,5 +277,5 @@ def _decode_row(row: bytes) -> IndexRow:
 
 def _whole(row: bytes, size: int) -> bytes:
     if len(row) != size:
-        raise DamageError(f"an index row has {len(row)} bytes of {size}")
+        raise DamageError(f"an index row is truncated to {len(row)} of {size} bytes")
     return row

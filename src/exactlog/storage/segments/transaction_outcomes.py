@@ -1,8 +1,8 @@
-"""How the transactions in a range of a log ended, for who reads the log without its broker.
+"""Determines the outcome of transactions for readers that use the log without a broker.
 
-A marker ends all that its producer has written in the partition since the one before, so the next marker of its
-producer behind a batch tells the batch's fate. It is looked for in the log itself: an index of aborted transactions may
-lag behind beside a running broker, and a reader that trusted it would show what was aborted.
+A marker ends everything that its producer wrote to the partition since its previous marker, so a batch's outcome is
+given by its producer's next marker. Markers are read from the log itself. The aborted-transaction index can lag while a
+broker runs, and a reader that trusted it would return aborted records.
 """
 
 from collections import deque
@@ -16,21 +16,21 @@ from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.segments.segment import Segment
 
-_HINT: Final = "look what is wrong with `exactlog log verify`"
+_HINT: Final = "run `exactlog log verify` for details"
 
 
 class StoredBatch(NamedTuple):
-    """A batch that a walk has come to: where it is, and its header."""
+    """The location and header of a batch."""
 
     segment: Segment
     position: int
     header: BatchHeader
 
     def read(self) -> bytes:
-        """Its bytes.
+        """Read the batch and check its CRC.
 
         Raises:
-            DamageError: they are not what was written.
+            DamageError: the batch is truncated or corrupt.
         """
         batch = self.segment.read_batch(self.position, self.header)
         if len(batch) < self.header.size_bytes:
@@ -41,24 +41,24 @@ class StoredBatch(NamedTuple):
 
 
 class TransactionFates:
-    """Finds the marker behind each batch that it is asked about, in rising order of offsets.
+    """Finds the marker that ends each queried batch's transaction. Queries must be in ascending offset order.
 
-    It walks ahead of its reader, once over the log in all, and only as far as there is somebody to ask about. Of what
-    lies between it keeps the markers, one number each.
+    It scans ahead of the reader, at most once over the log and only as far as a query requires. It keeps one integer
+    for each marker that it passes.
 
     Args:
-        batches: all batches from the first that will be asked about to where every transaction is decided.
+        batches: all batches, from the first one to be queried to a point where all their transactions have ended.
     """
 
     def __init__(self, batches: Iterator[StoredBatch]) -> None:
         self._batches = batches
-        self._markers: dict[ProducerId, deque[int]] = {}  # of each the offset, doubled; and one more for a commit
+        self._markers: dict[ProducerId, deque[int]] = {}  # each marker is 2 * offset + is_commit
 
     def is_aborted(self, batch: StoredBatch) -> bool:
-        """Whether a transactional batch is of a transaction that was aborted.
+        """Return whether a transactional batch belongs to an aborted transaction.
 
         Raises:
-            DamageError: no marker follows, or the bytes on the way to it are not what was written.
+            DamageError: no marker follows, or a batch on the way to it is corrupt.
         """
         producer_id, offset = batch.header.producer_id, batch.header.base_offset
         markers = self._markers.setdefault(producer_id, deque())
@@ -69,7 +69,7 @@ class TransactionFates:
         return markers[0] % 2 == 0
 
     def _walk_on(self, asked: StoredBatch) -> None:
-        """Takes in the next marker of anybody behind the batch that is asked about."""
+        """Scan forward and record the next marker of any producer after the queried batch."""
         for batch in self._batches:
             if batch.header.is_control and batch.header.base_offset > asked.header.base_offset:
                 for offset, is_commit in _markers_of(batch):
@@ -77,7 +77,7 @@ class TransactionFates:
                 return
         raise DamageError(
             f"{asked.segment.path}: the transaction of producer {asked.header.producer_id} at offset "
-            f"{asked.header.base_offset} has no marker, though the last stable offset lies behind it",
+            f"{asked.header.base_offset} has no marker, although it is below the last stable offset",
             hint=_HINT,
         )
 

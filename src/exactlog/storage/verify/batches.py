@@ -1,4 +1,4 @@
-"""The bytes that versions name: followed batch by batch, with what they make of producers and transactions."""
+"""Verifies the batches that each version adds, and replays their effect on producers and transactions."""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
@@ -24,26 +24,26 @@ from exactlog.storage.verify.segments import SegmentWalk
 
 
 class Named(Struct, frozen=True):
-    """Who names bytes: a version (None: only a checkpoint does, its version has expired), and what it allows.
+    """The version that references some bytes, and the rules that apply to them.
 
     Attributes:
-        version: the delta version.
-        leader_epochs: as of it; no batch is of a later one.
-        is_loss_allowed: whether a power cut may have taken the bytes, since they were not promised to survive it.
+        version: the delta version, or None if it has expired and only a checkpoint references the bytes.
+        leader_epochs: the epoch history at that version. No batch may have a later epoch than its offset does.
+        is_loss_allowed: whether the bytes were written without syncs, so that a power cut may have lost them.
     """
 
     version: int | None
     leader_epochs: Sequence[LeaderEpochEntry]
     is_loss_allowed: bool
     is_rewriting: bool = False
-    """Whether compaction has written them."""
+    """Whether compaction wrote the bytes."""
 
 
 class BytesAudit:
-    """The segments of one partition, followed as its versions are replayed.
+    """Verifies a partition's segments while its versions are replayed.
 
     Attributes:
-        walks: the segments that are in the table, by name, in the order of offsets.
+        walks: the scan of each segment in the table, by name, in offset order.
     """
 
     def __init__(
@@ -57,14 +57,14 @@ class BytesAudit:
         self.walks: dict[str, SegmentWalk] = {}
 
     def begin(self) -> None:
-        """Version 0 comes next: nobody has written anything."""
+        """Start at version 0, with no producers."""
         self._producers = ProducerStates()
 
     def follow_commit(self, commit: DeltaCommit, named: Named) -> bool:
-        """Follows the bytes that a version adds, and lets go of the segments it removes.
+        """Verify the bytes that a version adds, and forget the segments that it removes.
 
         Returns:
-            whether all of the bytes are there and are what was committed.
+            whether all the added bytes exist and match the commit.
         """
         adds = [operation for operation in commit.operations if operation.type == "add"]
         named = replace(named, is_rewriting=commit.is_rewriting)
@@ -77,7 +77,8 @@ class BytesAudit:
             self._follow(walk, end=add.position + add.size, end_offset=add.offset_end + 1, named=named)
             crc, faults = walk.data_crc, faults + walk.faults - faults_before
             if faults and not named.is_rewriting:
-                self._forget_producers()  # at once: what follows may end a transaction that began in what is not there
+                # Do this now: later batches may end a transaction that began in the missing bytes.
+                self._forget_producers()
         if not faults and print_crc(crc) != commit.data_crc:
             self._tell_changed(adds, commit, crc)
             faults += 1
@@ -91,7 +92,7 @@ class BytesAudit:
         return not faults
 
     def take_up(self, checkpoint: Checkpoint, named: Named) -> None:
-        """Goes on from a checkpoint: the versions before it are not known, or not all of them."""
+        """Continue from a checkpoint, because some versions before it are unavailable."""
         kept = {entry.name for entry in checkpoint.segments}
         self.walks = {name: walk for name, walk in self.walks.items() if name in kept}
         self._forget_producers()
@@ -102,7 +103,10 @@ class BytesAudit:
         self._take_up_producers(checkpoint)
 
     def compare(self, checkpoint: Checkpoint) -> str | None:
-        """What a checkpoint tells otherwise of these bytes; where their producers are not known, they are taken up."""
+        """Describe how a checkpoint differs from the scanned batches, or return None.
+
+        If the producer state is unknown, it is loaded from the checkpoint instead of being compared.
+        """
         for entry in checkpoint.segments:
             walk = self.walks.get(entry.name)
             if walk is None or not walk.is_sound or walk.next_offset != entry.next_offset:
@@ -122,14 +126,14 @@ class BytesAudit:
         return find_producers_difference(told, checkpoint.open_transactions, self._producers)
 
     def stable_end_offset(self, end_offset: Offset) -> Offset | None:
-        """Below it every transaction is decided, as of that end; None where that is not known."""
+        """Return the last stable offset for this end offset, or None if the producer state is unknown."""
         if self._producers is None:
             return None
         undecided = self._producers.first_undecided_offset
         return end_offset if undecided is None else undecided
 
     def open_transactions(self) -> tuple[OpenTransaction, ...]:
-        """The transactions that are undecided now."""
+        """Return the transactions that are open at this point."""
         return tuple(
             OpenTransaction(entry.producer_id, entry.producer_epoch, entry.txn_start_offset)
             for entry in (self._producers or ProducerStates()).open_transactions()
@@ -137,7 +141,7 @@ class BytesAudit:
         )
 
     def finish(self) -> Iterator[Finding]:
-        """All versions have come: what was found in the segments that are in the table."""
+        """Yield the findings of the table's segments. Call this after the last version."""
         walks = list(self.walks.values())
         for walk in walks:
             walk.finish(is_active=walk is walks[-1])
@@ -172,7 +176,7 @@ class BytesAudit:
                 self._producers.replay(header)
 
     def _take_rewritten(self, walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
-        """A batch that compaction has written anew: what it says of its producer has been replayed before."""
+        """Check a compacted batch. Its effect on the producer state was replayed from the original batch."""
         _check_leader_epoch(walk, position, header, named)
         if header.is_control:
             walk.take_unknown_abort(header.last_offset)
@@ -202,7 +206,7 @@ class BytesAudit:
         self._producers = producers_of(checkpoint)
 
     def _tell_changed(self, adds: Sequence[Operation], commit: DeltaCommit, crc: int) -> None:
-        message = f"the bytes of version {commit.version} have CRC {print_crc(crc)}, its delta commit says "
+        message = f"the bytes of version {commit.version} have CRC {print_crc(crc)}, but its delta commit says "
         for name in dict.fromkeys(add.segment for add in adds):
             position = next(add.position for add in adds if add.segment == name)
             self.walks[name].tell(
@@ -213,7 +217,7 @@ class BytesAudit:
 def _check_leader_epoch(walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
     leader_epoch = _epoch_at(named.leader_epochs, header.base_offset)
     if header.leader_epoch > leader_epoch:
-        message = f"a batch is of leader epoch {header.leader_epoch}, its offset is of epoch {leader_epoch}"
+        message = f"a batch has leader epoch {header.leader_epoch}, but its offset is in epoch {leader_epoch}"
         walk.tell(Kind.LEADER_EPOCH_WRONG, message, version=named.version, position=position)
 
 
@@ -222,18 +226,20 @@ def _base_offset(named_walk: tuple[str, SegmentWalk]) -> int:
 
 
 def _epoch_at(leader_epochs: Sequence[LeaderEpochEntry], offset: int) -> int:
-    """The leader epoch an offset was committed under; of one before all that are known, the first that is."""
+    """Return the leader epoch of an offset. Offsets before the known history get its first epoch."""
     index = bisect_right(leader_epochs, offset, key=lambda entry: entry.start_offset)
     return leader_epochs[max(0, index - 1)].epoch if leader_epochs else -1
 
 
 def _decode_all(walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
-    """Reads every record of a batch as a consumer would."""
+    """Decode every record of a batch, as a consumer would."""
     next_offset = header.base_offset
     try:
         for record in decode_records(walk.read_batch(position, header), header=header):
             if not next_offset <= record.offset <= header.last_offset:
-                raise DecodeError(f"a record has offset {record.offset}, {next_offset} or a later one was due")
+                raise DecodeError(
+                    f"a record has offset {record.offset}, expected {next_offset} to {header.last_offset}"
+                )
             next_offset = Offset(record.offset + 1)
     except DecodeError as error:
         message = f"the batch of offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error}"

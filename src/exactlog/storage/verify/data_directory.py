@@ -1,9 +1,8 @@
-"""Whether a whole data directory is as it was written: its catalog, and every partition the catalog tells of.
+"""Verifies a whole data directory: the catalog, the commit journal and every partition.
 
-The catalog is read as a file and judged in memory: SQLite is not let near the directory, where it might write.
-
-What a commit journal holds is taken for what is there: the next start puts it in its place, and so does the audit, in
-memory and a temporary file. What it finds out of its place is noted.
+The catalog is checked on a private copy, because SQLite might write to the original. The commit journal is replayed
+into an overlay file system, so partitions are verified as the next startup would find them. Data that exists only in
+the commit journal is reported as a note.
 """
 
 import json
@@ -35,30 +34,30 @@ from exactlog.storage.verify.partition import audit_table
 
 _CATALOG_JOURNAL_NAME: Final = "catalog.db-journal"
 _UNFINISHED_DIRECTORIES: Final = (CREATING_DIRECTORY, DELETED_DIRECTORY)
-_EXPORT_DIRECTORY: Final = "transactions"  # a readable copy, which nothing reads back
+_EXPORT_DIRECTORY: Final = "transactions"  # an export for people; exactlog never reads it
 _KNOWN_NAMES: Final = frozenset(
     {CATALOG_NAME, _CATALOG_JOURNAL_NAME, LOCK_NAME, JOURNAL_DIRECTORY, _EXPORT_DIRECTORY, *_UNFINISHED_DIRECTORIES}
 )
 _COMPARED_BYTES: Final = 1024 * 1024
-"""How much of a file is compared at once."""
 _ATTEMPTS_MAX: Final = 5
-"""How often the catalog, or the commit journal, may change while it is read: a broker is at work on them."""
+"""How often to retry reading the catalog or the commit journal while a running broker changes it."""
 
 AuditTables: TypeAlias = Callable[[Sequence[str]], Mapping[str, TableReport]]
-"""Verifies partitions by the names of their directories; what it says nothing of was not verified."""
+"""Verifies partitions by directory name. A partition that is absent from the result was not verified."""
 
 
 def audit_data_directory(
     filesystem: Filesystem, directory: str, *, is_deep: bool = False, audit_tables: AuditTables | None = None
 ) -> AuditReport:
-    """Verifies a data directory: the catalog, each partition, and that they belong together.
+    """Verify the catalog, each partition, and that they agree with each other.
 
     Args:
-        is_deep: whether every record is decoded too.
-        audit_tables: lets the partitions be verified elsewhere, by `audit_partitions`; None: one after the other here.
+        is_deep: whether to decode every record too.
+        audit_tables: verifies the partitions elsewhere, using `audit_partitions`. If None, they are verified here in
+            sequence.
 
     Raises:
-        UnavailableError: a broker keeps removing what is being looked at.
+        UnavailableError: a running broker keeps removing the files that are being verified.
     """
     findings = Findings()
     names = filesystem.list_names(directory)
@@ -70,26 +69,26 @@ def audit_data_directory(
     for name in partitions:
         table = journal.audit_table(name, is_deep=is_deep) if audited is None else audited.get(name)
         if table is None or not filesystem.exists(f"{directory}/{name}"):
-            continue  # its topic was deleted meanwhile; should it not have been, it is missed below
+            continue  # deleted concurrently; if its topic still exists, it is reported as missing below
         tables.append(table)
         if topics is not None:
             _look_for_owner(name, table, topics, findings)
     if topics is not None:
         _look_for_missing(filesystem, directory, topics, findings)
     for name in sorted(set(names) - _KNOWN_NAMES - set(partitions)):
-        findings.add(make_finding(Kind.FOREIGN_FILE, name, "no name of exactlog's"))
+        findings.add(make_finding(Kind.FOREIGN_FILE, name, "exactlog did not create this file"))
     for folder in _UNFINISHED_DIRECTORIES:
         for name in sorted(filesystem.list_names(f"{directory}/{folder}")) if folder in names else ():
-            message = "a partition that was being made, or taken away"
+            message = "this partition was being created or deleted"
             findings.add(make_finding(Kind.PARTITION_UNFINISHED, f"{folder}/{name}", message))
     return summarise(tuple(tables), findings.all())
 
 
 def audit_partition(filesystem: Filesystem, data_directory: str, name: str, *, is_deep: bool = False) -> AuditReport:
-    """Verifies one partition of a data directory, by the name of its directory, with what a commit journal has of it.
+    """Verify one partition, given by its directory name, together with its data in the commit journal.
 
     Raises:
-        UnavailableError: a broker keeps removing what is being looked at.
+        UnavailableError: a running broker keeps removing the files that are being verified.
     """
     findings = Findings()
     table = _AuditedJournal(filesystem, data_directory, findings).audit_table(name, is_deep=is_deep)
@@ -99,21 +98,21 @@ def audit_partition(filesystem: Filesystem, data_directory: str, name: str, *, i
 def audit_partitions(
     filesystem: Filesystem, data_directory: str, names: Sequence[str], *, is_deep: bool = False
 ) -> Iterator[TableReport]:
-    """Verifies some partitions of a data directory, and nothing beside them: what a task does of a whole audit.
+    """Verify only the named partitions. This is one task's part of a distributed verification.
 
     Raises:
-        UnavailableError: a broker keeps removing what is being looked at.
+        UnavailableError: a running broker keeps removing the files that are being verified.
     """
-    journal = _AuditedJournal(filesystem, data_directory, Findings())  # what is wrong with it the whole audit tells
+    journal = _AuditedJournal(filesystem, data_directory, Findings())  # the driver reports these findings
     for name in names:
         yield journal.audit_table(name, is_deep=is_deep)
 
 
 class _AuditedJournal:
-    """The commit journal of a data directory, put back in memory.
+    """A data directory's commit journal, replayed into an overlay file system.
 
     Raises:
-        UnavailableError: its files keep going while they are being read.
+        UnavailableError: its files keep disappearing while they are read.
     """
 
     def __init__(self, filesystem: Filesystem, directory: str, findings: Findings) -> None:
@@ -126,7 +125,9 @@ class _AuditedJournal:
             return
         for name in sorted(filesystem.list_names(place)):
             if parse_journal_name(name) is None:
-                findings.add(make_finding(Kind.FOREIGN_FILE, f"{JOURNAL_DIRECTORY}/{name}", "no name of exactlog's"))
+                findings.add(
+                    make_finding(Kind.FOREIGN_FILE, f"{JOURNAL_DIRECTORY}/{name}", "exactlog did not create this file")
+                )
         try:
             overlay, redone = self._redo()
         except DamageError as error:
@@ -142,18 +143,18 @@ class _AuditedJournal:
             overlay = OverlayFilesystem(self._below)
             try:
                 return overlay, redo_journal(overlay, self._directory)
-            except FileNotFoundError:  # a broker lets it go
+            except FileNotFoundError:  # a running broker removed a journal file
                 last = None
-            except DamageError as error:  # should a topic be deleted meanwhile, it is none the next time
+            except DamageError as error:  # a concurrent topic deletion looks like corruption, but only once
                 last = error
         if last is not None:
             raise last
         raise UnavailableError(
-            f"{self._directory}/{JOURNAL_DIRECTORY} keeps changing while it is read", hint="verify again"
+            f"{self._directory}/{JOURNAL_DIRECTORY} keeps changing while it is read", hint="run verify again"
         )
 
     def audit_table(self, name: str, *, is_deep: bool) -> TableReport:
-        """Verifies one partition, as the next start would find it."""
+        """Verify one partition as the next startup would find it."""
         directory, tail = f"{self._directory}/{name}", self._tails.get(name, JournaledTail())
         report = audit_table(self._seen, directory, is_deep=is_deep)
         findings = Findings()
@@ -162,13 +163,13 @@ class _AuditedJournal:
         for path in self._changed:
             file = path.removeprefix(f"{directory}/")
             if file != path and not is_temporary_name(path.rpartition("/")[2]) and not self._is_in_place(path):
-                findings.add(make_finding(Kind.JOURNALED, file, "it is not in its place, or not all of it"))
+                findings.add(make_finding(Kind.JOURNALED, file, "the file lacks data that was committed"))
         for finding in report.findings:
             findings.add(_without_version(finding, tail))
         return replace(report, findings=findings.all())
 
     def _is_in_place(self, path: str) -> bool:
-        """Whether a broker has written meanwhile what the journal has."""
+        """Return whether a running broker has since written the journaled data to the real file."""
         try:
             size = self._seen.file_size(path)
             if self._below.file_size(path) < size:
@@ -183,26 +184,26 @@ class _AuditedJournal:
 
 
 def _without_version(finding: Finding, tail: JournaledTail) -> Finding:
-    """What stands behind the last version is committed as far as the journal says so."""
+    """Reclassify bytes after the last version as committed if the commit journal holds them."""
     end, position = tail.ends.get(finding.file, 0), finding.position or 0
     if finding.kind not in (Kind.BYTES_BEHIND, Kind.SEGMENT_UNNAMED) or end <= position:
         return finding
-    message = f"bytes {position} to {end} are committed, and no version names them yet"
+    message = f"bytes {position} to {end} are committed, but are not in a delta version yet"
     return make_finding(Kind.JOURNALED, finding.file, message, position=position)
 
 
 def _read_topics(filesystem: Filesystem, directory: str, findings: Findings) -> Mapping[str, CatalogTopic] | None:
-    """The topics by the directories of their partitions; None where the catalog cannot tell."""
+    """Return the catalog's topics by partition directory name, or None if the catalog is unusable."""
     try:
         content, is_unfinished = _read_whole(filesystem, directory)
     except FileNotFoundError:
-        findings.add(make_finding(Kind.CATALOG_MISSING, CATALOG_NAME, "there is no catalog beside the partitions"))
+        findings.add(make_finding(Kind.CATALOG_MISSING, CATALOG_NAME, "the data directory has no catalog"))
         return None
     except OSError as error:
         findings.add(make_finding(Kind.FILE_UNREADABLE, CATALOG_NAME, str(error)))
         return None
     if is_unfinished:
-        message = "a transaction is under way, or was when its broker died"
+        message = "a catalog transaction is in progress, or was interrupted by a crash"
         findings.add(make_finding(Kind.CATALOG_UNFINISHED, CATALOG_NAME, message))
     try:
         topics = decode_catalog(content)
@@ -222,22 +223,22 @@ def _read_topics(filesystem: Filesystem, directory: str, findings: Findings) -> 
 
 
 def _read_whole(filesystem: Filesystem, directory: str) -> tuple[bytes, bool]:
-    """The catalog's bytes between two transactions; true where none of several looks found it there."""
+    """Return the catalog's bytes, and whether every attempt to read them overlapped a SQLite transaction."""
     path, journal = f"{directory}/{CATALOG_NAME}", f"{directory}/{_CATALOG_JOURNAL_NAME}"
     content = b""
     for _ in range(_ATTEMPTS_MAX):
         content = filesystem.read_file(path)
-        # What changed before this look at the journal, the second reading shows.
+        # The second read detects a transaction that finished before the check for SQLite's rollback journal.
         if not filesystem.exists(journal) and filesystem.read_file(path) == content:
             return content, False
     return content, True
 
 
 def decode_catalog(content: bytes) -> list[CatalogTopic]:
-    """The topics of a catalog, given as the bytes of its file; nothing is opened, locked or written.
+    """Check a catalog from the bytes of its file and return its topics. The original is not opened or locked.
 
     Raises:
-        DamageError: these are not the bytes of a catalog.
+        DamageError: the bytes are not a valid catalog.
     """
     if not content:
         raise DamageError("the file is empty")
@@ -252,20 +253,20 @@ def decode_catalog(content: bytes) -> list[CatalogTopic]:
         raise DamageError(f"not readable as a catalog: {error}") from error
 
 
-def _decode_topic(  # noqa: PLR0917  a row of the table
+def _decode_topic(  # noqa: PLR0917  one argument per column
     name: str, topic_id: str, partitions: int, config: str, state: str, created_ms: int
 ) -> CatalogTopic:
     if not re.fullmatch(r"[A-Za-z0-9._-]+", name) or not 0 < partitions <= PARTITIONS_PER_TOPIC_MAX:
-        raise ValueError(f"a topic {name!r} with {partitions} partitions")
+        raise ValueError(f"invalid topic {name!r} with {partitions} partitions")
     return CatalogTopic(name, UUID(topic_id), partitions, json.loads(config), TopicState(state), created_ms)
 
 
 def _look_for_owner(name: str, table: TableReport, topics: Mapping[str, CatalogTopic], findings: Findings) -> None:
     topic = topics.get(name)
     if topic is None:
-        findings.add(make_finding(Kind.PARTITION_UNNAMED, name, "the catalog knows no topic that it belongs to"))
+        findings.add(make_finding(Kind.PARTITION_UNNAMED, name, "this partition is not in the catalog"))
     elif table.topic_id is not None and table.topic_id != str(topic.topic_id):
-        message = f"it belongs to topic id {table.topic_id}, the catalog says {topic.topic_id}"
+        message = f"it belongs to topic id {table.topic_id}, but the catalog says {topic.topic_id}"
         kind = Kind.PARTITION_FOREIGN if topic.state is TopicState.LIVE else Kind.PARTITION_UNNAMED
         findings.add(make_finding(kind, name, message))
 
@@ -277,8 +278,8 @@ def _look_for_missing(
     missing = [name for name, topic in topics.items() if topic.state is TopicState.LIVE and name not in there]
     if not missing:
         return
-    now = _read_topics(filesystem, directory, Findings()) or {}  # a topic may have been deleted meanwhile
+    now = _read_topics(filesystem, directory, Findings()) or {}  # a topic may have been deleted concurrently
     for name in missing:
         if name in now and now[name] == topics[name]:
-            message = f"there is no such directory, and topic {topics[name].name} has that partition"
+            message = f"this partition of topic {topics[name].name} has no directory"
             findings.add(make_finding(Kind.PARTITION_MISSING, name, message))

@@ -1,8 +1,8 @@
-"""What an audit of a directory can find, how bad each is, and what to do about it.
+"""The findings of verification, with the severity, consequence and remedy of each kind.
 
-Every finding says what is wrong, where, why it matters and what comes next. `DAMAGE` and `HARMLESS` are both damage: a
-file is not as it was written. What is harmless costs no record: recovery passes over it or makes it anew. A `NOTE` is
-no damage: what a crash, a running broker or a copy of its directory leaves behind.
+`DAMAGE` and `HARMLESS` both mean corruption: a file differs from what was written. Harmless corruption loses no record,
+because recovery skips or rebuilds the file. A `NOTE` is not corruption. It is a normal result of a crash, a running
+broker, or copying a running broker's directory.
 """
 
 from enum import StrEnum
@@ -14,7 +14,7 @@ from exactlog.core.model.limits import FINDINGS_PER_TABLE_MAX
 
 
 class Severity(StrEnum):
-    """How bad a finding is."""
+    """The severity of a finding."""
 
     DAMAGE = "damage"
     HARMLESS = "harmless"
@@ -22,7 +22,7 @@ class Severity(StrEnum):
 
 
 class Kind(StrEnum):
-    """What was found; docs/operations.md explains each."""
+    """The kind of a finding. docs/operations.md explains each one."""
 
     # the delta log
     DELTA_LOG_MISSING = "delta-log-missing"
@@ -75,12 +75,12 @@ class Kind(StrEnum):
 
 
 class Meaning(msgspec.Struct, frozen=True):
-    """What it means that something of a kind was found.
+    """The fixed description of a kind of finding.
 
     Attributes:
-        severity: how bad it is.
-        why: why it matters.
-        next_step: what to do about it.
+        severity: its severity.
+        why: its consequence or cause.
+        next_step: what the operator should do.
     """
 
     severity: Severity
@@ -88,189 +88,189 @@ class Meaning(msgspec.Struct, frozen=True):
     next_step: str
 
 
-_RESTORE: Final = "restore the file from a copy"
+_RESTORE: Final = "restore the file from a backup"
 _RESTORE_BYTES: Final = (
-    "restore the segment from a copy; if this is a copy made beside a broker, copy _delta_log first, the segments after"
+    "restore the segment from a backup; when copying a running broker's data, copy _delta_log before the segments"
 )
-_AT_START: Final = "nothing: the next start sees to it, or `exactlog log repair`"
+_AT_START: Final = "nothing: the next startup cleans it up, and so does `exactlog log repair`"
 
 MEANINGS: Final[dict[Kind, Meaning]] = {
     # the delta log
     Kind.DELTA_LOG_MISSING: Meaning(
-        Severity.DAMAGE, "without it no byte of the partition counts", "restore the directory from a copy"
+        Severity.DAMAGE, "the partition's records cannot be read without it", "restore the directory from a backup"
     ),
     Kind.COMMIT_DAMAGED: Meaning(
         Severity.DAMAGE,
-        "what its version did is not known, nor anything behind it before the next checkpoint",
+        "the table's state is unknown from this version until the next checkpoint",
         _RESTORE,
     ),
     Kind.COMMITS_DIFFER: Meaning(
         Severity.DAMAGE,
-        "only one of them is of this history",
-        "find out which by the prev_crc of the version behind it, and remove the other",
+        "only one of them belongs to this table's history",
+        "keep the one that matches the next version's prev_crc, and remove the other",
     ),
     Kind.VERSIONS_MISSING: Meaning(
         Severity.DAMAGE,
-        "what they did is not known, nor anything behind them before the next checkpoint",
-        "restore the files from a copy; if this is a copy made beside a broker, copy _delta_log again",
+        "the table's state is unknown from these versions until the next checkpoint",
+        "restore the files from a backup; if you copied a running broker's data, copy _delta_log again",
     ),
     Kind.CHAIN_BROKEN: Meaning(
         Severity.DAMAGE,
-        "one of two versions is not of this history, and nothing behind them can be trusted before the next checkpoint",
-        "restore both from a copy",
+        "one of two adjacent versions is from another history, so later ones are untrusted until the next checkpoint",
+        "restore both versions from a backup",
     ),
     Kind.TABLE_UNKNOWN: Meaning(
-        Severity.DAMAGE, "no start and no reader can use the partition", "restore a checkpoint from a copy"
+        Severity.DAMAGE, "neither a broker nor a reader can open the partition", "restore a checkpoint from a backup"
     ),
-    Kind.START_REFUSED: Meaning(Severity.DAMAGE, "the partition stays closed", "restore a checkpoint from a copy"),
+    Kind.START_REFUSED: Meaning(
+        Severity.DAMAGE, "the partition will stay offline", "restore a checkpoint from a backup"
+    ),
     Kind.CHECKPOINT_DIFFERS: Meaning(
         Severity.DAMAGE,
-        "a start would believe it",
-        "`exactlog log repair` removes it; please report how it came about",
+        "recovery would load this wrong state",
+        "`exactlog log repair` removes it; please report this as a bug",
     ),
     Kind.CHECKPOINT_DAMAGED: Meaning(
-        Severity.HARMLESS, "a start passes over it and takes longer", "`exactlog log repair` removes it"
+        Severity.HARMLESS, "recovery skips it and takes longer", "`exactlog log repair` removes it"
     ),
     Kind.COPY_DAMAGED: Meaning(
         Severity.HARMLESS,
-        "the other document of its version is good and is read instead",
-        "`exactlog log repair` removes it, once every version in it is elsewhere",
+        "another copy of this version is valid and is read instead",
+        "`exactlog log repair` removes it if every version in it has another copy",
     ),
     Kind.COPY_LOST: Meaning(
         Severity.NOTE,
-        "a power cut took it, and the other document of its version is read instead",
+        "a power cut lost it, and another copy of this version is read instead",
         "`exactlog log repair` removes it",
     ),
     Kind.VERSIONS_LOST: Meaning(
         Severity.NOTE,
-        "a power cut took what was not promised to survive one",
-        "nothing: a start goes on from what is there, without them",
+        "a power cut lost writes that this flush mode does not sync",
+        "nothing: the next startup continues without these versions",
     ),
     Kind.CHECKPOINT_AHEAD: Meaning(
-        Severity.NOTE, "all that the missing commits did is in it; only reads as of them are not possible", "nothing"
+        Severity.NOTE, "the checkpoint includes the missing commits; only reads as of those versions fail", "nothing"
     ),
     Kind.PACKING_UNFINISHED: Meaning(
-        Severity.NOTE, "a packing was broken off, or is under way", "nothing: the next packing finishes it"
+        Severity.NOTE, "packing was interrupted or is in progress", "nothing: the next packing finishes it"
     ),
     # the segments
     Kind.SEGMENT_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", _RESTORE_BYTES),
     Kind.BYTES_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", _RESTORE_BYTES),
-    Kind.BATCH_DAMAGED: Meaning(
-        Severity.DAMAGE, "whoever reads these records gets an error", "restore the segment from a copy"
-    ),
+    Kind.BATCH_DAMAGED: Meaning(Severity.DAMAGE, "reading these records fails", "restore the segment from a backup"),
     Kind.OFFSETS_BROKEN: Meaning(
         Severity.DAMAGE,
-        "whoever reads these records gets wrong offsets, or an error",
-        "restore the segment from a copy",
+        "reading these records returns wrong offsets or fails",
+        "restore the segment from a backup",
     ),
     Kind.BYTES_CHANGED: Meaning(
-        Severity.DAMAGE, "they are not the bytes that were committed", "restore the segment from a copy"
+        Severity.DAMAGE, "the bytes have changed since they were committed", "restore the segment from a backup"
     ),
     Kind.LEADER_EPOCH_WRONG: Meaning(
         Severity.DAMAGE,
-        "consumers and replicas compare leader epochs to tell one history from another",
-        "restore the segment from a copy",
+        "consumers and replicas rely on leader epochs to detect diverging logs",
+        "restore the segment from a backup",
     ),
     Kind.RECORDS_DAMAGED: Meaning(
         Severity.DAMAGE,
-        "consumers get an error here; it was produced like this, its checksum is right",
+        "consumers fail at this batch; its checksum is valid, so it was produced this way",
         "skip this batch when consuming",
     ),
     Kind.MARKER_DAMAGED: Meaning(
-        Severity.DAMAGE, "how a transaction ended cannot be told", "restore the segment from a copy"
+        Severity.DAMAGE, "the outcome of a transaction is unknown", "restore the segment from a backup"
     ),
     Kind.STABLE_OFFSET_WRONG: Meaning(
         Severity.DAMAGE,
-        "who reads only what is committed is shown records that are undecided, or not all that are decided",
-        "read all records, and leave out what transactions left undecided; please report how it came about",
+        "read_committed readers see records of open transactions, or miss committed ones",
+        "read with read_uncommitted and filter out open transactions; please report this as a bug",
     ),
     Kind.BYTES_LOST: Meaning(
         Severity.NOTE,
-        "a power cut took what was not promised to survive one",
-        "nothing: the next start drops those versions",
+        "a power cut lost writes that this flush mode does not sync",
+        "nothing: the next startup drops those versions",
     ),
-    Kind.BYTES_BEHIND: Meaning(
-        Severity.NOTE, "nobody was told of them: a crash left them, or a broker is writing", _AT_START
-    ),
-    Kind.SEGMENT_UNNAMED: Meaning(
-        Severity.NOTE, "nobody was told of it: a crash left it, or a broker is writing", _AT_START
-    ),
+    Kind.BYTES_BEHIND: Meaning(Severity.NOTE, "a crash left them unpublished, or a broker is writing", _AT_START),
+    Kind.SEGMENT_UNNAMED: Meaning(Severity.NOTE, "a crash left it unpublished, or a broker is writing", _AT_START),
     Kind.SEGMENT_REMOVED: Meaning(
-        Severity.NOTE, "it stays until no checkpoint can need it", "nothing: a broker removes it when it is time"
+        Severity.NOTE, "it is kept until no checkpoint can need it", "nothing: the broker will remove it"
     ),
     # the indexes
     Kind.INDEX_DAMAGED: Meaning(
         Severity.HARMLESS,
-        "no answer is wrong by it, the first look-up takes longer",
-        "`exactlog log repair` makes it anew, or a broker when it next needs it",
+        "results stay correct, but the first lookup takes longer",
+        "`exactlog log repair` rebuilds it, and so does a broker when it next needs it",
     ),
     Kind.INDEX_INCOMPLETE: Meaning(
-        Severity.NOTE, "the first look-up takes longer", "nothing: a broker makes the rows when it next needs them"
+        Severity.NOTE, "the first lookup takes longer", "nothing: a broker rebuilds the rows when it next needs them"
     ),
     # the commit journal
     Kind.JOURNALED: Meaning(
         Severity.NOTE,
-        "the commit journal has it: a crash came, or a broker is writing",
-        "nothing: the next start puts it in its place",
+        "the data is safe in the commit journal; the broker crashed or is still writing",
+        "nothing: the next startup replays it",
     ),
     Kind.JOURNAL_DAMAGED: Meaning(
         Severity.DAMAGE,
-        "no broker can start here: what was acknowledged may be in it alone",
-        "restore the file from a copy",
+        "no broker can start, because acknowledged records may exist only in the commit journal",
+        "restore the file from a backup",
     ),
     Kind.JOURNAL_DIFFERS: Meaning(
         Severity.DAMAGE,
-        "the partition stays closed: one of the two is not what was acknowledged",
-        "restore the file from a copy",
+        "the partition will stay offline, because it disagrees with the commit journal",
+        "restore the file from a backup",
     ),
     # the directories
     Kind.FILE_UNREADABLE: Meaning(
         Severity.DAMAGE,
-        "the operating system refuses it, and would refuse it to a broker",
-        "find out why: permissions, or a disk that fails",
+        "a broker would get the same error",
+        "check the file's permissions and the disk's health",
     ),
     Kind.CATALOG_MISSING: Meaning(
         Severity.NOTE,
-        "a broker that starts here knows no topic; where none ever did, there never was one",
-        "if a broker has served this directory, restore the file from a copy",
+        "a broker started here would have no topics; this is normal if no broker has ever run here",
+        "if a broker has served this directory, restore the file from a backup",
     ),
-    Kind.CATALOG_DAMAGED: Meaning(Severity.DAMAGE, "no broker can start here", _RESTORE),
+    Kind.CATALOG_DAMAGED: Meaning(Severity.DAMAGE, "no broker can start on this directory", _RESTORE),
     Kind.CATALOG_UNFINISHED: Meaning(
         Severity.NOTE,
-        "the next start finishes it, or takes it back",
-        "nothing: verify again after that, or when the broker is done",
+        "the next startup completes it or rolls it back",
+        "nothing: verify again after the next startup, or when the broker is idle",
     ),
     Kind.PARTITION_MISSING: Meaning(
         Severity.DAMAGE,
         "all its records are missing",
-        "restore the directory from a copy; if this is a copy made beside a broker, copy it again",
+        "restore the directory from a backup; if you copied a running broker's data, copy it again",
     ),
     Kind.PARTITION_FOREIGN: Meaning(
-        Severity.DAMAGE, "a broker refuses to open it", "put the directory of this topic back in its place"
+        Severity.DAMAGE, "a broker will not open it", "replace it with the directory that belongs to this topic"
     ),
     Kind.PARTITION_UNNAMED: Meaning(
-        Severity.NOTE, "no broker opens it", "remove it if its topic is deleted, else restore the catalog"
+        Severity.NOTE,
+        "a broker will not serve it",
+        "nothing if exactlog.log created it; remove it if its topic was deleted; otherwise restore the catalog",
     ),
     Kind.PARTITION_UNFINISHED: Meaning(
-        Severity.NOTE, "the next start finishes it, or takes it back", "nothing: verify again after that"
+        Severity.NOTE, "the next startup completes it or rolls it back", "nothing: verify again after the next startup"
     ),
     Kind.TEMPORARY_FILE: Meaning(Severity.NOTE, "a crash left it, or a broker is writing", _AT_START),
-    Kind.FOREIGN_FILE: Meaning(Severity.NOTE, "exactlog neither reads nor removes it", "nothing"),
-    Kind.MORE_FINDINGS: Meaning(Severity.NOTE, "nobody reads them all", "put right what is listed, and verify again"),
+    Kind.FOREIGN_FILE: Meaning(Severity.NOTE, "it is ignored and never removed", "nothing"),
+    Kind.MORE_FINDINGS: Meaning(
+        Severity.NOTE, "the list is limited in length", "fix the listed findings and verify again"
+    ),
 }
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """One thing that was found.
+    """One result of verification.
 
     Attributes:
-        severity: how bad it is; follows from the kind.
-        kind: what it is.
-        version: the delta version it is about; None where it is about none.
-        file: relative to the directory that was audited.
-        position: where in that file, in bytes; None where it is about the whole.
-        message: what is there, what should be, and why it matters.
-        next_step: what to do about it.
+        severity: determined by the kind.
+        kind: what was found.
+        version: the delta version concerned, if any.
+        file: the path, relative to the verified directory.
+        position: the byte position in the file, or None if the finding concerns the whole file.
+        message: what was found, what was expected, and why it matters.
+        next_step: what the operator should do.
     """
 
     severity: Severity
@@ -283,20 +283,20 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_damage(self) -> bool:
-        """Whether a file is not as it was written."""
+        """Whether the finding is corruption, harmless or not."""
         return self.severity is not Severity.NOTE
 
 
 def make_finding(
     kind: Kind, file: str, message: str, *, version: int | None = None, position: int | None = None
 ) -> Finding:
-    """A finding of a kind, with the severity, the reason and the next step that go with it."""
+    """Build a finding with the severity, consequence and next step of its kind."""
     meaning = MEANINGS[kind]
     return Finding(
         severity=meaning.severity,
         kind=kind,
         version=version,
-        file=file.encode(errors="replace").decode(),  # a foreign name may be no UTF-8
+        file=file.encode(errors="replace").decode(),  # an unknown file's name may not be UTF-8
         position=position,
         message=f"{message}; {meaning.why}",
         next_step=meaning.next_step,
@@ -304,7 +304,7 @@ def make_finding(
 
 
 class Findings:
-    """The findings about one directory: as many as a person would read, the rest counted."""
+    """Collects the findings for one directory. Beyond `FINDINGS_PER_TABLE_MAX`, they are only counted."""
 
     def __init__(self) -> None:
         self._damage: list[Finding] = []
@@ -312,7 +312,6 @@ class Findings:
         self._unlisted = 0
 
     def add(self, finding: Finding) -> None:
-        """One more."""
         listed = self._damage if finding.is_damage else self._notes
         if len(listed) < FINDINGS_PER_TABLE_MAX:
             listed.append(finding)
@@ -320,15 +319,15 @@ class Findings:
             self._unlisted += 1
 
     def all(self) -> tuple[Finding, ...]:
-        """Damage first, each in the order it was found; where not all are listed, the last one says so."""
+        """Return corruption first, then notes, in the order found. A final entry counts the unlisted findings."""
         listed = (*self._damage, *self._notes)
         if not self._unlisted:
             return listed
-        return (*listed, make_finding(Kind.MORE_FINDINGS, "", f"{self._unlisted} findings more are not listed"))
+        return (*listed, make_finding(Kind.MORE_FINDINGS, "", f"{self._unlisted} more findings are not listed"))
 
 
 class OpenTransaction(msgspec.Struct, frozen=True):
-    """A transaction that is undecided at the newest version."""
+    """A transaction that is open at the newest version."""
 
     producer_id: int
     producer_epoch: int
@@ -336,17 +335,18 @@ class OpenTransaction(msgspec.Struct, frozen=True):
 
 
 class TableReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What an audit says of one partition.
+    """The result of verifying one partition.
 
     Attributes:
-        path: of its directory.
-        topic, partition, topic_id: as its metadata say; None where no metadata can be read.
-        flush_mode: under which the newest version was written: what a power cut may have taken.
-        version: the newest version whose table is known; None where none is.
-        oldest_version: the oldest one from which on every delta commit is there.
-        log_start_offset, end_offset, bytes: of that table.
-        batches, records: how many whole ones its segments hold; transaction markers are batches and no records.
-        open_transactions: those of the newest version, as far as the producers are known.
+        path: the partition's directory.
+        topic, partition, topic_id: from its metadata. Without readable metadata, the first two come from the directory
+            name.
+        flush_mode: the mode of the newest version, which determines what a power cut may have lost.
+        version: the newest version whose table state is known, or None.
+        oldest_version: the start of the newest unbroken run of delta commits.
+        log_start_offset, end_offset, bytes: the table's values at `version`.
+        batches, records: the number of valid ones. A transaction marker counts as a batch but not as a record.
+        open_transactions: those at the newest version. Empty if the producer state is unknown.
     """
 
     topic: str | None
@@ -366,14 +366,14 @@ class TableReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AuditReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What an audit says of a partition, or of a data directory.
+    """The result of verifying a partition or a data directory.
 
     Attributes:
-        tables: one for each partition.
-        findings: what is not about one of them: the catalog, unknown directories.
-        damage: how many findings are damage, harmless ones among them: verified well is 0.
-        harmless: how many of those cost nothing.
-        notes: how many findings are no damage.
+        tables: one report per partition.
+        findings: the findings outside partitions, such as those about the catalog or unknown directories.
+        damage: the number of findings that are corruption, including harmless ones. 0 means that verification passed.
+        harmless: how many of those lose no data.
+        notes: the number of findings that are not corruption.
     """
 
     tables: tuple[TableReport, ...]
@@ -384,7 +384,7 @@ class AuditReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def summarise(tables: tuple[TableReport, ...], findings: tuple[Finding, ...] = ()) -> AuditReport:
-    """The report over some partitions and what is beside them."""
+    """Combine partition reports and directory-level findings into one report."""
     found = [*findings, *(finding for table in tables for finding in table.findings)]
     damage = sum(finding.is_damage for finding in found)
     return AuditReport(

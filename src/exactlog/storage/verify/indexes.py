@@ -1,8 +1,8 @@
-"""Whether the index files of a segment fit its batches: row by row, beside a walk through the segment.
+"""Verifies a segment's index files row by row during a scan of its batches.
 
-Only what a checkpoint counts matters: other rows are written anew before anybody reads them. Rows and batches are met
-in step, both in rising order, so neither is ever held as a whole. A row belongs to a *point*: a position for `.index`,
-an offset for `.timeindex` and `.txnindex`.
+Only the rows that a checkpoint counts are checked, because later rows are rewritten before they are used. Rows and
+batches are merged in ascending order, so neither is held in memory in full. The merge key of a row is called its point:
+a byte position for `.index`, and an offset for `.timeindex` and `.txnindex`.
 """
 
 from collections.abc import Iterator
@@ -45,13 +45,13 @@ _ROW_SIZES: Final = {
 
 
 class AbortedRows(Struct, frozen=True):
-    """How many aborted transactions a segment has, and the CRC-32C of their rows."""
+    """The number of aborted transactions in a segment, and the CRC-32C of their index rows."""
 
     count: int
     crc: int
 
     def followed_by(self, aborted: AbortedTransaction) -> "AbortedRows":
-        """With one more."""
+        """Return the count and CRC after one more row."""
         return AbortedRows(self.count + 1, crc32c.crc32c(encode_aborted_transaction(aborted), self.crc))
 
 
@@ -59,22 +59,22 @@ NO_ABORTED_ROWS: Final = AbortedRows(0, 0)
 
 
 def aborted_rows_of(entry: SegmentEntry) -> AbortedRows:
-    """What a checkpoint says of a segment's aborted transactions."""
+    """Return the count and CRC that a checkpoint records for a segment."""
     if entry.aborted_entries is UNSET or entry.aborted_crc is UNSET:
         return NO_ABORTED_ROWS
     return AbortedRows(entry.aborted_entries, int(entry.aborted_crc, 16))
 
 
 class CountedRows(Struct, frozen=True):
-    """What the newest checkpoint says of a segment's indexes.
+    """The newest checkpoint's record of a segment's indexes.
 
     Attributes:
-        rows: how many of its `.index` are good.
-        time_rows: how many of its `.timeindex` are good.
-        aborted_rows: how many of its `.txnindex` are good.
-        is_sealed: whether the segment had ended by then, so that its files have their trailers.
-        first_offset: the first one of all segments. Of a transaction that began before it a row may tell that it begins
-            later: it was made anew from what was left.
+        rows: the number of valid rows in `.index`.
+        time_rows: the number of valid rows in `.timeindex`.
+        aborted_rows: the number of valid rows in `.txnindex`.
+        is_sealed: whether the segment was sealed by then, so that its index files must have trailers.
+        first_offset: the base offset of the table's first segment. If a transaction began before it, a rebuilt row may
+            record a later first offset.
     """
 
     rows: int
@@ -88,7 +88,7 @@ NOTHING_COUNTED: Final = CountedRows(0, 0, 0, is_sealed=False, first_offset=0)
 
 
 class SegmentIndexes:
-    """The index files of one segment, on the way through its batches."""
+    """Checks one segment's three index files against its batches, which the caller passes in order."""
 
     def __init__(self, filesystem: Filesystem, directory: str, segment_name: str, counted: CountedRows) -> None:
         parsed = parse_segment_file_name(segment_name)
@@ -111,28 +111,28 @@ class SegmentIndexes:
         self._is_counted_as_sealed = counted.is_sealed
 
     def meet_batch(self, position: int, header: BatchHeader, max_timestamp: int) -> None:
-        """The next batch of the segment; `max_timestamp` is the greatest of its data so far, this batch's included."""
+        """Check the next batch. `max_timestamp` is the greatest data timestamp up to and including it."""
         is_youngest = header.max_timestamp == max_timestamp and not header.is_control and header.record_count > 0
         self._offsets.meet(position, header.base_offset - self._base)
         self._times.meet(header.last_offset - self._base, max_timestamp if is_youngest else _NO_VALUE)
 
     def meet_abort(self, aborted: AbortedTransaction) -> None:
-        """The marker that aborts a transaction."""
+        """Check the row of an abort marker."""
         is_whole = aborted.first_offset >= self._first_offset
         self._aborted.meet(aborted.last_offset, aborted if is_whole else None)
 
     def meet_unknown_abort(self, offset: int) -> None:
-        """A marker at this offset may abort a transaction, which one is not known."""
+        """Accept any row at this offset, because the transaction that its marker may abort is unknown."""
         self._aborted.meet(offset, None)
 
     def skip_to(self, position: int, offset: int) -> None:
-        """What lies before could not be walked: nothing is said of its rows."""
+        """Skip the rows before this point, because their batches could not be scanned."""
         self._offsets.skip_to(position)
         self._times.skip_to(offset - self._base)
         self._aborted.skip_to(offset)
 
     def finish(self, *, is_active: bool) -> Iterator[Finding]:
-        """What is wrong, or missing, once all batches have been met.
+        """Yield the findings about wrong or missing rows. Call this after the last batch.
 
         Args:
             is_active: whether the segment may still grow.
@@ -146,7 +146,7 @@ class SegmentIndexes:
 
 
 class _IndexFile:
-    """One index file, which may be missing; it is opened for each look."""
+    """One index file, which may be missing. It is reopened for each read."""
 
     def __init__(self, filesystem: Filesystem, directory: str, name: str, *, row_size: int) -> None:
         self._filesystem = filesystem
@@ -158,12 +158,12 @@ class _IndexFile:
 
     @property
     def rows_that_are_there(self) -> int:
-        """How many whole rows the file has, by its trailer or by its size."""
+        """The number of complete rows, from the trailer if there is one, else from the file size."""
         trailer = self._trailer()
         return self.size // self.row_size if trailer is None else trailer.row_count
 
     def chunks(self, size: int, *, chunk_size: int) -> Iterator[bytes]:
-        """The first `size` bytes, some at a time."""
+        """Yield the first `size` bytes in chunks."""
         if not self.is_there:
             return
         file = self._filesystem.open(self._path, read_only=True)
@@ -171,11 +171,11 @@ class _IndexFile:
             yield file.read_at(min(chunk_size, size - position), position)
 
     def check_trailer(self, row_count: int, *, is_due: bool) -> Iterator[Finding]:
-        """What is wrong with the end of the file of a segment that will not grow any more.
+        """Yield the findings about the trailer of a sealed segment's index file.
 
         Args:
-            row_count: how many rows a checkpoint counts.
-            is_due: whether the file was sealed before it was counted.
+            row_count: the number of rows that the checkpoint counts.
+            is_due: whether the segment was sealed before the checkpoint, so that a trailer is required.
         """
         if not self.is_there:
             return
@@ -185,14 +185,14 @@ class _IndexFile:
             for chunk in self.chunks(self.size - _CRC_SIZE, chunk_size=_ROWS_PER_READ * self.row_size):
                 crc = crc32c.crc32c(chunk, crc)
             if crc != trailer.crc:
-                message = f"its rows have CRC {crc:08x}, its trailer says {trailer.crc:08x}"
+                message = f"its rows have CRC {crc:08x}, but its trailer says {trailer.crc:08x}"
                 yield make_finding(Kind.INDEX_DAMAGED, self.name, message)
         elif is_due and self.size >= row_count * self.row_size + TRAILER_SIZE:
             position = row_count * self.row_size
-            message = f"behind its {row_count} rows should be a trailer, and there is something else"
+            message = f"the bytes after its {row_count} rows are not a valid trailer"
             yield make_finding(Kind.INDEX_DAMAGED, self.name, message, position=position)
         elif is_due:
-            message = "its trailer is missing: the file was being written, or a power cut took its end"
+            message = "its trailer is missing, because the file was being written or a power cut truncated it"
             yield make_finding(Kind.INDEX_INCOMPLETE, self.name, message)
 
     def _trailer(self) -> IndexTrailer | None:
@@ -203,10 +203,10 @@ class _IndexFile:
 
 
 class _Rows:
-    """The counted rows of one file, each to be met at its point.
+    """A cursor over the counted rows of one index file. Each row must match a batch at its point.
 
     Attributes:
-        fault: whether a row is wrong; those behind it are not looked at.
+        fault: the finding for the first wrong row. Later rows are not checked.
     """
 
     def __init__(self, file: _IndexFile, kind: SegmentFileKind, count: int) -> None:
@@ -219,21 +219,21 @@ class _Rows:
         self._row = self._next()
 
     def meet(self, point: int, value: object) -> None:
-        """Something is at this point, and its row, if there is one, says this of it (None: whatever it says)."""
+        """Advance to `point`. If a row is at that point, it must equal `value`, unless `value` is None."""
         while (row := self._upcoming()) is not None and row[0] < point:
             self._pass()
         if row is not None and row[0] == point:
             if value is not None and row[1] != value:
-                self._fail("what it says of the batch it points to is not so")
+                self._fail("it does not match the batch that it points to")
             else:
                 self._advance()
 
     def skip_to(self, point: int) -> None:
-        """Nothing was met below this point, whatever is there."""
+        """Accept all rows below this point without checking them."""
         self._ignored_below = point
 
     def finish(self) -> Iterator[Finding]:
-        """What is wrong or missing where there should be as many rows as were counted."""
+        """Yield a finding if a row is wrong or if there are fewer rows than the checkpoint counts."""
         while self._row is not None:
             self._pass()
         missing = self.count - self._met
@@ -241,19 +241,19 @@ class _Rows:
             yield self.fault
         elif missing > 0:
             rows = "1 row" if missing == 1 else f"{missing} rows"
-            message = f"{rows} of it missing" if self.file.is_there else f"it is missing, which should have {rows}"
+            message = f"it lacks {rows}" if self.file.is_there else f"the file is missing and should have {rows}"
             yield make_finding(Kind.INDEX_INCOMPLETE, self.file.name, message)
 
     def _upcoming(self) -> tuple[int, object] | None:
         return self._row
 
     def _pass(self) -> None:
-        """A row whose point has gone by."""
+        """Handle a row whose point was passed without a matching batch."""
         assert self._row is not None
         if self._row[0] < self._ignored_below:
             self._advance()
         else:
-            self._fail("it points to where no batch begins")
+            self._fail("it does not point to the start of a batch")
 
     def _fail(self, what: str) -> None:
         position = self._met * self.file.row_size
@@ -275,7 +275,7 @@ class _Rows:
             return None
 
     def _read(self, kind: SegmentFileKind) -> Iterator[tuple[int, object]]:
-        """Point and value of each row."""
+        """Yield the point and the value of each row."""
         row_size = self.file.row_size
         size = min(self.count, self.file.rows_that_are_there) * row_size
         for chunk in self.file.chunks(size, chunk_size=_ROWS_PER_READ * row_size):
@@ -295,4 +295,4 @@ class _Rows:
                     for aborted in decode_aborted_transactions(rows):
                         yield aborted.last_offset, aborted
                 case SegmentFileKind.LOG:
-                    raise InvariantError("a segment is no index")
+                    raise InvariantError("a segment file is not an index file")

@@ -1,9 +1,10 @@
-"""Whether a partition's directory is as it was written: every document, every batch, every index row that counts.
+"""Verifies a partition's directory: every commit, checkpoint, batch and counted index row.
 
-An audit replays all versions that are there, in order, and follows their bytes, apart from how recovery and readers do
-it: those take the shortest way, this one takes every step and compares. It changes nothing and takes no lock. Beside a
-running broker, and on a copy made beside one, it judges by the names it finds when it begins: what lies behind the
-newest of those versions is no damage. Memory is bounded, however large the log.
+Verification is independent of recovery and readers. They start from the newest checkpoint; it replays every existing
+version and compares the results. It writes nothing, takes no lock, and uses bounded memory.
+
+It works from one listing of `_delta_log`, taken at the start. Data after the newest listed version is not corruption,
+so it can run next to a live broker or on a copy of one's directory.
 """
 
 import logging
@@ -39,36 +40,38 @@ from exactlog.storage.verify.indexes import CountedRows, aborted_rows_of
 _logger = logging.getLogger(__name__)
 
 _ATTEMPTS_MAX: Final = 5
-"""How often a directory may change under an audit so that it must begin again: a broker packs or removes files."""
+"""How often to restart when a running broker packs or removes files during verification."""
 _VERSIONS_PER_LOG_LINE: Final = 10_000
 
 _MAY_HAVE_GONE: Final = frozenset({Kind.SEGMENT_MISSING, Kind.VERSIONS_MISSING, Kind.TABLE_UNKNOWN})
-"""What a broker that removes files beside the audit would make it find."""
+"""The findings that a running broker could cause by removing files concurrently."""
 
 
 def audit_table(filesystem: Filesystem, directory: str, *, is_deep: bool = False) -> TableReport:
-    """Verifies a partition's directory.
+    """Verify a partition's directory.
 
     Args:
-        is_deep: whether every record is decoded too.
+        is_deep: whether to decode every record too.
 
     Raises:
-        UnavailableError: a broker keeps removing what is being looked at.
+        UnavailableError: a running broker keeps removing the files that are being verified.
     """
     for _ in range(_ATTEMPTS_MAX):
         audit = TableAudit(filesystem, directory, is_deep=is_deep)
         try:
             report = audit.run()
         except FileNotFoundError as error:
-            _logger.info("%s changes while it is verified (%s): begun again", directory, error)
+            _logger.info("%s changed during verification (%s); restarting", directory, error)
             continue
         if not any(finding.kind in _MAY_HAVE_GONE for finding in report.findings) or not audit.has_changed():
             return report
-    raise UnavailableError(f"{directory} keeps changing while it is verified", hint="verify again, or a copy of it")
+    raise UnavailableError(
+        f"{directory} keeps changing while it is verified", hint="run verify again, or run it on a copy"
+    )
 
 
 class TableAudit:
-    """One audit of one partition."""
+    """One attempt to verify one partition."""
 
     def __init__(self, filesystem: Filesystem, directory: str, *, is_deep: bool) -> None:
         self._filesystem = filesystem
@@ -87,16 +90,16 @@ class TableAudit:
         self._start = _Start()
 
     def run(self) -> TableReport:
-        """Verifies everything; to be called once.
+        """Verify the partition. Call this only once.
 
         Raises:
-            FileNotFoundError: a name has gone since the names were listed.
+            FileNotFoundError: a file has disappeared since the listing.
         """
-        _logger.info("%s is verified", self._directory)
+        _logger.info("verifying %s", self._directory)
         try:
             listing = self._listing = DeltaLogListing(self._filesystem, self._directory)
         except (FileNotFoundError, NotADirectoryError):
-            self._tell(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "there is no such directory")
+            self._tell(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "the directory is missing")
             return self._report()
         if listing.newest_version is None:
             self._tell(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "it holds neither a delta commit nor a checkpoint")
@@ -105,7 +108,7 @@ class TableAudit:
         self._bytes = BytesAudit(self._filesystem, self._directory, counted, is_deep=self._is_deep)
         self._replay_all(listing)
         if self._cursors is None:
-            message = "neither version 0 nor a checkpoint is there from which the versions could be replayed"
+            message = "there is neither a version 0 nor a checkpoint to replay the versions from"
             self._tell(Kind.TABLE_UNKNOWN, DELTA_LOG_DIRECTORY, message)
         elif (refusal := self._start.refusal) is not None:
             self._tell(Kind.START_REFUSED, DELTA_LOG_DIRECTORY, refusal)
@@ -115,7 +118,7 @@ class TableAudit:
         return self._report()
 
     def has_changed(self) -> bool:
-        """Whether somebody has written, or removed, since the audit began."""
+        """Return whether the names in `_delta_log` have changed since verification began."""
         try:
             now = DeltaLogListing(self._filesystem, self._directory)
         except FileNotFoundError:
@@ -136,12 +139,14 @@ class TableAudit:
                 _logger.info("%s: version %d of %d", self._directory, version, listing.newest_version)
         if checkpoints and self._newest_document is not None:
             file = in_delta_log(print_checkpoint_name(checkpoints[-1]))
-            message = f"it is of version {checkpoints[-1]}, the newest delta commit is of {self._newest_document}"
+            message = (
+                f"the checkpoint has version {checkpoints[-1]}, but the newest delta commit is {self._newest_document}"
+            )
             self._tell(Kind.CHECKPOINT_AHEAD, file, message, version=checkpoints[-1])
         for version in checkpoints:
             self._take_checkpoint(listing, version)
         if self._doubled:
-            message = f"versions {self._doubled[0]} to {self._doubled[-1]} are there on their own and packed"
+            message = f"versions {self._doubled[0]} to {self._doubled[-1]} exist both as loose files and in a pack"
             self._tell(Kind.PACKING_UNFINISHED, DELTA_LOG_DIRECTORY, message, version=self._doubled[-1])
 
     def _take_version(self, version: DeltaVersion, documents: Sequence[Document]) -> None:
@@ -162,7 +167,7 @@ class TableAudit:
         if self._table is not None and self._table.version == version - 1:
             self._replay(document, decoded, self._table)
         elif self._chain is not None and self._chain[0] == version - 1 and self._chain[1] != decoded.commit.prev_crc:
-            message = f"its prev_crc is {decoded.commit.prev_crc}, version {version - 1} has {self._chain[1]}"
+            message = f"its prev_crc is {decoded.commit.prev_crc}, but version {version - 1} has {self._chain[1]}"
             self._tell(Kind.CHAIN_BROKEN, document.file, message, version=version, position=document.position)
         self._chain = version, decoded.chain_crc
         if any(operation.type == "remove" for operation in decoded.commit.operations):
@@ -175,14 +180,14 @@ class TableAudit:
         if before is None or version == before + 1:
             return
         kind = Kind.VERSIONS_LOST if self._is_lenient else Kind.VERSIONS_MISSING
-        message = f"versions {before + 1} to {version - 1} are missing, though version {version} is there"
+        message = f"versions {before + 1} to {version - 1} are missing, though version {version} exists"
         self._tell(kind, DELTA_LOG_DIRECTORY, message, version=before + 1)
         self._lose(before + 1)
         is_taken_up = self._table is not None and self._table.version == version - 1
         self._oldest_version = DeltaVersion(version - 1) if is_taken_up else None
 
     def _decode(self, version: DeltaVersion, documents: Sequence[Document]) -> tuple[Document, DecodedCommit] | None:
-        """The delta commit of a version; None where no document of it is any good."""
+        """Check all copies of a version's commit. Return the first valid one, or None if there is none."""
         good: list[tuple[Document, DecodedCommit]] = []
         bad: list[tuple[Document, str]] = []
         for document in documents:
@@ -193,7 +198,7 @@ class TableAudit:
                     if decoded.commit.version == version:
                         good.append((document, decoded))
                         continue
-                    problem = f"the document is of version {decoded.commit.version}, version {version} was due"
+                    problem = f"the commit has version {decoded.commit.version}, expected {version}"
                 except DamageError as error:
                     problem = str(error).removeprefix(f"{document.file}: ")
             bad.append((document, problem))
@@ -238,13 +243,13 @@ class TableAudit:
         self._tell(Kind.STABLE_OFFSET_WRONG, document.file, message, version=commit.version)
 
     def _lose(self, version: int) -> None:
-        """A version's document is not there, or no good."""
-        if self._is_lenient:  # else that is told as damage of its own
+        """Record that a version's commit is missing or corrupt."""
+        if self._is_lenient:  # otherwise it has already been reported as corruption
             self._start.lose(version)
 
     @property
     def _is_lenient(self) -> bool:
-        """Whether what comes next was written without syncs, so that a power cut may have taken it."""
+        """Whether the next version was written without syncs, so that a power cut may have lost it."""
         return self._metadata is not None and recorded_flush_mode(self._metadata) is not FlushMode.COMMIT
 
     # --- checkpoints --------------------------------------------------------------------------------------------
@@ -254,7 +259,7 @@ class TableAudit:
         try:
             checkpoint = _read_checkpoint(listing, version)
         except FileNotFoundError:
-            return  # vacuumed since the names were listed
+            return  # vacuumed since the listing
         except (DamageError, OSError) as error:
             self._tell(Kind.CHECKPOINT_DAMAGED, file, str(error).removeprefix(f"{file}: "), version=version)
             return
@@ -278,24 +283,24 @@ class TableAudit:
             return False
 
     def _take_up(self, checkpoint: Checkpoint) -> None:
-        """Goes on from a checkpoint: what came before it is not known."""
+        """Continue from a checkpoint, because the state before it is unknown."""
         self._table = TableState.from_checkpoint(checkpoint, table=DELTA_LOG_DIRECTORY)
         self._metadata = checkpoint.metadata
-        if self._oldest_version is None:  # it stands in for the commit of its version
+        if self._oldest_version is None:  # the checkpoint substitutes for its version's commit
             self._oldest_version = checkpoint.version
         self._cursors = _Cursors(checkpoint.version, checkpoint.log_start_offset, checkpoint.next_offset)
         self._bytes.take_up(checkpoint, Named(None, checkpoint.leader_epochs, is_loss_allowed=self._is_lenient))
 
     def _look_ahead(self, listing: DeltaLogListing) -> Mapping[str, CountedRows]:
-        """How many rows of each index are good, as the newest checkpoint says that can be used.
+        """Return each segment's valid index row counts, from the newest readable checkpoint.
 
-        Its metadata are those of what comes first, until that tells its own.
+        That checkpoint's metadata also applies to the first versions, until one of them has its own.
         """
         for version in reversed(listing.checkpoints):
             try:
                 checkpoint = _read_checkpoint(listing, version)
             except (DamageError, OSError):
-                continue  # told when its version comes
+                continue  # reported when the replay reaches its version
             entries, self._metadata = checkpoint.segments, checkpoint.metadata
             return {
                 entry.name: CountedRows(
@@ -313,16 +318,16 @@ class TableAudit:
 
     def _look_at_names(self, listing: DeltaLogListing) -> None:
         for name in listing.temporary:
-            self._tell(Kind.TEMPORARY_FILE, in_delta_log(name), "a file that never got its name")
+            self._tell(Kind.TEMPORARY_FILE, in_delta_log(name), "an unpublished temporary file")
         for name in listing.foreign:
-            self._tell(Kind.FOREIGN_FILE, in_delta_log(name), "no name of exactlog's")
+            self._tell(Kind.FOREIGN_FILE, in_delta_log(name), "exactlog did not create this file")
         names = set(self._filesystem.list_names(self._directory))
         for name in sorted(names - {DELTA_LOG_DIRECTORY}):
             parsed = parse_segment_file_name(name)
             if is_temporary_name(name):
-                self._tell(Kind.TEMPORARY_FILE, name, "a file that never got its name")
+                self._tell(Kind.TEMPORARY_FILE, name, "an unpublished temporary file")
             elif parsed is None:
-                self._tell(Kind.FOREIGN_FILE, name, "no name of exactlog's")
+                self._tell(Kind.FOREIGN_FILE, name, "exactlog did not create this file")
             elif self._cursors is not None:
                 self._look_at_segment_name(name, parsed, names)
 
@@ -332,14 +337,16 @@ class TableAudit:
             return
         if parsed.kind is not SegmentFileKind.LOG:
             if segment not in names:
-                self._tell(Kind.SEGMENT_UNNAMED, name, "an index of a segment that is not there")
+                self._tell(Kind.SEGMENT_UNNAMED, name, "an index file without a segment")
         elif parsed.base < self._cursors.end_offset:
             self._tell(Kind.SEGMENT_REMOVED, name, f"its records are no longer part of version {self._cursors.version}")
         else:
-            message = f"it begins behind the end of version {self._cursors.version}: no version names it yet"
+            message = (
+                f"the segment starts after the end of version {self._cursors.version} and is not in any version yet"
+            )
             self._tell(Kind.SEGMENT_UNNAMED, name, message)
 
-    # --- telling ------------------------------------------------------------------------------------------------
+    # --- reporting ------------------------------------------------------------------------------------------------
 
     def _tell(
         self, kind: Kind, file: str, message: str, *, version: int | None = None, position: int | None = None
@@ -368,36 +375,36 @@ class TableAudit:
 
 
 class _Start:
-    """Whether a start could make do with what is there.
+    """Predicts whether recovery could open the partition.
 
-    It begins from the newest checkpoint that it can use, or from version 0, and goes through all that follows. Of bytes
-    that are gone from there on it must know that nobody removed them, to drop what a power cut took.
+    Recovery replays from the newest usable checkpoint, or from version 0. It can drop versions that a power cut lost
+    only if no later version removed records.
     """
 
     def __init__(self) -> None:
-        self.refusal: str | None = "there is no checkpoint whose bytes are there, and version 0 has expired"
+        self.refusal: str | None = "version 0 has expired, and no checkpoint has all of its segment data"
         self._first_lost: int | None = None
 
     def begin_here(self) -> None:
-        """It can begin from here."""
+        """Record that recovery could start at this point."""
         self.refusal = self._first_lost = None
 
     def lose(self, version: int) -> None:
-        """From here on it misses something."""
+        """Record that this version's commit or bytes are lost."""
         if self._first_lost is None:
             self._first_lost = version
 
     def remove_at(self, version: int) -> None:
-        """Records were removed."""
+        """Record that this version removed segments."""
         if self._first_lost is not None and self.refusal is None:
             self.refusal = (
-                f"version {version} removed records, and no checkpoint behind it can be used: what was known of "
-                f"producers by version {self._first_lost} cannot be found again"
+                f"version {version} removed records, and no later checkpoint is usable, so the producer "
+                f"state at version {self._first_lost} cannot be rebuilt"
             )
 
 
 class _Cursors(Struct, frozen=True):
-    """The newest version whose table is known, and where that table begins and ends."""
+    """The newest version whose table state is known, and its offset range."""
 
     version: DeltaVersion
     log_start_offset: Offset

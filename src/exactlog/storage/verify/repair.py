@@ -1,9 +1,10 @@
-"""Putting right what an audit found, as far as that loses no acknowledged record.
+"""Repairs what verification found, provided that no acknowledged record is lost.
 
-What can be made anew is made anew or removed: damaged indexes and checkpoints, the damaged one of two copies of a delta
-commit, what a crash left behind. What cannot is left to be restored from a copy. While a partition has damage of that
-kind, nothing in it is touched: what looks like a leftover may be all that is left of a record. In flush modes
-`interval` and `none` leftovers stay, too: the next start makes versions of them.
+Repair rebuilds or removes corrupt indexes and checkpoints, the corrupt copy of a commit that has two, and files left by
+a crash. Anything else must be restored from a backup. A partition with such unrepairable corruption is not touched at
+all, because an apparent leftover may be the only copy of a record.
+
+In flush modes `interval` and `none`, crash leftovers are kept too, because the next startup adopts them.
 """
 
 import logging
@@ -50,7 +51,7 @@ _INDEX_INTERVAL_KEY: Final = "index.interval.bytes"
 
 
 class StepKind(StrEnum):
-    """What a repair does; docs/operations.md explains each."""
+    """The kind of a repair step, in execution order. docs/operations.md explains each one."""
 
     REMOVE_CHECKPOINT = "remove-checkpoint"
     REMOVE_COPY = "remove-copy"
@@ -66,10 +67,10 @@ class Step(Struct, frozen=True):
     """One step of a repair.
 
     Attributes:
-        kind: what it does.
-        file: to which file, relative to the partition's directory; of an index, the segment it belongs to.
-        position: where that file is cut, in bytes; None for other steps.
-        reason: what was found.
+        kind: the action.
+        file: the target, relative to the partition's directory. For an index rebuild it is the segment.
+        position: the size to truncate the file to, or None for other steps.
+        reason: the finding's message.
     """
 
     kind: StepKind
@@ -79,14 +80,14 @@ class Step(Struct, frozen=True):
 
 
 class RepairPlan(Struct, frozen=True):
-    """What can be put right in a partition, in order, and the damage that stays."""
+    """The ordered repair steps for a partition, and the corruption that they cannot fix."""
 
     steps: tuple[Step, ...]
     remaining: tuple[Finding, ...]
 
 
 class TableRepair(Struct, frozen=True, kw_only=True):
-    """What a repair did, or would do, to one partition, and the damage it has then."""
+    """The steps executed or planned for one partition, and the corruption that remains."""
 
     topic: str | None
     partition: int | None
@@ -96,14 +97,14 @@ class TableRepair(Struct, frozen=True, kw_only=True):
 
 
 class RepairReport(Struct, frozen=True, kw_only=True):
-    """What a repair did, or would do.
+    """The result of a repair or of its dry run.
 
     Attributes:
-        dry_run: whether it was only planned.
-        tables: one for each partition.
-        remaining: damage that is not about one partition; none of it can be repaired.
-        steps: how many there are altogether.
-        damage: how many findings remain altogether: all is well at 0.
+        dry_run: whether the steps were only planned.
+        tables: one entry per partition.
+        remaining: corruption outside partitions, which is never repairable.
+        steps: the total number of steps.
+        damage: the total number of remaining corruption findings. 0 means that everything is repaired.
     """
 
     dry_run: bool
@@ -114,10 +115,10 @@ class RepairReport(Struct, frozen=True, kw_only=True):
 
 
 def repair(filesystem: Filesystem, found: AuditReport, *, dry_run: bool) -> RepairReport:
-    """Puts right what an audit found. The caller holds the data directory's lock, unless it is a dry run.
+    """Repair the findings of a verification. Except in a dry run, the caller must hold the data directory's lock.
 
     Raises:
-        DamageError, OSError: a step could not be done; those before it are.
+        DamageError, OSError: a step failed. Earlier steps stay applied.
     """
     tables = tuple(_repair_table(filesystem, table, dry_run=dry_run) for table in found.tables)
     remaining = tuple(finding for finding in found.findings if finding.is_damage)
@@ -131,7 +132,7 @@ def repair(filesystem: Filesystem, found: AuditReport, *, dry_run: bool) -> Repa
 
 
 def plan_repair(filesystem: Filesystem, found: TableReport) -> RepairPlan:
-    """What can be put right of what was found in a partition; changes nothing."""
+    """Plan the repair of one partition without changing anything."""
     steps: dict[tuple[StepKind, str], Step] = {}
     remaining = []
     for finding in found.findings:
@@ -143,7 +144,7 @@ def plan_repair(filesystem: Filesystem, found: TableReport) -> RepairPlan:
     if any(finding.severity is Severity.DAMAGE for finding in remaining):
         return RepairPlan((), tuple(finding for finding in found.findings if finding.is_damage))
     if any(finding.kind == Kind.COPY_DAMAGED and not _is_loose(finding.file) for finding in found.findings):
-        steps.pop((StepKind.FINISH_PACKING, DELTA_LOG_DIRECTORY), None)  # the pack itself is what is damaged
+        steps.pop((StepKind.FINISH_PACKING, DELTA_LOG_DIRECTORY), None)  # the pack itself is corrupt
     order = list(StepKind)
     return RepairPlan(tuple(sorted(steps.values(), key=lambda step: order.index(step.kind))), tuple(remaining))
 
@@ -161,7 +162,7 @@ def _repair_table(filesystem: Filesystem, found: TableReport, *, dry_run: bool) 
 
 
 def _find_step(filesystem: Filesystem, table: TableReport, finding: Finding) -> Step | None:
-    """The step that puts a finding right; None where there is none, or nothing is to be done."""
+    """Return the step that repairs a finding, or None if it cannot or need not be repaired."""
     is_synced = table.flush_mode == FlushMode.COMMIT
     file, position = finding.file, None
     match finding.kind:
@@ -187,9 +188,9 @@ def _find_step(filesystem: Filesystem, table: TableReport, finding: Finding) -> 
 
 
 def _has_other_copies(filesystem: Filesystem, directory: str, file: str) -> bool:
-    """Whether every version of a document file, or of a pack, has another good copy."""
+    """Return whether every version in a commit file or pack has another copy."""
     if _is_loose(file):
-        return True  # of the only version it holds there is one, else it would not be a copy
+        return True  # it holds one version, and the finding's kind implies a valid copy
     name = parse_delta_log_name(file.rpartition("/")[2])
     if not isinstance(name, CompactedName):
         return False
@@ -199,12 +200,12 @@ def _has_other_copies(filesystem: Filesystem, directory: str, file: str) -> bool
 
 
 def _is_loose(file: str) -> bool:
-    """Whether a document of the delta log is the own file of a version."""
+    """Return whether a delta log file holds a single commit, as opposed to a pack."""
     return isinstance(parse_delta_log_name(file.rpartition("/")[2]), CommitName)
 
 
 class _Repair:
-    """The steps, carried out in one partition."""
+    """Executes the repair steps in one partition."""
 
     def __init__(self, filesystem: Filesystem, directory: str) -> None:
         self._filesystem = filesystem
@@ -233,7 +234,7 @@ class _Repair:
             self._rebuild_indexes(rebuilt, of_aborted)
 
     def _finish_packing(self) -> None:
-        """Takes away the files that packs stand for, as the packing that made those would have."""
+        """Finish interrupted packings by removing the loose files that the packs replace."""
         listing = DeltaLogListing(self._filesystem, self._directory)
         for name in listing.packs:
             if any(name.first_version <= version <= name.last_version for version in listing.loose):
@@ -260,7 +261,7 @@ class _Repair:
         for position, header in walk.walk(segment.size, segment.next_offset, version=None, is_loss_allowed=False):
             rebuilt.on_appended((header,), position)
         if not walk.is_sound:
-            raise DamageError(f"{rebuilt.path} has changed since it was verified", hint="verify it again")
+            raise DamageError(f"{rebuilt.path} has changed since it was verified", hint="run verify again")
         if not is_active:
             rebuilt.seal_now()
             return
@@ -270,7 +271,7 @@ class _Repair:
     def _rebuild_aborted_indexes(
         self, files: SegmentFiles, segments: Sequence[TableSegment], names: Sequence[str]
     ) -> None:
-        """Those of several segments at once: it takes the batches of all that lie before them."""
+        """Rebuild several aborted-transaction indexes in one pass, because each needs a scan of all earlier batches."""
         walked = []
         for entry in segments:
             segment = files.named(self._directory, entry.name, base_offset=entry.base)

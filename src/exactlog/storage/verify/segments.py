@@ -1,4 +1,4 @@
-"""A walk through the batches of one segment, from byte 0 to where a version says it ends: a bounded read at a time."""
+"""Scans one segment's batches from byte 0 to the end that a version records, using reads of bounded size."""
 
 import logging
 from collections.abc import Iterator
@@ -20,11 +20,11 @@ _logger = logging.getLogger(__name__)
 _WINDOW_BYTES: Final = 1024 * 1024
 
 _ABSENCES: Final = frozenset({Kind.SEGMENT_MISSING, Kind.BYTES_MISSING, Kind.BYTES_LOST, Kind.FILE_UNREADABLE})
-"""Told once for a segment: it goes on like that."""
+"""Reported only once per segment, because every later version would repeat them."""
 
 
 class _BrokenOffError(Exception):
-    """The batches cannot be followed any further."""
+    """The scan cannot continue to the next batch."""
 
     def __init__(self, kind: Kind, position: int | None, message: str) -> None:
         super().__init__(message)
@@ -33,21 +33,21 @@ class _BrokenOffError(Exception):
 
 
 class SegmentWalk:
-    """One segment, walked as far as the versions have come.
+    """The scan of one segment, which advances as versions are replayed.
 
     Attributes:
-        name: of its file.
+        name: the segment's file name.
         base_offset: its first offset.
-        position: how far the versions have come, in bytes.
-        next_offset: how far they have come, in offsets.
-        max_timestamp: the greatest one so far.
-        data_crc: CRC-32C of the bytes walked since it was last set.
-        batches: how many whole ones there were.
-        records: how many records those hold, transaction markers not counted.
-        findings: what was wrong with it and its indexes.
-        faults: how many findings so far are about its bytes.
-        is_sound: whether every byte so far was there and was part of a whole batch.
-        aborted: the rows that its index of aborted transactions must have; None where they are not known.
+        position: the byte position reached.
+        next_offset: the offset reached.
+        max_timestamp: the greatest timestamp so far.
+        data_crc: the running CRC-32C of the bytes scanned since the caller last set it.
+        batches: the number of valid batches.
+        records: the number of records in them, excluding transaction markers.
+        findings: the findings for the segment and its indexes.
+        faults: the number of findings about the segment's bytes.
+        is_sound: whether every byte so far was present and part of a valid batch.
+        aborted: the rows that its aborted-transaction index must have, or None if they are unknown.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class SegmentWalk:
         self._window = memoryview(b"")
         self._window_position = 0
         self._is_absence_told = False
-        self._damaged_offset: int | None = None  # of the batch before, where that one's header cannot be trusted
+        self._damaged_offset: int | None = None  # the previous batch's base offset, if that batch was corrupt
         self.name = name
         self.base_offset = base_offset
         self.position = 0
@@ -79,13 +79,13 @@ class SegmentWalk:
     def walk(
         self, end: int, end_offset: int, *, version: int | None, is_loss_allowed: bool
     ) -> Iterator[tuple[int, BatchHeader]]:
-        """The whole batches from where the walk has come to up to `end`, with their positions.
+        """Yield the position and header of each valid batch from the current position up to `end`.
 
         Args:
-            end: in bytes, exclusive.
-            end_offset: the offset the batches must end before.
-            version: whose bytes these are; None where that is not known any more.
-            is_loss_allowed: whether bytes may be missing at the end of the file.
+            end: the exclusive end position in bytes.
+            end_offset: the exclusive end offset that the batches must reach.
+            version: the version that added these bytes, or None if it has expired.
+            is_loss_allowed: whether a power cut may have lost the end of the file.
         """
         try:
             self._check_size(end, version, is_loss_allowed=is_loss_allowed)
@@ -94,10 +94,10 @@ class SegmentWalk:
             if self._damaged_offset is not None:
                 self.skip_to(end, end_offset)
             if self.next_offset != end_offset:
-                message = f"the batches before byte {end} end before offset {self.next_offset}, not {end_offset}"
+                message = f"the batches up to byte {end} have end offset {self.next_offset}, expected {end_offset}"
                 raise _BrokenOffError(Kind.OFFSETS_BROKEN, end, message)
         except _BrokenOffError as error:
-            if self._damaged_offset is None:  # else it follows from what was told before
+            if self._damaged_offset is None:  # otherwise it is a consequence of the previous finding
                 self._tell(error, version)
             self.skip_to(end, end_offset)
         except OSError as error:
@@ -105,20 +105,20 @@ class SegmentWalk:
             self.skip_to(end, end_offset)
 
     def take_abort(self, aborted: AbortedTransaction) -> None:
-        """The batch that was walked last is the marker that aborts this transaction."""
+        """Record that the last batch scanned is the abort marker of this transaction."""
         if self.aborted is not None:
             self.aborted = self.aborted.followed_by(aborted)
         if self.indexes is not None:
             self.indexes.meet_abort(aborted)
 
     def take_unknown_abort(self, offset: int) -> None:
-        """A marker aborts a transaction, if there was one, of which nothing is known."""
+        """Record a marker that may abort a transaction whose details are unknown."""
         self.aborted = None
         if self.indexes is not None:
             self.indexes.meet_unknown_abort(offset)
 
     def skip_to(self, position: int, offset: int) -> None:
-        """Goes on from there, whatever lies before it."""
+        """Resume at this position and offset, leaving the bytes before it unverified."""
         self.is_sound = False
         self._damaged_offset = None
         self.position = position
@@ -127,16 +127,15 @@ class SegmentWalk:
             self.indexes.skip_to(position, offset)
 
     def read_batch(self, position: int, header: BatchHeader) -> memoryview:
-        """The bytes of one batch, as a whole."""
         return self._bytes(position, header.size_bytes)
 
     def tell(self, kind: Kind, message: str, *, version: int | None, position: int | None) -> None:
-        """One more finding about this segment's bytes."""
+        """Add a finding about this segment's bytes."""
         self.faults += 1
         self.findings.add(make_finding(kind, self.name, message, version=version, position=position))
 
     def finish(self, *, is_active: bool) -> None:
-        """Nothing more comes: says what is wrong with the indexes, and lets go of the files."""
+        """End the scan: report index problems and trailing bytes, and close the files."""
         if self.indexes is None:
             return
         _logger.info("%s: %d batches", self._path, self.batches)
@@ -145,7 +144,7 @@ class SegmentWalk:
                 self.findings.add(finding)
             surplus = 0 if self._file is None else self._file.size() - self.position
             if surplus > 0:
-                message = f"{surplus} bytes behind those that a version names"
+                message = f"{surplus} bytes follow the end of the last version"
                 self.tell(Kind.BYTES_BEHIND, message, version=None, position=self.position)
         self.indexes = self._file = None
         self._window = memoryview(b"")
@@ -156,11 +155,11 @@ class SegmentWalk:
                 self._file = self._filesystem.open(self._path, read_only=True)
         except FileNotFoundError:
             kind = Kind.BYTES_LOST if is_loss_allowed else Kind.SEGMENT_MISSING
-            raise _BrokenOffError(kind, None, f"it is missing, and {_namer(version)} names bytes of it") from None
+            raise _BrokenOffError(kind, None, f"the file is missing, but {_namer(version)} refers to it") from None
         size = self._file.size()
         if size < end:
             kind = Kind.BYTES_LOST if is_loss_allowed else Kind.BYTES_MISSING
-            raise _BrokenOffError(kind, size, f"it has {size} bytes, {_namer(version)} names bytes up to {end}")
+            raise _BrokenOffError(kind, size, f"the file has {size} bytes, but {_namer(version)} needs {end}")
 
     def _tell(self, error: _BrokenOffError, version: int | None) -> None:
         if error.kind in _ABSENCES:
@@ -177,7 +176,7 @@ class SegmentWalk:
         except DecodeError as error:
             raise _BrokenOffError(Kind.BATCH_DAMAGED, position, str(error)) from error
         if position + header.size_bytes > end:
-            message = f"a batch claims {header.size_bytes} bytes, {end - position} are left"
+            message = f"a batch declares {header.size_bytes} bytes, but only {end - position} are left"
             raise _BrokenOffError(Kind.BATCH_DAMAGED, position, message)
         is_behind_gap = self._may_have_gaps and self.next_offset < header.base_offset < end_offset
         is_in_line = header.base_offset == self.next_offset or is_behind_gap
@@ -185,15 +184,20 @@ class SegmentWalk:
         if is_behind_gap or is_behind_damage:
             self.next_offset = header.base_offset
         if header.base_offset != self.next_offset or header.last_offset_delta < 0:
-            message = f"a batch has offsets {header.base_offset} to {header.last_offset}, {self.next_offset} was due"
+            message = (
+                f"a batch has offsets {header.base_offset} to {header.last_offset}, but should start at "
+                f"{self.next_offset}"
+            )
             raise _BrokenOffError(Kind.OFFSETS_BROKEN, position, message)
         crc = self._take_crc(position, header.size_bytes)
         if crc != header.crc:
-            if is_in_line:  # else it follows from what was told before
-                message = f"the batch at offset {header.base_offset} has CRC {crc:08x}, not {header.crc:08x} as it says"
+            if is_in_line:  # otherwise it is a consequence of the previous finding
+                message = (
+                    f"the batch at offset {header.base_offset} has CRC {crc:08x}, but its header says {header.crc:08x}"
+                )
                 self.tell(Kind.BATCH_DAMAGED, message, version=version, position=position)
             self.skip_to(position + header.size_bytes, header.next_offset)
-            self._damaged_offset = header.base_offset  # its own header may be what is wrong
+            self._damaged_offset = header.base_offset  # the corruption may be in the header itself
             return
         self.position = position + header.size_bytes
         self.next_offset = header.next_offset
@@ -208,7 +212,7 @@ class SegmentWalk:
         yield position, header
 
     def _take_crc(self, position: int, size: int) -> int:
-        """The CRC of a batch; its bytes count towards `data_crc`."""
+        """Compute a batch's CRC, and add its bytes to `data_crc`."""
         crc, end, skipped = 0, position + size, ATTRIBUTES_POSITION
         while position < end:
             piece = self._bytes(position, min(_WINDOW_BYTES, end - position))
@@ -218,14 +222,14 @@ class SegmentWalk:
         return crc
 
     def _bytes(self, position: int, size: int) -> memoryview:
-        """Bytes of the file; those near the last ones are there already."""
+        """Read bytes through a read-ahead window."""
         start = position - self._window_position
         if start < 0 or start + size > len(self._window):
             assert self._file is not None
             self._window = memoryview(self._file.read_at(max(size, _WINDOW_BYTES), position))
             self._window_position, start = position, 0
         if len(self._window) - start < size:
-            raise _BrokenOffError(Kind.BYTES_MISSING, position, "it became shorter while it was read")
+            raise _BrokenOffError(Kind.BYTES_MISSING, position, "the file became shorter while it was read")
         return self._window[start : start + size]
 
 
