@@ -245,8 +245,7 @@ def compact_topics(
         DamageError, UnavailableError, PartitionStoppedError: the error of the first partition that failed. The other
             partitions were still compacted.
     """
-    if isinstance(topics, str) or not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
-        raise InvalidArgumentError(f"topics must be a list of topic names, not {topics!r}")
+    _check_topics(topics)
     root, names = partitions_at(to_path(path))
     done, failure = list[CompactedPartition](), None
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
@@ -372,6 +371,11 @@ def _refuse_others(places: Collection[TablePlace], topics: Collection[str]) -> N
                 f"topic {topic} is not compacted: its cleanup.policy is {policy}",
                 hint=f"start the broker and run `exactlog topic alter {topic} -c cleanup.policy=compact`",
             )
+
+
+def _check_topics(topics: object) -> None:
+    if isinstance(topics, str) or not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
+        raise InvalidArgumentError(f"topics must be a list of topic names, not {topics!r}")
 
 
 def _size_of(table: TableSnapshot) -> int:
