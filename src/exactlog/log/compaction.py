@@ -26,7 +26,7 @@ from exactlog.core.model.topic_name import is_internal
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.inline_background import InlineBackground
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
-from exactlog.log.table_location import DEFAULTS, TablePlace, place_of_table, read_catalog, to_path
+from exactlog.log.table_location import DEFAULTS, TableIdentity, identify_table, read_catalog, to_path
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables
@@ -131,8 +131,8 @@ class CompactionRun:
         try:
             self._catalog = read_catalog(root, is_trial=is_dry_run) if filesystem is None else None
             journal = RedoneJournal() if is_dry_run else redo_journal(self._filesystem, root)
-            found = {name: self._place_of(root, name) for name in names if self._is_known(name)}
-            _refuse_others(found.values(), topics)
+            found = {name: self._identify(root, name) for name in names if self._is_known(name)}
+            _check_named_topics(found.values(), topics)
             self.places = [
                 self._to_compact(root, name, place, journal, is_dry_run=is_dry_run)
                 for name, place in found.items()
@@ -161,18 +161,18 @@ class CompactionRun:
         if parsed is None or self._catalog is None:
             return parsed is not None
         try:
-            self._catalog.place_of(name)
+            self._catalog.identify(name)
         except NotFoundError:
             return False
         return True
 
-    def _place_of(self, root: str, name: str) -> TablePlace:
+    def _identify(self, root: str, name: str) -> TableIdentity:
         if self._catalog is not None:
-            return self._catalog.place_of(name)
-        return place_of_table(name, TableReader(self._filesystem, f"{root}/{name}").snapshot())
+            return self._catalog.identify(name)
+        return identify_table(name, TableReader(self._filesystem, f"{root}/{name}").snapshot())
 
     def _to_compact(
-        self, root: str, name: str, place: TablePlace, journal: RedoneJournal, *, is_dry_run: bool
+        self, root: str, name: str, place: TableIdentity, journal: RedoneJournal, *, is_dry_run: bool
     ) -> CompactionPlace:
         catalog = self._catalog
         return CompactionPlace(
@@ -216,14 +216,14 @@ def compact_partition(
     clock = SystemClock() if clock is None else clock
     if place.is_trial:
         disk = OverlayFilesystem(disk)
-        return _Opened(disk, place, redo_journal(disk, place.root), clock).compact(keys_max)
+        return _OpenPartition(disk, place, redo_journal(disk, place.root), clock).compact(keys_max)
     journal = RedoneJournal(tails={place.name: place.tail})
     if place.holder is None:
-        return _Opened(disk, place, journal, clock).compact(keys_max)
+        return _OpenPartition(disk, place, journal, clock).compact(keys_max)
     try:
         with PartitionHold(place.root, place.name, place.holder) as hold:
             hold.check()
-            return _Opened(disk, place, journal, clock).compact(keys_max, check=hold.check)
+            return _OpenPartition(disk, place, journal, clock).compact(keys_max, check=hold.check)
     except FileNotFoundError as error:
         raise NotFoundError(
             f"{error.filename} does not exist", hint="mount the data directory on every machine of the cluster"
@@ -276,7 +276,7 @@ def partitions_at(path: Path) -> tuple[str, list[str]]:
     return os.fspath(place.parent if is_partition else place), names
 
 
-class _Opened:
+class _OpenPartition:
     """One partition, opened for compaction with its own engine and file cache."""
 
     def __init__(self, filesystem: Filesystem, place: CompactionPlace, journal: RedoneJournal, clock: Clock) -> None:
@@ -301,7 +301,7 @@ class _Opened:
                 boot_epoch=place.boot_epoch,
             ),
             background=InlineBackground(on_sync_failed=self._ownership.fail),
-            mark_dirty=_note_nothing,
+            mark_dirty=_ignore_dirty,
             metrics=Registry(),
             journal=journal,
         )
@@ -354,12 +354,12 @@ class _Opened:
         )
 
 
-def _is_compacted(place: TablePlace) -> bool:
+def _is_compacted(place: TableIdentity) -> bool:
     """Return whether the topic is compacted by key. The coordinators trim internal topics themselves."""
     return _COMPACT in place.config.cleanup_policy and not is_internal(place.topic_partition.topic)
 
 
-def _refuse_others(places: Collection[TablePlace], topics: Collection[str]) -> None:
+def _check_named_topics(places: Collection[TableIdentity], topics: Collection[str]) -> None:
     by_topic = {place.topic_partition.topic: place for place in places}
     for topic in sorted(topics):
         place = by_topic.get(topic)
@@ -382,5 +382,5 @@ def _size_of(table: TableSnapshot) -> int:
     return sum(segment.size for segment in table.segments)
 
 
-def _note_nothing(partition: PartitionLog, size_bytes: int) -> None:
+def _ignore_dirty(partition: PartitionLog, size_bytes: int) -> None:
     """Ignore the dirty notification: there is no group commit, and the compacting thread commits directly."""

@@ -21,10 +21,10 @@ from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.inline_background import InlineBackground
 from exactlog.log.table_location import (
     DEFAULTS,
-    CatalogFacts,
-    TablePlace,
+    CatalogSnapshot,
+    TableIdentity,
+    identify_table,
     parse_new_partition_name,
-    place_of_table,
     read_catalog,
 )
 from exactlog.log.table_writer import Ownership, TableWriter
@@ -55,7 +55,7 @@ class Claim:
         self._owner = owner
         self._name = name
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Release the claim. A partition's last claim closes it, and a data directory's last claim unlocks it."""
         with _owned.lock:
             if self._owner.ownership.is_ours:
@@ -134,18 +134,20 @@ class DirectoryOwner:
             self._lock.release()
 
     def _open(self, name: str) -> TableWriter:
-        place, catalog = self._locate(name)
-        log = self._store(place.leader_epoch, catalog).open(place.topic_partition, place.topic_id, place.config)
+        identity, catalog = self._locate(name)
+        log = self._store(identity.leader_epoch, catalog).open(
+            identity.topic_partition, identity.topic_id, identity.config
+        )
         return TableWriter(
             log,
-            place.config,
+            identity.config,
             ownership=self.ownership,
             engine=self._engine,
             open_files=self._open_files,
             clock=self._clock,
         )
 
-    def _locate(self, name: str) -> tuple[TablePlace, CatalogFacts | None]:
+    def _locate(self, name: str) -> tuple[TableIdentity, CatalogSnapshot | None]:
         """Identify a partition and the catalog that it belongs to. Without a catalog, create it if it is missing.
 
         A table that this library created belongs to no catalog, even after a broker has created one next to it. It
@@ -164,11 +166,11 @@ class DirectoryOwner:
                 self._create(name)
         else:
             try:
-                return self._catalog.place_of(name), self._catalog
+                return self._catalog.identify(name), self._catalog
             except NotFoundError:
                 if not exists or find_owner(self._filesystem, directory) in self._catalog.topic_ids:
                     raise  # no such table, or the remains of a topic that the broker will clean up
-        return place_of_table(name, TableReader(self._filesystem, directory).snapshot()), None
+        return identify_table(name, TableReader(self._filesystem, directory).snapshot()), None
 
     def _create(self, name: str) -> None:
         topic_partition = parse_new_partition_name(name)
@@ -177,7 +179,7 @@ class DirectoryOwner:
         store.create(topic_partition, uuid.uuid4(), config=TopicConfig(), created_ms=self._clock.now_ms())
         store.sync_root()
 
-    def _store(self, leader_epoch: int, catalog: CatalogFacts | None) -> PartitionStore:
+    def _store(self, leader_epoch: int, catalog: CatalogSnapshot | None) -> PartitionStore:
         return PartitionStore(
             self._filesystem,
             self._root,
@@ -193,7 +195,7 @@ class DirectoryOwner:
                 boot_epoch=None if catalog is None else catalog.boot_epoch,
             ),
             background=InlineBackground(on_sync_failed=self.ownership.fail),
-            mark_dirty=_note_nothing,
+            mark_dirty=_ignore_dirty,
             metrics=Registry(),
             journal=self._journal,
         )
@@ -234,7 +236,7 @@ def claim_partition(root: str, name: str, filesystem: Filesystem | None) -> Clai
         return _owned.owner_of(root, filesystem).claim(name)
 
 
-def _note_nothing(partition: PartitionLog, size_bytes: int) -> None:
+def _ignore_dirty(partition: PartitionLog, size_bytes: int) -> None:
     """Ignore the dirty notification: there is no group commit, and the appending thread commits directly."""
 
 

@@ -67,17 +67,17 @@ def open_partition(
         DamageError: the partition is corrupt. The error names the file and the version.
         OSError: a file could not be read or written.
     """
-    given = to_path(path)
-    parse_directory_name(given.name)
+    location = to_path(path)
+    parse_directory_name(location.name)
     if type(filesystem) is OsFilesystem:
         filesystem = None  # an explicit OsFilesystem must take the lock too
-    root = os.path.realpath(given.parent) if filesystem is None else str(given.parent)
-    directory, disk = f"{root}/{given.name}", OsFilesystem() if filesystem is None else filesystem
+    root = os.path.realpath(location.parent) if filesystem is None else str(location.parent)
+    directory, disk = f"{root}/{location.name}", OsFilesystem() if filesystem is None else filesystem
     if read_only:
         return Partition(directory, disk, None)
     if not disk.exists(root):
-        parse_new_partition_name(given.name)  # reject a bad name before the data directory is created
-    return Partition(directory, disk, claim_partition(root, given.name, filesystem))
+        parse_new_partition_name(location.name)  # reject a bad name before the data directory is created
+    return Partition(directory, disk, claim_partition(root, location.name, filesystem))
 
 
 class Partition:
@@ -172,7 +172,7 @@ class Partition:
                 isolation=level,
                 include_control=include_control,
             )
-        return self._one_by_one(records, self._reading)
+        return self._iterate_locked(records, self._reading)
 
     def _newest_table(self) -> TableReader:
         """Return the reader, refreshed to the newest published version. The caller holds the read lock."""
@@ -182,7 +182,7 @@ class Partition:
             self._table.refresh()
         return self._table
 
-    def _one_by_one(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
+    def _iterate_locked(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
         """Yield the records, holding the read lock while each one is read. A fork replaces the lock."""
         while True:
             if lock is not self._reading:
@@ -305,7 +305,7 @@ class Partition:
         if not self._is_closed:
             self._is_closed = True
             if self._claim is not None:
-                self._claim.let_go()
+                self._claim.release()
 
     def __enter__(self) -> Self:
         return self

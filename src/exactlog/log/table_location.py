@@ -29,7 +29,7 @@ DEFAULTS: Final = BrokerConfig()
 """The default broker configuration, which also applies to tables opened without a broker."""
 
 
-class TablePlace(Struct, frozen=True):
+class TableIdentity(Struct, frozen=True):
     """The identity, configuration and leader epoch with which to open a partition."""
 
     topic_partition: TopicPartition
@@ -38,7 +38,7 @@ class TablePlace(Struct, frozen=True):
     leader_epoch: int
 
 
-class CatalogFacts(Struct, frozen=True):
+class CatalogSnapshot(Struct, frozen=True):
     """The catalog contents that are needed to open partitions without a broker."""
 
     path: str
@@ -51,7 +51,7 @@ class CatalogFacts(Struct, frozen=True):
     topic_ids: frozenset[UUID]
     """The ids of all topics, including those that are being created or deleted."""
 
-    def place_of(self, directory_name: str) -> TablePlace:
+    def identify(self, directory_name: str) -> TableIdentity:
         """Look up a partition by its directory name.
 
         Raises:
@@ -65,7 +65,7 @@ class CatalogFacts(Struct, frozen=True):
                 hint="create the topic through a broker on this data directory, or use a directory without a catalog",
             )
         config = _validate(topic.config, f"{self.path}: the configuration of topic {topic.name}")
-        return TablePlace(TopicPartition(topic.name, parsed.partition), topic.topic_id, config, self.leader_epoch)
+        return TableIdentity(TopicPartition(topic.name, parsed.partition), topic.topic_id, config, self.leader_epoch)
 
     def _topic_of(self, parsed: PartitionDirectoryName, directory_name: str) -> CatalogTopic | None:
         if parsed.topic is not None:
@@ -76,7 +76,7 @@ class CatalogFacts(Struct, frozen=True):
         return self.topics[names[0]] if names else None
 
 
-def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | None:
+def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogSnapshot | None:
     """Read a data directory's catalog as its new owner, advancing the owner epoch. Return None if there is none.
 
     Args:
@@ -94,7 +94,7 @@ def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | Non
         node_id = catalog.get("node_id")
         leader_epoch = catalog.next_owner_epoch() if is_trial else catalog.advance_owner_epoch()
         topics = catalog.topics()
-        return CatalogFacts(
+        return CatalogSnapshot(
             path=str(path),
             node_id=DEFAULTS.node_id if node_id is None else int(node_id),
             leader_epoch=leader_epoch,
@@ -106,7 +106,7 @@ def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogFacts | Non
         catalog.close()
 
 
-def place_of_table(directory_name: str, table: TableSnapshot) -> TablePlace:
+def identify_table(directory_name: str, table: TableSnapshot) -> TableIdentity:
     """Identify a partition from its own metadata, with the next leader epoch.
 
     Raises:
@@ -117,7 +117,7 @@ def place_of_table(directory_name: str, table: TableSnapshot) -> TablePlace:
     topic = metadata.topic if parsed.topic is None else parsed.topic
     overrides = {key: value for key, value in metadata.config.items() if key != FLUSH_MODE_KEY}
     config = _validate(overrides, f"{directory_name}: the configuration in its metadata")
-    return TablePlace(TopicPartition(topic, parsed.partition), metadata.topic_id, config, table.leader_epoch + 1)
+    return TableIdentity(TopicPartition(topic, parsed.partition), metadata.topic_id, config, table.leader_epoch + 1)
 
 
 def parse_directory_name(name: str) -> PartitionDirectoryName:

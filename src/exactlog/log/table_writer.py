@@ -112,7 +112,7 @@ class TableWriter:
         self._open_files = open_files
         self._clock = clock
         self._is_closed = False
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
 
     def now_ms(self) -> TimestampMs:
         """Return the current time in milliseconds since the Unix epoch."""
@@ -124,12 +124,12 @@ class TableWriter:
         Raises:
             PartitionStoppedError, PartitionClosedError: it has stopped or was closed.
         """
-        with self._taking_turns():
+        with self._locked():
             pass
 
     def snapshot(self) -> TableSnapshot:
         """Return a snapshot of the newest version."""
-        with self._taking_turns():
+        with self._locked():
             return self._log.table.freeze()
 
     def append(self, header: BatchHeader, batch: bytearray, terms: AppendTerms) -> Outcome:
@@ -139,14 +139,14 @@ class TableWriter:
             InvalidArgumentError: the conditions are invalid.
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
-        with self._taking_turns():
+        with self._locked():
             outcome = self._log.append_on_terms(header, memoryview(batch), terms, now_ms=self._clock.now_ms())
-            refusal = self._carry_out()
+            rejection = self._commit_pending()
             match outcome:
                 case AppendRefused(message=message):
                     raise InvalidArgumentError(message)
-                case Committed() if refusal is not None:
-                    return Unavailable(refusal)
+                case Committed() if rejection is not None:
+                    return Unavailable(rejection)
                 case _:
                     return outcome
 
@@ -157,15 +157,15 @@ class TableWriter:
             InvalidArgumentError: the offset is past the end of the log.
             PartitionStoppedError: as for `append`.
         """
-        with self._taking_turns():
+        with self._locked():
             self._log.sweep_removed(now_ms=self._clock.now_ms())
             code = self._log.move_log_start(offset)
-            refusal = self._carry_out()
+            rejection = self._commit_pending()
             if code is ErrorCode.OFFSET_OUT_OF_RANGE:
                 raise InvalidArgumentError(
                     f"offset {offset} is past the end of the log, which is {self._log.high_watermark}"
                 )
-            return self._log.table.freeze() if refusal is None else Unavailable(refusal)
+            return self._log.table.freeze() if rejection is None else Unavailable(rejection)
 
     def compact(
         self, compaction: Compaction, *, check: Callable[[], None] = lambda: None
@@ -182,7 +182,7 @@ class TableWriter:
         """
         passes, removed, start = 0, 0, int(self._log.log_start_offset)
         while True:
-            with self._taking_turns():
+            with self._locked():
                 try:
                     part = compaction.run_pass(self._compaction_source(), start)
                 except OSError as error:
@@ -190,11 +190,11 @@ class TableWriter:
                 if part is None:
                     break
                 if part.change is not None:
-                    refusal = self._publish_compacted(part.change, compaction, check)
-                    if refusal is not None:
-                        return Unavailable(refusal)
+                    rejection = self._publish_compacted(part.change, compaction, check)
+                    if rejection is not None:
+                        return Unavailable(rejection)
                 passes, removed, start = passes + 1, removed + part.records_removed, part.end_offset
-        with self._taking_turns():
+        with self._locked():
             self._log.committed.make_up_for_checkpoint(self._log.table.version, now_ms=self._clock.now_ms())
             self._ownership.check()
             return CompactedTable(passes, removed, self._log.table.freeze())
@@ -207,10 +207,10 @@ class TableWriter:
             compaction.discard()
             raise
         self._log.change(change)
-        refusal = self._carry_out()
-        if refusal is not None:
+        rejection = self._commit_pending()
+        if rejection is not None:
             compaction.discard()
-        return refusal
+        return rejection
 
     def _compaction_source(self) -> CompactionSource:
         committed = self._log.committed
@@ -223,7 +223,7 @@ class TableWriter:
 
     def checkpoint_if_due(self) -> bool:
         """Checkpoint the newest version if a checkpoint is overdue, and return whether one was written."""
-        with self._taking_turns():
+        with self._locked():
             version = self._log.table.version
             due = DeltaVersion(version - version % self._log.settings.checkpoint_interval)
             is_written = self._log.committed.make_up_for_checkpoint(due, now_ms=self._clock.now_ms())
@@ -232,15 +232,15 @@ class TableWriter:
 
     def close(self) -> None:
         """Close the writer after the current call, if any, has finished."""
-        with self._turn:
+        with self._lock:
             self._is_closed = True
             self._open_files.forget_directory(self._log.directory)
 
     @contextmanager
-    def _taking_turns(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         """Hold the writer's lock. An unexpected exception stops the partition, because its state may be partial."""
         self._ownership.check()  # before the lock: in a forked child, its holder no longer exists
-        with self._turn:
+        with self._lock:
             self._ownership.check()
             if self._is_closed:
                 raise PartitionClosedError(f"{self._log.topic_partition} is closed")
@@ -257,15 +257,15 @@ class TableWriter:
         if self._log.failure is not None:
             raise PartitionStoppedError(self._log.failure, hint=_REOPEN)
 
-    def _carry_out(self) -> str | None:
+    def _commit_pending(self) -> str | None:
         """Commit all pending writes. Return None, or the reason why the disk rejected them.
 
         Raises:
             PartitionStoppedError: the state on disk is unknown.
         """
-        told: list[ErrorCode] = []
-        refusal = ""
-        self._log.when_published(told.append)
+        results: list[ErrorCode] = []
+        rejection = ""
+        self._log.when_published(results.append)
         while (write := self._log.take_write(now_ms=self._clock.now_ms())) is not None:
             (outcome,) = self._engine.commit([write])
             match outcome:
@@ -273,11 +273,11 @@ class TableWriter:
                     self._ownership.fail(reason)
                     self._ownership.check()
                 case StorageRefused(reason=reason):
-                    refusal = reason
+                    rejection = reason
                 case _:
                     pass
             self._log.complete_write(outcome, now_ms=self._clock.now_ms())
         self._ownership.check()  # a checkpoint that was written inline may have failed to sync
         self._check_log()
-        (error,) = told
-        return None if error is ErrorCode.NONE else refusal
+        (error,) = results
+        return None if error is ErrorCode.NONE else rejection

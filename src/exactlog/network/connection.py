@@ -28,9 +28,9 @@ _UNWRITTEN_BYTES: Final = 8  # the transport's write buffer is full
 _SERVER_WIDE: Final = 16
 _DRAINING: Final = 32  # permanent: respond to the frames in flight, then close
 _CLOSING: Final = 64  # permanent
-_PARKED_BYTES: Final = 128  # too many request bytes are deferred in the handler
+_DEFERRED_BYTES: Final = 128  # too many request bytes are deferred in the handler
 
-_WRITE_AT_ONCE_BYTES: Final = 1024 * 1024  # write immediately when this many response bytes are ready
+_WRITE_THRESHOLD_BYTES: Final = 1024 * 1024  # write immediately when this many response bytes are ready
 _HANDLER_FAILED: Final = "connection %d from %s closed: its handler failed"
 
 
@@ -113,6 +113,7 @@ class Connection(asyncio.BufferedProtocol):
 
     # BufferedProtocol must be the only base: if Protocol were one too, uvloop would call data_received.
     __slots__ = (
+        "_deferred_bytes",
         "_has_read",
         "_has_turn",
         "_is_admitted",
@@ -121,7 +122,6 @@ class Connection(asyncio.BufferedProtocol):
         "_outgoing",
         "_outgoing_bytes",
         "_owner",
-        "_parked_bytes",
         "_pauses",
         "_quiet_since_ms",
         "_reason",
@@ -151,9 +151,11 @@ class Connection(asyncio.BufferedProtocol):
         self._outgoing: list[Part] = []  # collected responses, to be written together
         self._outgoing_bytes = 0
         self._unsent_bytes = 0  # response bytes not yet passed to the transport
-        self._unsent_bytes_max = min(_WRITE_AT_ONCE_BYTES, owner.limits.pending_bytes_max)  # threshold for `_relieve`
+        self._unsent_bytes_max = min(
+            _WRITE_THRESHOLD_BYTES, owner.limits.pending_bytes_max
+        )  # threshold for `_write_backlog`
         self._unwritten_bytes = 0  # size of the transport's write buffer at the last `expire`
-        self._parked_bytes = 0
+        self._deferred_bytes = 0
         self._pauses = 0
         self._reason = ""  # why the connection is closing
         self._is_admitted = False
@@ -180,15 +182,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def park(self, byte_count: int) -> None:
         """Count a request that the handler has deferred. Reading pauses while too many bytes are deferred."""
-        self._parked_bytes += byte_count
-        if self._parked_bytes > self._owner.limits.pending_bytes_max:
-            self._pause(_PARKED_BYTES)
+        self._deferred_bytes += byte_count
+        if self._deferred_bytes > self._owner.limits.pending_bytes_max:
+            self._pause(_DEFERRED_BYTES)
 
     def unpark(self, byte_count: int) -> None:
         """Stop counting a deferred request. Pass the same size as when it was deferred."""
-        self._parked_bytes -= byte_count
-        if self._parked_bytes <= self._owner.limits.pending_bytes_max // 2:
-            self._unpause(_PARKED_BYTES)
+        self._deferred_bytes -= byte_count
+        if self._deferred_bytes <= self._owner.limits.pending_bytes_max // 2:
+            self._unpause(_DEFERRED_BYTES)
 
     def close(self, reason: str) -> None:
         """Send the responses that are ready and next in order, then close. Other frames get no response.
@@ -214,13 +216,13 @@ class Connection(asyncio.BufferedProtocol):
 
     # --- for Reply -------------------------------------------------------------------------------------------
 
-    def answered(self, size: int) -> None:
+    def response_ready(self, size: int) -> None:
         """Record that a frame has its response. `size` includes the size prefix."""
         self._unsent_bytes += size
         if not (self._has_turn or self._is_parsing) and self._replies and self._replies[0].parts is not None:
             self._schedule()
         if self._unsent_bytes >= self._unsent_bytes_max:
-            self._relieve()
+            self._write_backlog()
 
     # --- for the event loop ----------------------------------------------------------------------------------
 
@@ -337,7 +339,7 @@ class Connection(asyncio.BufferedProtocol):
                 if len(replies) >= frames_max:
                     self._check_in_flight()
         except FrameSizeError as error:
-            self._refuse(error)
+            self._reject_frame(error)
         except Exception:
             _logger.exception(_HANDLER_FAILED, self.id, self.peer)
             self._fail()
@@ -345,7 +347,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_parsing = False
         self._flush()
         if has_stopped:
-            self._receiver.put_aside()
+            self._receiver.detach()
             self._stop_reading()
         if owner.is_reading_paused:
             self._pause_server_wide()
@@ -363,7 +365,7 @@ class Connection(asyncio.BufferedProtocol):
         if len(self._replies) >= self._owner.limits.requests_in_flight_max:
             self._pauses |= _IN_FLIGHT
 
-    def _relieve(self) -> None:
+    def _write_backlog(self) -> None:
         """Write the responses that are next in order, and pause reading if too many bytes remain queued."""
         if not self._pauses & _CLOSING:
             self._collect()
@@ -371,7 +373,7 @@ class Connection(asyncio.BufferedProtocol):
             if self._unsent_bytes > self._owner.limits.pending_bytes_max:
                 self._pause(_WAITING_BYTES)
 
-    def _refuse(self, error: FrameSizeError) -> None:
+    def _reject_frame(self, error: FrameSizeError) -> None:
         level = logging.DEBUG if error.foreign_protocol else logging.WARNING
         _logger.log(level, "connection %d from %s closed: %s", self.id, self.peer, error)
         self.close("frame-size")
@@ -383,7 +385,7 @@ class Connection(asyncio.BufferedProtocol):
     def _collect(self) -> None:
         """Move the finished responses at the front of the queue to the outgoing list."""
         replies, outgoing = self._replies, self._outgoing
-        answer_count = byte_count = 0
+        response_count = byte_count = 0
         while replies:
             reply = replies.popleft()
             parts = reply.parts
@@ -395,9 +397,9 @@ class Connection(asyncio.BufferedProtocol):
                 outgoing.append(pack_size(size))
                 outgoing += parts
                 byte_count += size
-                answer_count += 1
-        self._outgoing_bytes += byte_count + answer_count * SIZE_BYTES
-        self._owner.metrics.answers_sent.value += answer_count
+                response_count += 1
+        self._outgoing_bytes += byte_count + response_count * SIZE_BYTES
+        self._owner.metrics.responses_sent.value += response_count
 
     def _write(self) -> None:
         transport, parts, byte_count = self._transport, self._outgoing, self._outgoing_bytes
@@ -422,7 +424,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         if pauses & _DRAINING:
             if not self._replies:
-                self._say_goodbye()
+                self._half_close()
             return
         limits = self._owner.limits
         if pauses & _IN_FLIGHT and len(self._replies) <= limits.requests_in_flight_max // 2:
@@ -462,7 +464,7 @@ class Connection(asyncio.BufferedProtocol):
             self._has_turn = True
             self._owner.schedule(self)
 
-    def _say_goodbye(self) -> None:
+    def _half_close(self) -> None:
         """Half-close the socket and discard input until the peer closes its side.
 
         Closing with unread input would reset the connection, and a reset destroys responses that the peer has not read.

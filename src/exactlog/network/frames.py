@@ -64,7 +64,7 @@ def name_foreign_protocol(first_bytes: bytes) -> str | None:
 class FrameReceiver:
     """The receiving half of a connection. Call `get_buffer`, `advance`, then `next_frame` until it returns None.
 
-    A caller that stops earlier must call `put_aside`, because another connection will overwrite the shared buffer.
+    A caller that stops earlier must call `detach`, because another connection will overwrite the shared buffer.
     """
 
     __slots__ = ("_end", "_filled", "_frame", "_frame_bytes_max", "_frame_size", "_position", "_shared", "_source")
@@ -123,7 +123,7 @@ class FrameReceiver:
         self._position = stop
         return self._source[start:stop]
 
-    def put_aside(self) -> None:
+    def detach(self) -> None:
         """Copy the unparsed bytes out of the shared buffer."""
         self._source = self._source[self._position : self._end]
         self._position, self._end = 0, len(self._source)
@@ -137,7 +137,7 @@ class FrameReceiver:
     def _end_frame(self) -> bytearray | None:
         """Return the incomplete frame if it is now complete. At most a partial size prefix remains unparsed."""
         if self._position < self._end:
-            self.put_aside()
+            self.detach()
         if self._filled < self._frame_size:
             return None
         frame, self._frame = self._frame, None
@@ -149,4 +149,4 @@ class FrameReceiver:
         self._frame = bytearray(min(size, max(_FIRST_CAPACITY_BYTES, self._filled * _GROWTH_FACTOR)))
         self._frame[: self._filled] = self._source[start : self._end]
         self._position = self._end
-        self.put_aside()
+        self.detach()

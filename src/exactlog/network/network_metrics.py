@@ -21,7 +21,7 @@ class NetworkMetrics:
         self.connections_opened = registry.counter(f"{_PREFIX}_connection_creation_total", "Connections accepted.")
         self.frames_received = registry.counter(f"{_PREFIX}_request_total", "Request frames received.")
         self.bytes_received = registry.counter(f"{_PREFIX}_incoming_byte_total", "Bytes read from sockets.")
-        self.answers_sent = registry.counter(f"{_PREFIX}_response_total", "Responses written to sockets.")
+        self.responses_sent = registry.counter(f"{_PREFIX}_response_total", "Responses written to sockets.")
         self.bytes_sent = registry.counter(f"{_PREFIX}_outgoing_byte_total", "Bytes written to sockets.")
         self.handler_errors = registry.counter(f"{_PREFIX}_handler_error_total", "Exceptions that a handler raised.")
         self.reading_paused = registry.counter(

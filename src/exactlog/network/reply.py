@@ -14,16 +14,16 @@ SIZE_BYTES: Final = _SIZE.size
 pack_size: Final = _SIZE.pack
 SKIPPED: Final = -SIZE_BYTES  # the size of a skipped response: with the prefix it adds up to 0 bytes
 
-_ANSWER_BYTES_MAX: Final = 2**31 - 1  # the size prefix is a signed 32-bit integer
+_RESPONSE_BYTES_MAX: Final = 2**31 - 1  # the size prefix is a signed 32-bit integer
 
 
-class AnswerQueue(Protocol):
+class ResponseQueue(Protocol):
     """The part of a connection that a `Reply` uses."""
 
     @property
     def peer(self) -> tuple[str, int]: ...
 
-    def answered(self, size: int) -> None:
+    def response_ready(self, size: int) -> None:
         """Record that a frame has its response. `size` includes the size prefix."""
 
 
@@ -35,7 +35,7 @@ class Reply(Struct, eq=False):
         size: the total size of the parts, or `SKIPPED`.
     """
 
-    _queue: AnswerQueue
+    _queue: ResponseQueue
     parts: Sequence[Part] | None = None
     size: int = SKIPPED
 
@@ -51,15 +51,15 @@ class Reply(Struct, eq=False):
         size = 0
         for part in parts:  # for so few parts, a loop is faster than sum(map(len, parts))
             size += len(part)
-        if size > _ANSWER_BYTES_MAX:
+        if size > _RESPONSE_BYTES_MAX:
             raise InvariantError(
                 f"a response of {size} bytes to {self._queue.peer} does not fit the 31-bit size prefix"
             )
         if self.parts is not None:
-            raise self._answered_twice()
+            raise self._duplicate_response()
         self.parts = parts
         self.size = size
-        self._queue.answered(size + SIZE_BYTES)
+        self._queue.response_ready(size + SIZE_BYTES)
 
     def skip(self) -> None:
         """Send no response (Produce with acks=0), so that later responses can proceed.
@@ -68,9 +68,9 @@ class Reply(Struct, eq=False):
             InvariantError: the frame already has a response.
         """
         if self.parts is not None:
-            raise self._answered_twice()
+            raise self._duplicate_response()
         self.parts = ()
-        self._queue.answered(0)
+        self._queue.response_ready(0)
 
-    def _answered_twice(self) -> InvariantError:
+    def _duplicate_response(self) -> InvariantError:
         return InvariantError(f"a frame from {self._queue.peer} got two responses")

@@ -55,7 +55,7 @@ class TcpServer:
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._ids = itertools.count(1)
         self._connections: set[Connection] = set()
-        self._all_answered = asyncio.Event()  # set when every remaining connection is closing
+        self._all_drained = asyncio.Event()  # set when every remaining connection is closing
         self._all_closed = asyncio.Event()
         self._turns: list[Connection] = []
         self._paused: set[Connection] = set()
@@ -121,10 +121,10 @@ class TcpServer:
         for connection in tuple(self._connections):
             connection.drain()
         self._note_progress()
-        if not await _passes_within(drain_ms, self._all_answered):
-            unanswered = sum(not connection.is_closing for connection in self._connections)
-            if unanswered:
-                _logger.warning("%d connections dropped with requests in flight", unanswered)
+        if not await _passes_within(drain_ms, self._all_drained):
+            in_flight = sum(not connection.is_closing for connection in self._connections)
+            if in_flight:
+                _logger.warning("%d connections dropped with requests in flight", in_flight)
         elif await _passes_within(min(drain_ms, SHUTDOWN_LINGER_MS), self._all_closed):
             return
         self._abort_all("shutdown")
@@ -247,7 +247,7 @@ class TcpServer:
     def _note_progress(self) -> None:
         """Set the events that `stop` waits for. They stay clear while the server still accepts connections."""
         if not self._is_accepting and len(self._closing) == len(self._connections):
-            self._all_answered.set()
+            self._all_drained.set()
             if not self._connections:
                 self._all_closed.set()
 

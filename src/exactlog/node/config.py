@@ -53,7 +53,7 @@ class Setting(Struct, frozen=True):
     key: ConfigKey
     name: str
     text: str
-    place: str
+    source: str
 
 
 def load_config(
@@ -72,12 +72,12 @@ def load_config(
     layers = (
         _settings_of_file(file) if file is not None else [],
         _settings_of_environment(environment or {}),
-        [_setting(name, text, place=overrides_from) for name, text in overrides],
+        [_setting(name, text, source=overrides_from) for name, text in overrides],
     )
     settings = _resolve(layers)
     config = validate_broker_config({name: setting.text for name, setting in settings.items()})
     if isinstance(config, InvalidConfig):
-        raise ConfigError(_with_places(config, settings), hint=config.hint)
+        raise ConfigError(_with_sources(config, settings), hint=config.hint)
     return config
 
 
@@ -87,7 +87,7 @@ def _resolve(layers: Iterable[list[Setting]]) -> dict[str, Setting]:
         by_given_name |= _one_layer(layer)
     by_key: dict[str, Setting] = {}
     for setting in by_given_name.values():
-        _refuse_different(by_key.get(setting.key.name), setting)
+        _reject_conflict(by_key.get(setting.key.name), setting)
         by_key[setting.key.name] = setting
     return by_key
 
@@ -95,57 +95,57 @@ def _resolve(layers: Iterable[list[Setting]]) -> dict[str, Setting]:
 def _one_layer(layer: list[Setting]) -> dict[str, Setting]:
     by_given_name: dict[str, Setting] = {}
     for setting in layer:
-        _refuse_different(by_given_name.get(setting.name), setting)
+        _reject_conflict(by_given_name.get(setting.name), setting)
         by_given_name[setting.name] = setting
     return by_given_name
 
 
-def _refuse_different(one: Setting | None, other: Setting) -> None:
+def _reject_conflict(one: Setting | None, other: Setting) -> None:
     if one is not None and one.text.strip() != other.text.strip():
         raise ConfigError(
             f"configuration {other.key.name} has two different values: "
-            f"{one.text} (from {one.place}) and {other.text} (from {other.place})",
+            f"{one.text} (from {one.source}) and {other.text} (from {other.source})",
             hint="Keep one of them.",
         )
 
 
-def _with_places(invalid: InvalidConfig, settings: Mapping[str, Setting]) -> str:
-    places = [settings[name].place for name in invalid.keys if name in settings]
-    return f"{invalid.reason} (from {' and '.join(places)})" if places else invalid.reason
+def _with_sources(invalid: InvalidConfig, settings: Mapping[str, Setting]) -> str:
+    sources = [settings[name].source for name in invalid.keys if name in settings]
+    return f"{invalid.reason} (from {' and '.join(sources)})" if sources else invalid.reason
 
 
-def _setting(name: str, text: str, *, place: str) -> Setting:
+def _setting(name: str, text: str, *, source: str) -> Setting:
     key = find_broker_config_key(name)
     if isinstance(key, UnknownConfig):
         raise ConfigError(
-            f"unknown configuration {name} (from {place})",
+            f"unknown configuration {name} (from {source})",
             hint=key.hint or "docs/configuration.md lists every key.",
         )
-    return Setting(key, name, text, place)
+    return Setting(key, name, text, source)
 
 
 def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
-    names = {_shouted(name): name for key in BROKER_CONFIG_KEYS for name in (key.name, *key.aliases)}
+    names = {_variable_suffix(name): name for key in BROKER_CONFIG_KEYS for name in (key.name, *key.aliases)}
     settings = []
     for variable, text in environment.items():
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in ENVIRONMENT_OTHERS:
             continue
         if _SERVICE_VARIABLE.fullmatch(variable) or (variable.endswith("_PORT") and _SERVICE_URL.fullmatch(text)):
             continue
-        shouted = variable.removeprefix(ENVIRONMENT_PREFIX)
-        if shouted not in names:
-            nearest = nearest_name(shouted, names)
+        suffix = variable.removeprefix(ENVIRONMENT_PREFIX)
+        if suffix not in names:
+            nearest = nearest_name(suffix, names)
             hint = (
                 f"Did you mean {ENVIRONMENT_PREFIX}{nearest}?"
                 if nearest
                 else "Unset the variable. docs/configuration.md lists every key."
             )
             raise ConfigError(f"unknown configuration {variable} (from the environment)", hint=hint)
-        settings.append(_setting(names[shouted], text, place=f"environment variable {variable}"))
+        settings.append(_setting(names[suffix], text, source=f"environment variable {variable}"))
     return settings
 
 
-def _shouted(name: str) -> str:
+def _variable_suffix(name: str) -> str:
     return name.replace(".", "_").upper()
 
 
@@ -165,7 +165,7 @@ def _settings_of_file(file: Path) -> list[Setting]:
             f"configuration file {file} has {what}; only the table [{FILE_TABLE}] is allowed",
             hint=f"Put the keys under a line [{FILE_TABLE}].",
         )
-    return [_setting(name, _text_of_toml(name, value, file), place=str(file)) for name, value in _flatten(table)]
+    return [_setting(name, _text_of_toml(name, value, file), source=str(file)) for name, value in _flatten(table)]
 
 
 def _hint_for_invalid_toml(file: Path, error: ValueError) -> str:

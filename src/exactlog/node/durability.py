@@ -27,7 +27,7 @@ from exactlog.storage.group_commit.committer import RoundCommitter
 
 _logger = logging.getLogger(__name__)
 
-_LOOK_MS = 1_000
+_CLEANUP_INTERVAL_MS = 1_000
 
 
 class Durability:
@@ -48,7 +48,7 @@ class Durability:
         self.redone = redo_journal(filesystem, root)
         self.is_journaled = is_journaled
         self.engine: FilesEngine | JournalEngine = FilesEngine(filesystem, open_files)
-        self._upkeep: JournalUpkeep | None = None
+        self._cleaner: JournalUpkeep | None = None
         self._opening: asyncio.Task[None] | None = None
         if is_journaled:
             filesystem.make_directories(f"{root}/{JOURNAL_DIRECTORY}")  # PartitionStore.prepare syncs the name
@@ -68,7 +68,7 @@ class Durability:
     ) -> None:
         """Start removing commit journal files that are no longer needed, beginning with the previous run's."""
         if isinstance(self.engine, JournalEngine):
-            self._upkeep = JournalUpkeep(
+            self._cleaner = JournalUpkeep(
                 self.engine,
                 rounds,
                 filesystem=self._filesystem,
@@ -78,30 +78,30 @@ class Durability:
                 clock=clock,
                 on_sync_failed=on_sync_failed,
             )
-        let_go = partial(self._finish_redone, topics, executor, on_sync_failed)
+        remove_replayed = partial(self._finish_redone, topics, executor, on_sync_failed)
         if self.redone.files:
-            self._opening = asyncio.ensure_future(let_go())
-        if self._upkeep is not None:
-            self._look_after(self._upkeep, let_go, timers)
+            self._opening = asyncio.ensure_future(remove_replayed())
+        if self._cleaner is not None:
+            self._schedule_cleanup(self._cleaner, remove_replayed, timers)
 
-    def _look_after(
-        self, upkeep: JournalUpkeep, let_go: Callable[[], Coroutine[None, None, None]], timers: Timers
+    def _schedule_cleanup(
+        self, cleaner: JournalUpkeep, remove_replayed: Callable[[], Coroutine[None, None, None]], timers: Timers
     ) -> None:
-        def look() -> None:
-            timers.set(upkeep, _LOOK_MS, look)
+        def tick() -> None:
+            timers.set(cleaner, _CLEANUP_INTERVAL_MS, tick)
             if not self.redone.files:
-                upkeep.look()
+                cleaner.look()
             elif self._opening is None or self._opening.done():  # the previous run's files must be removed first
-                self._opening = asyncio.ensure_future(let_go())
+                self._opening = asyncio.ensure_future(remove_replayed())
 
-        timers.set(upkeep, _LOOK_MS, look)
+        timers.set(cleaner, _CLEANUP_INTERVAL_MS, tick)
 
     async def finish(self) -> None:
         """Sync all journaled writes to their final files. Call this after the last write."""
         if self._opening is not None:
             await asyncio.wait([self._opening])
-        if self._upkeep is not None and not self.redone.files:
-            await self._upkeep.finish()
+        if self._cleaner is not None and not self.redone.files:
+            await self._cleaner.finish()
 
     def close(self) -> None:
         """Stop the engine's threads."""
@@ -123,13 +123,13 @@ class Durability:
             _logger.error(
                 "the commit journal keeps the records of these partitions, which cannot be opened: %s", unopened
             )
-            if self._upkeep is None:
+            if self._cleaner is None:
                 return
         loop = asyncio.get_running_loop()
         try:
-            if self._upkeep is not None:
+            if self._cleaner is not None:
                 for number in self.redone.files:
-                    await self._upkeep.keep(number, unopened)
+                    await self._cleaner.keep(number, unopened)
             await loop.run_in_executor(executor, remove_redone, self._filesystem, self._root, self.redone)
         except SyncFailedError as error:
             on_sync_failed(f"the commit journal: {error}")

@@ -62,7 +62,7 @@ async def start_own_broker(place: InDirectory | InMemory, *, said_by: str) -> "N
     from exactlog.node.config import load_config  # noqa: PLC0415  slow to import, and rarely needed
     from exactlog.node.node import Node  # noqa: PLC0415
 
-    kept = ("data.dir", place.directory) if isinstance(place, InDirectory) else ("in.memory", "true")
-    node = Node(load_config(overrides=[kept, ("port", "0")], overrides_from=said_by))
+    storage = ("data.dir", place.directory) if isinstance(place, InDirectory) else ("in.memory", "true")
+    node = Node(load_config(overrides=[storage, ("port", "0")], overrides_from=said_by))
     await node.start()
     return node

@@ -354,11 +354,11 @@ class _Parts:
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
         """Call `work` periodically until the node stops."""
 
-        def go_off() -> None:
-            self.timers.set(work, interval_ms, go_off)
+        def fire() -> None:
+            self.timers.set(work, interval_ms, fire)
             work()
 
-        self.timers.set(work, interval_ms, go_off)
+        self.timers.set(work, interval_ms, fire)
 
     def _expire_producers(self) -> None:
         now_ms = self.services.clock.now_ms()

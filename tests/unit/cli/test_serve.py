@@ -99,7 +99,7 @@ async def test_the_node_is_served_until_asked_to_stop():
 
     def on_ready(ready):
         shown.append(ready)
-        requests.ask()
+        requests.request()
 
     assert await serve_until_asked(node, requests, on_ready) == 0
     assert (node.done, shown) == (["start", "stop"], [node])
@@ -107,7 +107,7 @@ async def test_the_node_is_served_until_asked_to_stop():
 
 async def test_asked_while_it_starts_it_stops_once_started():
     node, requests = FakeNode(), StopRequests()
-    requests.ask()
+    requests.request()
 
     assert await serve_until_asked(node, requests, lambda _: None) == 0
     assert node.done == ["start", "stop"]
@@ -117,12 +117,12 @@ async def test_asked_twice_it_does_not_wait_for_the_end():
     class StubbornNode(FakeNode):
         async def stop(self):
             self.done.append("stop")
-            requests.ask()
+            requests.request()
             await asyncio.Event().wait()
 
     node, requests = StubbornNode(), StopRequests()
 
-    assert await serve_until_asked(node, requests, lambda _: requests.ask()) == 130
+    assert await serve_until_asked(node, requests, lambda _: requests.request()) == 130
     assert node.done == ["start", "stop", "kill"]
 
 
@@ -130,8 +130,8 @@ async def test_asked_twice_while_it_starts_it_gives_up_the_start():
     class SlowNode(FakeNode):
         async def start(self):
             self.done.append("start")
-            requests.ask()
-            requests.ask()
+            requests.request()
+            requests.request()
             await asyncio.Event().wait()
 
     node, requests = SlowNode(), StopRequests()

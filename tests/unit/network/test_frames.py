@@ -64,7 +64,7 @@ def test_frames_may_be_left_uncut_and_cut_later():
     buffer[: len(stream)] = stream
     target.advance(len(stream))
     assert target.next_frame() == b"one"
-    target.put_aside()
+    target.detach()
     buffer[:] = bytes(len(buffer))  # another connection receives
     assert [target.next_frame(), target.next_frame(), target.next_frame()] == [b"two", b"three", None]
 

@@ -25,7 +25,7 @@ from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError
 
 _HEADING: Final = f"{'STATE':<6}{'CHECK':<18}FINDING"
-_PATIENCE: Final = ClientSettings(connect_timeout_ms=2_000, request_timeout_ms=2_000, deadline_ms=3_000)
+_SHORT_TIMEOUTS: Final = ClientSettings(connect_timeout_ms=2_000, request_timeout_ms=2_000, deadline_ms=3_000)
 
 
 @click.command(cls=Command)
@@ -66,10 +66,10 @@ async def _broker_findings(settings: Settings) -> list[Finding]:
     url = f"kafka://{settings.bootstrap}"
     addresses = bootstrap_addresses(url)
     for address in addresses:
-        found += [finding async for finding in check_address(address, _PATIENCE)]
+        found += [finding async for finding in check_address(address, _SHORT_TIMEOUTS)]
     if any(finding.check == "protocol" for finding in found):
         try:
-            async with connect(url, _PATIENCE) as client:
+            async with connect(url, _SHORT_TIMEOUTS) as client:
                 found += [finding async for finding in check_cluster(client, addresses)]
         except ExactlogError as error:
             why = "every client requests this metadata first"

@@ -183,7 +183,7 @@ def ready_line(node: RunningNode, config: BrokerConfig) -> str:
     return json.dumps(facts, separators=(",", ":"), ensure_ascii=False)
 
 
-class _InsistedError(Exception):
+class _ForcedStopError(Exception):
     """A second stop signal arrived."""
 
 
@@ -192,20 +192,20 @@ class StopRequests:
 
     def __init__(self) -> None:
         self._stop = asyncio.Event()
-        self._insisted = asyncio.Event()
+        self._forced = asyncio.Event()
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Record a stop signal."""
-        (self._insisted if self._stop.is_set() else self._stop).set()
+        (self._forced if self._stop.is_set() else self._stop).set()
 
-    async def wait_asked(self) -> None:
+    async def wait_requested(self) -> None:
         """Wait for the first stop signal."""
         await self._stop.wait()
 
-    async def unless_insisted(self, step: Coroutine[Any, Any, None]) -> None:
+    async def unless_forced(self, step: Coroutine[Any, Any, None]) -> None:
         """Run `step`, but cancel it and raise if a second stop signal arrives."""
-        if await _first_of(step, self._insisted.wait()) != 0:
-            raise _InsistedError
+        if await _first_of(step, self._forced.wait()) != 0:
+            raise _ForcedStopError
 
 
 async def serve_until_asked(
@@ -220,7 +220,7 @@ async def serve_until_asked(
     try:
         await _start(node, requests)
         await _run(node, requests, on_ready)
-    except _InsistedError:
+    except _ForcedStopError:
         node.kill()
         return ExitCode.INTERRUPTED
     return ExitCode.OK
@@ -230,17 +230,17 @@ async def _serve(node: RunningNode, on_ready: Callable[[RunningNode], None]) -> 
     requests = StopRequests()
     loop = asyncio.get_running_loop()
     for number in STOP_SIGNALS:
-        loop.add_signal_handler(number, requests.ask)
+        loop.add_signal_handler(number, requests.request)
     return await serve_until_asked(node, requests, on_ready)
 
 
 async def _start(node: RunningNode, requests: StopRequests) -> None:
     try:
-        await requests.unless_insisted(node.start())
+        await requests.unless_forced(node.start())
     except OSError as error:
-        place = f": {error.filename}" if error.filename else ""
+        filename = f": {error.filename}" if error.filename else ""
         raise CannotStartError(
-            f"the broker cannot start: {error.strerror or error}{place}",
+            f"the broker cannot start: {error.strerror or error}{filename}",
             hint="Check that the data directory is writable and has free space, or choose another with --data-dir.",
         ) from error
 
@@ -248,11 +248,11 @@ async def _start(node: RunningNode, requests: StopRequests) -> None:
 async def _run(node: RunningNode, requests: StopRequests, on_ready: Callable[[RunningNode], None]) -> None:
     try:
         on_ready(node)
-        await _first_of(node.wait_stopped(), requests.wait_asked())
+        await _first_of(node.wait_stopped(), requests.wait_requested())
     except BaseException:
         node.kill()
         raise
-    await requests.unless_insisted(node.stop())
+    await requests.unless_forced(node.stop())
 
 
 async def _first_of(*steps: Coroutine[Any, Any, object]) -> int:

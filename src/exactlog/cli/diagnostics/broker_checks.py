@@ -22,7 +22,7 @@ async def check_address(address: Address, settings: ClientSettings) -> AsyncIter
     try:
         connection = await WireConnection.open(address, settings)
     except (UnavailableError, DecodeError) as error:
-        yield _nobody_who_speaks_kafka(address, error)
+        yield _no_broker_finding(address, error)
         return
     try:
         yield ok("port", f"a broker responds at {address}")
@@ -38,7 +38,7 @@ async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIt
     reached = set(bootstrap)
     for broker in described.brokers:
         address = Address(broker.host, broker.port)
-        if address not in reached and not await _answers(address):
+        if address not in reached and not await _is_reachable(address):
             yield fail(
                 "advertised",
                 f"broker {broker.id} advertises {address}, which is unreachable",
@@ -53,9 +53,9 @@ async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIt
         yield ok("broker's disk", f"the broker does not report it: {error}")
 
 
-def _nobody_who_speaks_kafka(address: Address, error: ExactlogError) -> Finding:
+def _no_broker_finding(address: Address, error: ExactlogError) -> Finding:
     start = f"exactlog serve --port {address.port}"
-    if _is_listened_to(address):
+    if _accepts_connections(address):
         return fail(
             "port",
             f"the program that listens at {address} is not a Kafka broker: {error}",
@@ -72,7 +72,7 @@ def _nobody_who_speaks_kafka(address: Address, error: ExactlogError) -> Finding:
     )
 
 
-def _is_listened_to(address: Address) -> bool:
+def _accepts_connections(address: Address) -> bool:
     try:
         with socket.create_connection(address, timeout=1):
             return True
@@ -80,8 +80,8 @@ def _is_listened_to(address: Address) -> bool:
         return False
 
 
-async def _answers(address: Address) -> bool:
-    return await asyncio.to_thread(_is_listened_to, address)
+async def _is_reachable(address: Address) -> bool:
+    return await asyncio.to_thread(_accepts_connections, address)
 
 
 def _protocol(versions: BrokerVersions) -> Finding:

@@ -65,10 +65,10 @@ def check_packages() -> Iterator[Finding]:
 
 def check_disk(data_directory: Path) -> Iterator[Finding]:
     """Check that the data directory's volume is writable, has free space, is durable and syncs quickly."""
-    place = nearest_directory(data_directory)
-    where = str(data_directory) if place == data_directory else f"{data_directory} (to be created in {place})"
+    existing = nearest_directory(data_directory)
+    where = str(data_directory) if existing == data_directory else f"{data_directory} (to be created in {existing})"
     try:
-        sync_ms = measure_sync(place)
+        sync_ms = measure_sync(existing)
     except OSError as error:
         yield fail(
             "data directory",
@@ -78,15 +78,15 @@ def check_disk(data_directory: Path) -> Iterator[Finding]:
         )
         return
     yield ok("data directory", f"{where} is writable")
-    yield check_space(place)
-    yield check_filesystem(place)
-    yield check_sync(place, sync_ms)
+    yield check_space(existing)
+    yield check_filesystem(existing)
+    yield check_sync(existing, sync_ms)
 
 
-def check_space(place: Path) -> Finding:
+def check_space(existing: Path) -> Finding:
     """Check the free disk space."""
-    free = shutil.disk_usage(place).free
-    message = f"{free / 1e9:.1f} GB are free in {place}"
+    free = shutil.disk_usage(existing).free
+    message = f"{free / 1e9:.1f} GB are free in {existing}"
     why = "a broker rejects writes when its disk is full"
     hint = "Free some space, or lower retention.ms and retention.bytes."
     if free < FREE_BYTES_MIN:
@@ -94,11 +94,11 @@ def check_space(place: Path) -> Finding:
     return ok("free space", message) if free >= FREE_BYTES_SCARCE else warn("free space", message, why=why, hint=hint)
 
 
-def check_filesystem(place: Path) -> Finding:
+def check_filesystem(existing: Path) -> Finding:
     """Check that the file system is local and persistent."""
-    kind = filesystem_of(place)
+    kind = filesystem_of(existing)
     if kind is None:
-        return ok("filesystem", f"the operating system does not report the type of {place}")
+        return ok("filesystem", f"the operating system does not report the type of {existing}")
     if kind in VOLATILE_FILESYSTEMS:
         why = "this file system is in memory, so a reboot loses all data"
         return warn("filesystem", f"{kind}", why=why, hint="Choose a directory on a disk with --data-dir.")
@@ -108,9 +108,9 @@ def check_filesystem(place: Path) -> Finding:
     return ok("filesystem", kind)
 
 
-def check_sync(place: Path, sync_ms: float) -> Finding:
+def check_sync(existing: Path, sync_ms: float) -> Finding:
     """Check the measured sync latency."""
-    message = f"a flush of {SYNC_BYTES} bytes in {place} takes {sync_ms:.2f} ms (median)"
+    message = f"a flush of {SYNC_BYTES} bytes in {existing} takes {sync_ms:.2f} ms (median)"
     if sync_ms <= SYNC_SLOW_MS:
         return ok("fsync", message)
     return warn(
@@ -152,7 +152,7 @@ def check_open_files() -> Finding:
 
 def nearest_directory(path: Path) -> Path:
     """Return `path` if it is a directory, else its nearest existing ancestor."""
-    return next(place for place in (path, *path.absolute().parents) if place.is_dir())
+    return next(existing for existing in (path, *path.absolute().parents) if existing.is_dir())
 
 
 def measure_sync(directory: Path) -> float:
@@ -173,13 +173,13 @@ def measure_sync(directory: Path) -> float:
     return statistics.median(took) * 1000
 
 
-def filesystem_of(place: Path, mounts: Path = MOUNTS) -> str | None:
+def filesystem_of(existing: Path, mounts: Path = MOUNTS) -> str | None:
     """Return the type of the file system that holds a directory, or None if /proc does not list it (macOS)."""
     try:
         lines = mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         return None
-    above = {str(parent) for parent in (place.resolve(), *place.resolve().parents)}
+    above = {str(parent) for parent in (existing.resolve(), *existing.resolve().parents)}
     found: tuple[str, str | None] = ("", None)
     for line in lines:
         mount, separator, device = line.partition(" - ")

@@ -106,7 +106,7 @@ class Catalog:
             raise DamageError(f"{self._path}: cannot open the catalog: {error}", hint=hint) from error
 
     @contextmanager
-    def _working(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         """Serialize access to the connection and translate SQLite's errors.
 
         Raises:
@@ -120,42 +120,42 @@ class Catalog:
 
     def close(self) -> None:
         """Close the database. No flush is needed, because every change is durable when its call returns."""
-        with self._working():
+        with self._locked():
             self._connection.close()
 
     def get(self, name: str) -> str | None:
         """Return a node setting, or None if it is not set."""
-        with self._working():
+        with self._locked():
             row = self._connection.execute("SELECT value FROM settings WHERE name = ?", (name,)).fetchone()
         return None if row is None else str(row[0])
 
     def put(self, name: str, value: str) -> None:
         """Store a node setting durably."""
-        with self._working():
+        with self._locked():
             self._put(name, value)
 
     def next_owner_epoch(self) -> int:
         """Return the epoch that `advance_owner_epoch` would return, without storing it."""
-        with self._working():
+        with self._locked():
             return self._number("owner_epoch", default=-1) + 1
 
     def advance_owner_epoch(self) -> int:
         """Increment the owner epoch durably and return it. It distinguishes our writes from an earlier owner's."""
-        with self._working():
+        with self._locked():
             epoch = self._number("owner_epoch", default=-1) + 1
             self._put("owner_epoch", str(epoch))
         return epoch
 
     def reserve_producer_ids(self, count: int = PRODUCER_ID_BLOCK_SIZE) -> range:
         """Reserve the next block of producer ids. The reservation is durable, so no id is assigned twice."""
-        with self._working():
+        with self._locked():
             first = self._number("next_producer_id", default=0)
             self._put("next_producer_id", str(first + count))
         return range(ProducerId(first), ProducerId(first + count))
 
     def topics(self) -> list[CatalogTopic]:
         """Return the topics in all states, sorted by name."""
-        with self._working():
+        with self._locked():
             rows = self._connection.execute(
                 "SELECT name, id, partitions, config, state, created_ms FROM topics ORDER BY name"
             ).fetchall()
@@ -174,22 +174,22 @@ class Catalog:
             topic.state.value,
             topic.created_ms,
         )
-        with self._working():
+        with self._locked():
             self._connection.execute("INSERT INTO topics VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def set_topic_state(self, topic_id: UUID, state: TopicState) -> None:
-        with self._working():
+        with self._locked():
             self._connection.execute("UPDATE topics SET state = ? WHERE id = ?", (state.value, str(topic_id)))
 
     def set_topic_config(self, topic_id: UUID, config: Mapping[str, str]) -> None:
         """Replace a topic's configuration overrides."""
         row = (json.dumps(dict(config)), str(topic_id))
-        with self._working():
+        with self._locked():
             self._connection.execute("UPDATE topics SET config = ? WHERE id = ?", row)
 
     def remove_topic(self, topic_id: UUID) -> None:
         """Remove a topic and its partition plan."""
-        with self._working(), self._transaction():
+        with self._locked(), self._transaction():
             self._connection.execute("DELETE FROM topics WHERE id = ?", (str(topic_id),))
             self._connection.execute("DELETE FROM partition_plans WHERE topic_id = ?", (str(topic_id),))
 
@@ -197,19 +197,19 @@ class Catalog:
 
     def partition_plans(self) -> dict[UUID, int]:
         """Return the target partition count of each topic that is being extended."""
-        with self._working():
+        with self._locked():
             rows = self._connection.execute("SELECT topic_id, partitions FROM partition_plans").fetchall()
         return {UUID(topic_id): partitions for topic_id, partitions in rows}
 
     def plan_partitions(self, topic_id: UUID, count: int) -> None:
         """Record that a topic is being extended to `count` partitions."""
-        with self._working():
+        with self._locked():
             self._connection.execute("INSERT OR REPLACE INTO partition_plans VALUES (?, ?)", (str(topic_id), count))
 
     def carry_out_plan(self, topic_id: UUID) -> None:
         """Set the topic's partition count to the planned count and delete the plan, atomically."""
         ids = {"id": str(topic_id)}
-        with self._working(), self._transaction():
+        with self._locked(), self._transaction():
             self._connection.execute(
                 "UPDATE topics SET partitions = (SELECT partitions FROM partition_plans WHERE topic_id = :id) "
                 "WHERE id = :id",
@@ -219,7 +219,7 @@ class Catalog:
 
     def drop_plan(self, topic_id: UUID) -> None:
         """Delete a topic's partition plan without applying it."""
-        with self._working():
+        with self._locked():
             self._connection.execute("DELETE FROM partition_plans WHERE topic_id = ?", (str(topic_id),))
 
     # --- dynamic broker configuration -----------------------------------------------------------------------------

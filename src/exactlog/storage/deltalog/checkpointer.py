@@ -136,7 +136,7 @@ class Checkpointer:
                 self._synced_sizes = prepared.sizes
                 self._last = LastCheckpoint(written_ms=TimestampMs(now_ms), size_bytes=size_bytes)
                 self._commit_bytes_since -= bytes_before
-                self._pack_behind(snapshot.version)
+                self._pack_covered(snapshot.version)
 
         self._background.submit(work, then)
 
@@ -147,7 +147,7 @@ class Checkpointer:
         if paths:
             sync_names(self._filesystem, self._partition_directory)
 
-    def _pack_behind(self, version: DeltaVersion) -> None:
+    def _pack_covered(self, version: DeltaVersion) -> None:
         """Pack, one range at a time, the commits that the durable checkpoint at `version` has made old enough."""
         if self._packing is None or self._is_packing:
             return
@@ -166,6 +166,6 @@ class Checkpointer:
         def then(is_packed: bool | None) -> None:  # noqa: FBT001  the signature that `Lane.submit` calls
             self._is_packing = False
             self._packing = progress if is_packed else None  # after a failure, packing resumes at the next startup
-            self._pack_behind(version)
+            self._pack_covered(version)
 
         self._background.submit(work, then)

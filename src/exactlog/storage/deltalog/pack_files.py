@@ -28,14 +28,14 @@ def publish_pack(filesystem: Filesystem, directory: str, pack: CompactedName, li
         OSError: the file could not be written; nothing was changed.
     """
     name = print_pack_name(pack)
-    aside = f"{directory}/{print_temporary_name(name)}"
+    temporary = f"{directory}/{print_temporary_name(name)}"
     try:
-        file = filesystem.open(aside, create=True)
+        file = filesystem.open(temporary, create=True)
         file.truncate(0)
         _write(file, lines)
         sync_file(file)
         PACK_BEFORE_RENAME.reach()
-        filesystem.link(aside, f"{directory}/{name}")
+        filesystem.link(temporary, f"{directory}/{name}")
     except SyncFailedError:
         raise
     except (OSError, DamageError):
@@ -48,12 +48,12 @@ def publish_pack(filesystem: Filesystem, directory: str, pack: CompactedName, li
 
 def _write(file: File, lines: Iterable[bytes]) -> None:
     position, size = 0, 0
-    waiting: list[bytes] = []
+    buffered: list[bytes] = []
     for line in lines:
-        waiting.append(line)
+        buffered.append(line)
         size += len(line)
         if size >= _WRITE_BYTES:
-            file.write_at(waiting, position)
-            position, size, waiting = position + size, 0, []
-    if waiting:
-        file.write_at(waiting, position)
+            file.write_at(buffered, position)
+            position, size, buffered = position + size, 0, []
+    if buffered:
+        file.write_at(buffered, position)

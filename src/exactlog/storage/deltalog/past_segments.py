@@ -55,7 +55,7 @@ class PastSegments:
             if entry.next_offset <= first_left:
                 continue  # deleted since; a read of its records raises OffsetOutOfRangeError
             if entry.name not in now:
-                self._refuse_gone(entry, version, snapshot.version)
+                self._check_file_exists(entry, version, snapshot.version)
             found.append(now.get(entry.name) or (self._files.attach(self._directory, _unindexed(entry)), entry))
         return [segment for segment, _ in found], [entry for _, entry in found]
 
@@ -74,7 +74,7 @@ class PastSegments:
             state.replay(self._delta_log.read_commit(DeltaVersion(state.version + 1))[0])
         return state
 
-    def _refuse_gone(self, entry: TableSegment, version: DeltaVersion, newest: DeltaVersion) -> None:
+    def _check_file_exists(self, entry: TableSegment, version: DeltaVersion, newest: DeltaVersion) -> None:
         """Raise if a segment's file is missing: `VersionExpiredError` if compaction replaced it, else `DamageError`."""
         if self._files.filesystem.exists(f"{self._directory}/{entry.name}"):
             return

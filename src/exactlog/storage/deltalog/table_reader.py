@@ -30,7 +30,7 @@ from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.lookup import segment_of
 from exactlog.storage.segments.segment import Segment, SegmentFiles
-from exactlog.storage.segments.transaction_outcomes import StoredBatch, TransactionFates
+from exactlog.storage.segments.transaction_outcomes import StoredBatch, TransactionOutcomes
 
 _OPEN_FILES_MAX = 16
 
@@ -266,7 +266,7 @@ class TableReader:
             OffsetOutOfRangeError: the batches have been deleted.
             DamageError: a segment is corrupt.
         """
-        self._refuse_removed(start_offset)
+        self._check_not_deleted(start_offset)
         size = 0
         for segment, entry in self._overlapping(start_offset, end_offset):
             start = _locate(segment, entry, start_offset)[0] if start_offset > entry.base else 0
@@ -331,7 +331,7 @@ class TableReader:
             include_control=include_control,
         )
         if extent.start < extent.end:
-            self._refuse_removed(extent.start)
+            self._check_not_deleted(extent.start)
         return extent
 
     def _follow(self, state: TableState) -> bool:
@@ -364,7 +364,7 @@ class TableReader:
             for segment in self._snapshot.segments
         ]
 
-    def _refuse_removed(self, offset: int) -> None:
+    def _check_not_deleted(self, offset: int) -> None:
         log_start = self._snapshot.log_start_offset
         if offset < log_start:
             oldest_version = self._versions.first_from(log_start)
@@ -400,7 +400,7 @@ class TableReader:
             VersionExpiredError: compaction has replaced the segment.
         """
         now = TableReader(self._files.filesystem, self._directory)
-        now._refuse_removed(offset)
+        now._check_not_deleted(offset)
         if error.filename.rpartition("/")[2] not in {segment.name for segment in now.snapshot().segments}:
             raise VersionExpiredError(self.name, oldest=now.snapshot().version)  # compacted since
         return DamageError(f"{error.filename} is missing", hint="restore the file from a backup")
@@ -430,13 +430,13 @@ class _Extent(Struct, frozen=True):
 def _visible(extent: _Extent) -> Iterator[StoredBatch]:
     """Yield the batches that the extent's isolation level and `include_control` allow."""
     segments, entries = extent.segments, extent.entries
-    fates = TransactionFates(_batches(segments, entries, extent.start, extent.version_end))
+    outcomes = TransactionOutcomes(_batches(segments, entries, extent.start, extent.version_end))
     for batch in _batches(segments, entries, extent.start, extent.end):
         header = batch.header
         if header.is_control:
             if not extent.include_control:
                 continue
-        elif extent.is_committed_only and header.is_transactional and fates.is_aborted(batch):
+        elif extent.is_committed_only and header.is_transactional and outcomes.is_aborted(batch):
             continue
         yield batch
 

@@ -135,7 +135,7 @@ class TableVersions:
             raise VersionExpiredError(self._table, oldest=self.oldest + 1)
         return _first_added(self.commit(DeltaVersion(version)))
 
-    def that_ends_behind(self, offset: int) -> tuple[VersionBounds, DeltaCommit | None] | None:
+    def first_ending_after(self, offset: int) -> tuple[VersionBounds, DeltaCommit | None] | None:
         """Return the first version that ends after an offset, or None.
 
         Its commit is None if only a checkpoint exists.
@@ -193,7 +193,7 @@ class AddingVersions:
     def _find(self, offset: int) -> None:
         commit = self._following(offset)
         if commit is None:
-            found = self._versions.that_ends_behind(offset)
+            found = self._versions.first_ending_after(offset)
             if found is None or found[1] is None:
                 self._commit, self._end_offset = None, offset + 1 if found is None else found[0].end_offset
                 return

@@ -40,7 +40,7 @@ def write_aside(filesystem: Filesystem, directory: str, name: str, content: byte
         SyncFailedError: a partial temporary file may remain.
         OSError: the file could not be written; nothing was changed.
     """
-    _, file = _write_aside(filesystem, directory, name, content)
+    _, file = _write_temporary(filesystem, directory, name, content)
     PUBLISH_AFTER_WRITE.reach()
     if durable:
         sync_file(file)
@@ -48,15 +48,15 @@ def write_aside(filesystem: Filesystem, directory: str, name: str, content: byte
 
 def publish_aside(filesystem: Filesystem, directory: str, name: str, *, durable: bool) -> None:
     """Link the temporary file to `name` and remove it. This is the second half of `publish_new`, with its errors."""
-    aside = f"{directory}/{print_temporary_name(name)}"
+    temporary = f"{directory}/{print_temporary_name(name)}"
     try:
         PUBLISH_BEFORE_LINK.reach()
-        filesystem.link(aside, f"{directory}/{name}")
+        filesystem.link(temporary, f"{directory}/{name}")
     except OSError:
-        _remove_aside(filesystem, aside)
+        _remove_temporary(filesystem, temporary)
         raise
     PUBLISH_AFTER_LINK.reach()
-    _remove_aside(filesystem, aside)
+    _remove_temporary(filesystem, temporary)
     PUBLISH_AFTER_UNLINK.reach()
     if durable:
         sync_names(filesystem, directory)
@@ -77,15 +77,15 @@ def replace(
     Args:
         points: the fault points before and after the rename, if any.
     """
-    aside, file = _write_aside(filesystem, directory, name, content)
+    temporary, file = _write_temporary(filesystem, directory, name, content)
     if durable:
         sync_file(file)
     try:
         if points is not None:
             points.before.reach()
-        filesystem.rename(aside, f"{directory}/{name}")
+        filesystem.rename(temporary, f"{directory}/{name}")
     except OSError:
-        _remove_aside(filesystem, aside)
+        _remove_temporary(filesystem, temporary)
         raise
     if points is not None:
         points.after.reach()
@@ -131,7 +131,7 @@ def remove_aside(filesystem: Filesystem, directory: str, name: str) -> None:
     Raises:
         SyncFailedError: the file may still exist.
     """
-    _remove_aside(filesystem, f"{directory}/{print_temporary_name(name)}")
+    _remove_temporary(filesystem, f"{directory}/{print_temporary_name(name)}")
 
 
 def remove_tree(filesystem: Filesystem, directory: str) -> None:
@@ -145,16 +145,16 @@ def remove_tree(filesystem: Filesystem, directory: str) -> None:
     filesystem.remove_directory(directory)
 
 
-def _write_aside(filesystem: Filesystem, directory: str, name: str, content: bytes) -> tuple[str, File]:
+def _write_temporary(filesystem: Filesystem, directory: str, name: str, content: bytes) -> tuple[str, File]:
     """Write the temporary file for `name`, and return its path and the open file."""
-    aside = f"{directory}/{print_temporary_name(name)}"
+    temporary = f"{directory}/{print_temporary_name(name)}"
     try:
-        file = _open_empty(filesystem, aside)
+        file = _open_empty(filesystem, temporary)
         file.write_at((content,), 0)
     except OSError:  # usually a full disk, so free the space that the partial file takes
-        _remove_aside(filesystem, aside)
+        _remove_temporary(filesystem, temporary)
         raise
-    return aside, file
+    return temporary, file
 
 
 def _open_empty(filesystem: Filesystem, path: str) -> File:
@@ -166,9 +166,9 @@ def _open_empty(filesystem: Filesystem, path: str) -> File:
         return filesystem.open(path, create=True, exclusive=True)
 
 
-def _remove_aside(filesystem: Filesystem, aside: str) -> None:
+def _remove_temporary(filesystem: Filesystem, temporary: str) -> None:
     try:
-        filesystem.remove(aside)
+        filesystem.remove(temporary)
     except FileNotFoundError:
         pass  # the write failed before it created the file
     except OSError as error:

@@ -60,12 +60,12 @@ class DirectoryLock:
 _held: WeakSet[DirectoryLock] = WeakSet()
 
 
-def _let_go_in_fork() -> None:
+def _release_in_child() -> None:
     for lock in list(_held):
         lock.release()
 
 
-os.register_at_fork(after_in_child=_let_go_in_fork)
+os.register_at_fork(after_in_child=_release_in_child)
 
 
 def read_owner(directory: str) -> dict[str, object]:

@@ -292,7 +292,7 @@ class MemoryFilesystem:
         with self._changing:
             if create and exclusive and self.exists(path):
                 raise _error(errno.EEXIST, path)
-            self._refuse_directory(path)
+            self._reject_directory(path)
             found = self._files.get(path)
             if found is None:
                 if not create:
@@ -329,7 +329,7 @@ class MemoryFilesystem:
 
     def remove(self, path: str) -> None:
         with self._changing:
-            self._refuse_directory(path)
+            self._reject_directory(path)
             if path not in self._files:
                 raise self._missing(path)
             del self._files[path]
@@ -350,7 +350,7 @@ class MemoryFilesystem:
                 raise self._missing(source)
             if source == target or self._is_one_file(source, target):
                 return
-            self._refuse_to_replace(source, target)
+            self._check_replaceable(source, target)
             self._enter(target)
             if source in self._files:
                 self._files[target] = self._files.pop(source)
@@ -391,17 +391,17 @@ class MemoryFilesystem:
     def _is_one_file(self, path: str, other: str) -> bool:
         return path in self._files and self._files[path] is self._files.get(other)
 
-    def _refuse_directory(self, path: str) -> None:
+    def _reject_directory(self, path: str) -> None:
         if path in self._directories:
             raise _error(errno.EISDIR, path)
 
-    def _refuse_to_replace(self, source: str, target: str) -> None:
+    def _check_replaceable(self, source: str, target: str) -> None:
         if target.startswith(f"{source}/"):
             raise _error(errno.EINVAL, target)
         if source.startswith(f"{target}/"):
             raise _error(errno.ENOTEMPTY, target)
         if source in self._files:
-            self._refuse_directory(target)
+            self._reject_directory(target)
         elif target in self._files:
             raise _error(errno.ENOTDIR, target)
         elif self._directories.get(target):

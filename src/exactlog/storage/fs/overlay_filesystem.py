@@ -34,14 +34,14 @@ class Pages:
         self.replace(self._count - 1, page)
         return self._count - 1
 
-    def replace(self, place: int, page: Buffer) -> None:
+    def replace(self, slot: int, page: Buffer) -> None:
         """Overwrite the page in a slot."""
-        self._file.seek(place * PAGE_BYTES)
+        self._file.seek(slot * PAGE_BYTES)
         self._file.write(page)
 
-    def read(self, place: int) -> bytes:
+    def read(self, slot: int) -> bytes:
         """Return the page in a slot."""
-        self._file.seek(place * PAGE_BYTES)
+        self._file.seek(slot * PAGE_BYTES)
         return self._file.read(PAGE_BYTES)
 
 
@@ -69,7 +69,7 @@ class OverlayFile:
         self._on_change = on_change
         self._size_below = size_below
         self._size = size_below
-        self._places: dict[int, int] = {}
+        self._slots: dict[int, int] = {}
         """The slot of each changed page, by page number."""
 
     def write_at(self, buffers: Sequence[Buffer], position: int) -> None:
@@ -88,26 +88,24 @@ class OverlayFile:
 
     def _put(self, number: int, first: int, part: bytes) -> None:
         """Write `part` into page `number`, starting at byte `first` of the page."""
-        place = self._places.get(number)
-        page = (
-            self._read_below(PAGE_BYTES, number * PAGE_BYTES) if place is None else bytearray(self._pages.read(place))
-        )
+        slot = self._slots.get(number)
+        page = self._read_below(PAGE_BYTES, number * PAGE_BYTES) if slot is None else bytearray(self._pages.read(slot))
         page[first : first + len(part)] = part
-        if place is None:
-            self._places[number] = self._pages.add(page)
+        if slot is None:
+            self._slots[number] = self._pages.add(page)
         else:
-            self._pages.replace(place, page)
+            self._pages.replace(slot, page)
 
     def read_at(self, size: int, position: int) -> bytes:
         end = min(position + size, self._size)
         if end <= position:
             return b""
         content = self._read_below(end - position, position)
-        for number in range(position // PAGE_BYTES, (end - 1) // PAGE_BYTES + 1) if self._places else ():
-            place, start = self._places.get(number), number * PAGE_BYTES
-            if place is not None:
+        for number in range(position // PAGE_BYTES, (end - 1) // PAGE_BYTES + 1) if self._slots else ():
+            slot, start = self._slots.get(number), number * PAGE_BYTES
+            if slot is not None:
                 first, last = max(start, position), min(start + PAGE_BYTES, end)
-                content[first - position : last - position] = self._pages.read(place)[first - start : last - start]
+                content[first - position : last - position] = self._pages.read(slot)[first - start : last - start]
         return bytes(content)
 
     def _read_below(self, size: int, position: int) -> bytearray:
@@ -125,8 +123,8 @@ class OverlayFile:
         self._on_change(self)
         self._size_below = min(self._size_below, size)
         number, first = divmod(size, PAGE_BYTES)
-        self._places = {page: place for page, place in self._places.items() if page <= number}
-        if number in self._places:
+        self._slots = {page: slot for page, slot in self._slots.items() if page <= number}
+        if number in self._slots:
             self._put(number, first, bytes(PAGE_BYTES - first))
         self._size = size
 
@@ -140,7 +138,7 @@ class OverlayFile:
         return self._size
 
 
-_GONE: Final = None
+_REMOVED: Final = None
 
 
 class OverlayFilesystem:
@@ -157,7 +155,7 @@ class OverlayFilesystem:
 
     def changed_paths(self) -> list[str]:
         """Return the sorted paths of the files that were changed or created."""
-        return sorted(path for path, file in self._files.items() if file is not _GONE)
+        return sorted(path for path, file in self._files.items() if file is not _REMOVED)
 
     # --- the Filesystem interface ---------------------------------------------------------------------------------
 
@@ -167,11 +165,11 @@ class OverlayFilesystem:
                 raise _error(errno.EEXIST, path)
             return self._below.open(path, read_only=True) if read_only else self._unchanged(path)
         file = self._files.get(path)
-        if file is _GONE:
+        if file is _REMOVED:
             if not create:
                 raise _error(errno.ENOENT, path)
             self._below.list_names(_parent(path))  # raises if the directory does not exist
-            return self._add(path, OverlayFile(self._below, path, self._pages, size_below=0, on_change=_nothing))
+            return self._add(path, OverlayFile(self._below, path, self._pages, size_below=0, on_change=_ignore_change))
         if exclusive:
             raise _error(errno.EEXIST, path)
         return file
@@ -183,7 +181,7 @@ class OverlayFilesystem:
         return file.read_at(file.size(), 0)
 
     def exists(self, path: str) -> bool:
-        return self._files[path] is not _GONE if path in self._files else self._below.exists(path)
+        return self._files[path] is not _REMOVED if path in self._files else self._below.exists(path)
 
     def file_size(self, path: str) -> int:
         return self._changed(path).size() if path in self._files else self._below.file_size(path)
@@ -193,7 +191,7 @@ class OverlayFilesystem:
         for path, file in self._files.items():
             if _parent(path) == directory:
                 name = path.rpartition("/")[2]
-                if file is _GONE:
+                if file is _REMOVED:
                     names.pop(name, None)
                 else:
                     names[name] = None
@@ -207,7 +205,7 @@ class OverlayFilesystem:
     def remove(self, path: str) -> None:
         if not self.exists(path):
             raise _error(errno.ENOENT, path)
-        self._files[path] = _GONE
+        self._files[path] = _REMOVED
 
     def remove_directory(self, path: str) -> None:
         raise _error(errno.EROFS, path)
@@ -215,7 +213,7 @@ class OverlayFilesystem:
     def rename(self, source: str, target: str) -> None:
         file = self._writable(source)
         if file is not self._files.get(target):  # like rename(2), keep both names if they link to one file
-            self._files[source], self._files[target] = _GONE, file
+            self._files[source], self._files[target] = _REMOVED, file
 
     def link(self, source: str, target: str) -> None:
         file = self._writable(source)
@@ -243,7 +241,7 @@ class OverlayFilesystem:
 
     def _changed(self, path: str) -> OverlayFile:
         file = self._files[path]
-        if file is _GONE:
+        if file is _REMOVED:
             raise _error(errno.ENOENT, path)
         return file
 
@@ -254,7 +252,7 @@ class OverlayFilesystem:
         return self._changed(path)
 
 
-def _nothing(file: OverlayFile) -> None:
+def _ignore_change(file: OverlayFile) -> None:
     """Ignore a change to a file that is already in the overlay."""
     del file
 

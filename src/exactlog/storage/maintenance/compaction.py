@@ -133,11 +133,11 @@ class Compaction:
         self._files = files
         self._directory = directory
         self._rules = rules
-        self._made: list[str] = []
+        self._created_paths: list[str] = []
 
     def run_pass(self, source: CompactionSource, start_offset: int) -> CompactedPart | None:
         """Compact using the keys from `start_offset` on. Return None if nothing compactable is left there."""
-        self._made = []
+        self._created_paths = []
         segments = compactable_segments(source, self._rules)
         if not segments or segments[-1].next_offset <= start_offset:
             return None
@@ -150,7 +150,7 @@ class Compaction:
 
     def discard(self) -> None:
         """Delete the files of the last pass, because its commit was not published."""
-        for path in self._made:
+        for path in self._created_paths:
             self._files.forget(path)
             with suppress(OSError):
                 self._filesystem.remove(path)
@@ -225,9 +225,9 @@ class Compaction:
 
     def _compact_segment(self, segment: Segment, judge: BatchJudge) -> SegmentPiece:
         """Filter one segment. A temporary copy is created only when the first batch changes."""
-        aside = f"{self._directory}/{print_temporary_name(f'{segment.name}.compacted')}"
-        self._made.append(aside)
-        piece = SegmentPiece(self._filesystem, segment, aside)
+        temporary_path = f"{self._directory}/{print_temporary_name(f'{segment.name}.compacted')}"
+        self._created_paths.append(temporary_path)
+        piece = SegmentPiece(self._filesystem, segment, temporary_path)
         for position, header in segment.headers_from(0):
             is_last = position + header.size_bytes == segment.size
             judgement = self._judge(segment, position, header, judge)
@@ -284,7 +284,7 @@ class Compaction:
         for group in groups:
             segment, crc = self._make_segment(group, crc)
             rewritten.append(Rewriting([piece.source.in_table() for piece in group], segment))
-        for path in self._asides(groups):
+        for path in self._temporary_paths(groups):
             self._filesystem.remove(path)
         leaving = {piece.source.name for group in groups for piece in group}
         new = [rewriting.added for rewriting in rewritten]
@@ -295,9 +295,11 @@ class Compaction:
         sync_names(self._filesystem, self._directory)
         return TableChange(rewritten=rewritten, data_crc=crc)
 
-    def _asides(self, groups: Sequence[Sequence[SegmentPiece]]) -> list[str]:
+    def _temporary_paths(self, groups: Sequence[Sequence[SegmentPiece]]) -> list[str]:
         """Return the temporary files that remain after the new segments were renamed."""
-        return [piece.aside for group in groups for piece in group if self._filesystem.exists(piece.aside)]
+        return [
+            piece.temporary_path for group in groups for piece in group if self._filesystem.exists(piece.temporary_path)
+        ]
 
     def _make_segment(self, group: Sequence[SegmentPiece], crc: int) -> tuple[Segment, int]:
         """Build one segment from a group of pieces. Return it with the running CRC-32C of the pass."""
@@ -307,14 +309,16 @@ class Compaction:
             raise InvariantError(f"{first.name!r} is not the name of a segment")
         name = print_segment_file_name(parsed.base, generation=parsed.generation + 1)
         path = f"{self._directory}/{name}"
-        aside = group[0].aside if len(group) == 1 else f"{self._directory}/{print_temporary_name(name)}"
+        temporary_path = (
+            group[0].temporary_path if len(group) == 1 else f"{self._directory}/{print_temporary_name(name)}"
+        )
         if len(group) > 1:
-            self._made.append(aside)
-            self._join(group, aside)
-        sync_data(self._filesystem.open(aside))
+            self._created_paths.append(temporary_path)
+            self._join(group, temporary_path)
+        sync_data(self._filesystem.open(temporary_path))
         self._files.forget(path)
-        self._filesystem.rename(aside, path)
-        self._made += [path]
+        self._filesystem.rename(temporary_path, path)
+        self._created_paths += [path]
         segment = self._files.named(self._directory, name, base_offset=first.base_offset)
         file = self._filesystem.open(path, read_only=True)
         for found in walk_batches(file, 0, file.size()):

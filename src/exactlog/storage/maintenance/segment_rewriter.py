@@ -14,18 +14,18 @@ class SegmentPiece:
 
     Attributes:
         source: the original segment.
-        aside: the path of the temporary copy, which exists once a batch has changed.
+        temporary_path: the path of the temporary copy, which exists once a batch has changed.
         size: the number of surviving bytes.
         records_removed: the number of records removed, including transaction markers.
     """
 
-    def __init__(self, filesystem: Filesystem, source: Segment, aside: str) -> None:
+    def __init__(self, filesystem: Filesystem, source: Segment, temporary_path: str) -> None:
         self._filesystem = filesystem
         self._file: File | None = None
-        self._waiting = bytearray()
+        self._buffer = bytearray()
         self._filler_size = 0
         self.source = source
-        self.aside = aside
+        self.temporary_path = temporary_path
         self.size = 0
         self.records_removed = 0
 
@@ -50,7 +50,7 @@ class SegmentPiece:
         """Replace the next batch with `batch`, which keeps `kept` of its records. Empty bytes remove it."""
         self.records_removed += header.record_count - kept
         if self._file is None:
-            self._file = self._filesystem.open(self.aside, create=True)
+            self._file = self._filesystem.open(self.temporary_path, create=True)
             self._file.truncate(0)
             copy_bytes(self.open_source(), self._file, size=position, position=0)
             self.size = position
@@ -77,15 +77,15 @@ class SegmentPiece:
         return self._filesystem.open(self.source.path, read_only=True)
 
     def _add(self, batch: bytes) -> None:
-        self._waiting += batch
+        self._buffer += batch
         self.size += len(batch)
-        if len(self._waiting) >= _CHUNK_BYTES:
+        if len(self._buffer) >= _CHUNK_BYTES:
             self._write()
 
     def _write(self) -> None:
-        if self._file is not None and self._waiting:
-            self._file.write_at((bytes(self._waiting),), self.size - len(self._waiting))
-            self._waiting.clear()
+        if self._file is not None and self._buffer:
+            self._file.write_at((bytes(self._buffer),), self.size - len(self._buffer))
+            self._buffer.clear()
 
 
 def copy_bytes(source: File, target: File, *, size: int, position: int) -> None:

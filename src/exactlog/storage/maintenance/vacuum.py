@@ -81,7 +81,7 @@ def vacuum(
         return VacuumReport(
             oldest_version=delta_log.oldest_version, newest_version=delta_log.newest_version, reason=plan.reason
         )
-    _refuse_gap(delta_log, plan)
+    _check_no_gap(delta_log, plan)
     paths = [f"{delta_log.directory}/{name}" for name in _names_of(plan)]
     report = VacuumReport(
         versions_expired=count_expired(plan, commits=commits, packs=delta_log.packs),
@@ -116,12 +116,12 @@ def _find_checkpoints(
             continue  # a corrupt checkpoint is no reason to keep anything
         if is_wanted_as_base:
             base = version
-        if is_wanted_to_start and _has_its_bytes(filesystem, directory, checkpoint):
+        if is_wanted_to_start and _has_segment_data(filesystem, directory, checkpoint):
             newest.append(version)
     return base, newest
 
 
-def _has_its_bytes(filesystem: Filesystem, directory: str, checkpoint: Checkpoint) -> bool:
+def _has_segment_data(filesystem: Filesystem, directory: str, checkpoint: Checkpoint) -> bool:
     """Return whether the checkpoint's segments are complete. Without syncs, a power cut may have shortened them."""
     try:
         return all(filesystem.file_size(f"{directory}/{entry.name}") >= entry.size for entry in checkpoint.segments)
@@ -129,7 +129,7 @@ def _has_its_bytes(filesystem: Filesystem, directory: str, checkpoint: Checkpoin
         return False
 
 
-def _refuse_gap(delta_log: DeltaLogFiles, plan: VacuumPlan) -> None:
+def _check_no_gap(delta_log: DeltaLogFiles, plan: VacuumPlan) -> None:
     """Raise if a version to keep is missing, because the older versions may then be needed for recovery."""
     oldest = delta_log.oldest_version
     if oldest > plan.oldest_version:

@@ -43,7 +43,7 @@ def choose_checkpoint(
         _logger.warning("%s: skipping checkpoint %d: %s", history.name, found.version, fault)
         newest_fault = newest_fault or fault
     if _CREATION not in history.delta_log.versions:
-        raise history.refusal(
+        raise history.version_error(
             _CREATION,
             f"{history.path_of(_CREATION)} is missing, and there is no usable checkpoint "
             f"({newest_fault or 'there is none'})",
@@ -54,16 +54,14 @@ def choose_checkpoint(
 
 def _find_contradiction(history: PartitionHistory, checkpoint: Checkpoint) -> str | None:
     """Return the reason why a checkpoint belongs to another partition or history, or None if it matches."""
-    misfit = history.find_misfit(checkpoint.metadata)
-    if misfit is not None:
-        return misfit
-    same = history.find_good(checkpoint.version)
-    following = history.find_good(DeltaVersion(checkpoint.version + 1)) if same is None else None
-    told = same.chain_crc if same is not None else following.commit.prev_crc if following is not None else None
-    if told not in (None, checkpoint.chain_crc):
-        return (
-            f"it belongs to another history: its chain_crc is {checkpoint.chain_crc}, but the delta commits say {told}"
-        )
+    mismatch = history.find_mismatch(checkpoint.metadata)
+    if mismatch is not None:
+        return mismatch
+    same = history.find_valid_commit(checkpoint.version)
+    following = history.find_valid_commit(DeltaVersion(checkpoint.version + 1)) if same is None else None
+    expected = same.chain_crc if same is not None else following.commit.prev_crc if following is not None else None
+    if expected not in (None, checkpoint.chain_crc):
+        return f"it belongs to another history: its chain_crc is {checkpoint.chain_crc}, expected {expected}"
     return None
 
 

@@ -41,8 +41,8 @@ from exactlog.storage.fs.atomic_write import publish_new, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.partition.write_group import Group
 from exactlog.storage.recovery.checkpoint_choice import choose_checkpoint
-from exactlog.storage.recovery.partition_history import RESTORE_BYTES, RESTORE_DOCUMENT, PartitionHistory
-from exactlog.storage.recovery.stray_files import remove_temporary, sweep_leftovers
+from exactlog.storage.recovery.partition_history import RESTORE_BYTES, RESTORE_COMMIT, PartitionHistory
+from exactlog.storage.recovery.stray_files import remove_stray_files, remove_temporary
 from exactlog.storage.segments.aborted_transactions import rebuild_aborted
 from exactlog.storage.segments.batch_scan import (
     PlacedBatch,
@@ -118,9 +118,9 @@ def recover(
         recovery.replay_commits()
         recovery.finish_publications()
         recovery.adopt_tail()
-        recovery.mend_aborted_indexes()
-        recovery.cut_off()
-        recovery.keep_names()
+        recovery.repair_aborted_indexes()
+        recovery.remove_uncommitted()
+        recovery.sync_delta_log()
     except DamageError as error:
         if str(error).startswith(f"{name}: ") and error.hint:
             raise
@@ -183,15 +183,15 @@ class _Recovery:
             try:
                 decoded, size = self._delta_log.read_commit(version)
             except DamageError as error:
-                self._meet_damaged_document(version, error)
+                self._handle_corrupt_commit(version, error)
                 return
             self._check_history(decoded)
             try:
                 added = self._check_bytes(decoded.commit)
             except UnusableBytesError as error:
-                self._meet_unusable_bytes(decoded.commit, error)
+                self._handle_unusable_bytes(decoded.commit, error)
                 return
-            self._take_in(decoded, added)
+            self._apply_version(decoded, added)
             self.log.commit_bytes_since_checkpoint += size
             version = DeltaVersion(version + 1)
 
@@ -204,10 +204,10 @@ class _Recovery:
         version = DeltaVersion(self.log.table.version + 1)
         while self._is_lenient and version not in self._delta_log.versions:
             name = print_commit_name(version)
-            aside = f"{self._delta_log.directory}/{print_temporary_name(name)}"
-            if not self._filesystem.exists(aside):
+            temporary = f"{self._delta_log.directory}/{print_temporary_name(name)}"
+            if not self._filesystem.exists(temporary):
                 return
-            document = self._filesystem.read_file(aside)
+            document = self._filesystem.read_file(temporary)
             try:
                 decoded = decode_commit(document, path_hint=f"{self._delta_log.directory}/{name}")
                 self.log.table.check_follows(decoded.commit)
@@ -215,7 +215,7 @@ class _Recovery:
             except (UnusableBytesError, DamageError) as error:
                 _logger.warning("%s: dropping unpublished version %d: %s", self._name, version, error)
                 return
-            self._take_in(decoded, added)
+            self._apply_version(decoded, added)
             publish_new(self._filesystem, self._delta_log.directory, name, document, durable=False)
             self._delta_log.temporary_names.remove(print_temporary_name(name))
             _logger.warning(
@@ -230,10 +230,10 @@ class _Recovery:
             self.log.table.check_follows(commit)
         except DamageError as error:
             raise self._history.broken_history(commit.version, error) from error
-        misfit = None if commit.metadata is UNSET else self._history.find_misfit(commit.metadata)
-        if misfit is not None:
+        mismatch = None if commit.metadata is UNSET else self._history.find_mismatch(commit.metadata)
+        if mismatch is not None:
             path = self._history.path_of(commit.version)
-            raise self._history.refusal(commit.version, f"{path}: {misfit}", hint=RESTORE_DOCUMENT)
+            raise self._history.version_error(commit.version, f"{path}: {mismatch}", hint=RESTORE_COMMIT)
 
     def _check_bytes(self, commit: DeltaCommit) -> "_Added":
         """Return the data that a version adds, after checking it against the commit.
@@ -258,7 +258,7 @@ class _Recovery:
             segments[-1].on_appended((batch.header,), batch.position)
         return _Added((), segments)
 
-    def _take_in(self, decoded: DecodedCommit, added: "_Added") -> None:
+    def _apply_version(self, decoded: DecodedCommit, added: "_Added") -> None:
         """Apply a version whose bytes have been checked."""
         commit = decoded.commit
         try:
@@ -288,19 +288,19 @@ class _Recovery:
         segments = {segment.name: segment for segment in (*self.log.segments, *added)}
         self.log.segments = [segments[entry.name] for entry in self.log.table.segments]
 
-    def _meet_damaged_document(self, version: DeltaVersion, error: DamageError) -> None:
+    def _handle_corrupt_commit(self, version: DeltaVersion, error: DamageError) -> None:
         if not self._is_lenient or not self._history.may_be_lost(version):
-            raise self._history.refusal(version, str(error), hint=error.hint or RESTORE_DOCUMENT) from error
+            raise self._history.version_error(version, str(error), hint=error.hint or RESTORE_COMMIT) from error
         self._drop_from(version, str(error))
 
-    def _meet_unusable_bytes(self, commit: DeltaCommit, error: UnusableBytesError) -> None:
+    def _handle_unusable_bytes(self, commit: DeltaCommit, error: UnusableBytesError) -> None:
         version = commit.version
         removals = {} if error.missing_segment is None else self._history.find_removals(version)
         removed_by = removals.get(error.missing_segment or "")
         if removed_by is not None:
             raise self._history.removed_bytes(version, str(error), removed_by=removed_by) from error
         if not self._is_lenient:
-            raise self._history.refusal(version, str(error), hint=RESTORE_BYTES) from error
+            raise self._history.version_error(version, str(error), hint=RESTORE_BYTES) from error
         self._drop_from(version, str(error))
         self._tail_epoch_max = commit.leader_epoch
 
@@ -385,7 +385,7 @@ class _Recovery:
             self.log.adopted.append(group)
         return group
 
-    def mend_aborted_indexes(self) -> None:
+    def repair_aborted_indexes(self) -> None:
         """Rebuild the aborted-transaction indexes that do not match the checkpoint or whose segment was compacted."""
         segments = self.log.segments
         damaged = [segment for segment in segments if segment in self._rewritten or not segment.aborted.is_good()]
@@ -393,12 +393,12 @@ class _Recovery:
         for segment in damaged:
             if segment not in self._rewritten:
                 _logger.warning("%s: rebuilt the index of aborted transactions", segment.path)
-            segment.aborted.write_anew(self._filesystem, is_sealed=segment is not segments[-1])
+            segment.aborted.rewrite_file(self._filesystem, is_sealed=segment is not segments[-1])
 
-    def cut_off(self) -> None:
+    def remove_uncommitted(self) -> None:
         """Remove torn or unacknowledged bytes after the end, segments of no version, and temporary files."""
         segments = self.log.segments
-        self.log.removed_files = sweep_leftovers(
+        self.log.removed_files = remove_stray_files(
             self._files,
             self._directory,
             segments=[segment.name for segment in segments],
@@ -417,7 +417,7 @@ class _Recovery:
             active.truncate_file()
             RECOVERY_AFTER_TRUNCATE.reach()
 
-    def keep_names(self) -> None:
+    def sync_delta_log(self) -> None:
         """Sync the `_delta_log` directory, because a killed process may have left the newest version's name unsynced.
 
         That version is served from now on, and a retry with its idempotency key is acknowledged as committed.

@@ -15,7 +15,7 @@ from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode
 RESTORE_BYTES: Final = (
     "restore the file from a backup; the partition stays offline because acknowledged records are missing"
 )
-RESTORE_DOCUMENT: Final = "restore the file from a backup; later versions cannot be trusted without it"
+RESTORE_COMMIT: Final = "restore the file from a backup; later versions cannot be trusted without it"
 
 
 class PartitionHistory:
@@ -37,7 +37,7 @@ class PartitionHistory:
         self._filesystem = filesystem
         self._owner = parse_partition_directory_name(directory.rpartition("/")[2])
 
-    def find_good(self, version: DeltaVersion) -> DecodedCommit | None:
+    def find_valid_commit(self, version: DeltaVersion) -> DecodedCommit | None:
         """Return a version's delta commit, or None if it is missing or corrupt."""
         if version not in self.delta_log.versions:
             return None
@@ -50,7 +50,7 @@ class PartitionHistory:
         """Map each segment that a readable commit after version `after` removes to that commit's version."""
         removals = {}
         for version in self.delta_log.versions:
-            decoded = self.find_good(version) if version > after else None
+            decoded = self.find_valid_commit(version) if version > after else None
             for operation in () if decoded is None else decoded.commit.operations:
                 if operation.type == "remove":
                     removals[operation.segment] = version
@@ -76,7 +76,7 @@ class PartitionHistory:
         except FileNotFoundError:
             return True
 
-    def find_misfit(self, metadata: TableMetadata) -> str | None:
+    def find_mismatch(self, metadata: TableMetadata) -> str | None:
         """Return the reason why metadata belongs to another partition or is unsupported, or None if it is usable."""
         owner = self._owner
         if owner is not None and (metadata.partition != owner.partition or owner.topic not in (None, metadata.topic)):
@@ -84,17 +84,17 @@ class PartitionHistory:
         flush_mode = metadata.config.get(FLUSH_MODE_KEY, FlushMode.COMMIT)
         return None if flush_mode in set(FlushMode) else f"it was written in the unknown flush mode {flush_mode!r}"
 
-    def refusal(self, version: DeltaVersion, reason: str, *, hint: str) -> DamageError:
+    def version_error(self, version: DeltaVersion, reason: str, *, hint: str) -> DamageError:
         """Build the error for a version that prevents the partition from opening."""
         return DamageError(f"{self.name}: delta version {version}: {reason}", hint=hint)
 
     def broken_history(self, version: DeltaVersion, error: DamageError) -> DamageError:
         """Add the file path and a hint to the table's error for a commit that does not follow the previous one."""
-        return DamageError(f"{error} ({self.path_of(version)})", hint=RESTORE_DOCUMENT)
+        return DamageError(f"{error} ({self.path_of(version)})", hint=RESTORE_COMMIT)
 
     def removed_bytes(self, version: DeltaVersion, reason: str, *, removed_by: DeltaVersion) -> DamageError:
         """Build the error for a version that cannot be replayed because a later version deleted its bytes."""
-        return self.refusal(
+        return self.version_error(
             version,
             f"{reason}, because version {removed_by} removed its records",
             hint=(

@@ -15,7 +15,7 @@ from exactlog.storage.segments.segment import SegmentFiles
 _logger = logging.getLogger(__name__)
 
 
-def sweep_leftovers(files: SegmentFiles, directory: str, *, segments: Iterable[str], end_offset: int) -> list[str]:
+def remove_stray_files(files: SegmentFiles, directory: str, *, segments: Iterable[str], end_offset: int) -> list[str]:
     """Remove temporary files, segments past the end of the table, and indexes without a segment.
 
     Segments below the end that are no longer in the table are kept, because recovery from an older checkpoint may need
@@ -30,7 +30,7 @@ def sweep_leftovers(files: SegmentFiles, directory: str, *, segments: Iterable[s
     """
     in_table = set(segments)
     names = files.filesystem.list_names(directory)
-    there = set(names)
+    present = set(names)
     removed = []
     for name in names:
         parsed = parse_segment_file_name(name)
@@ -41,7 +41,7 @@ def sweep_leftovers(files: SegmentFiles, directory: str, *, segments: Iterable[s
         segment = print_segment_file_name(parsed.base, generation=parsed.generation)
         if segment in in_table:
             continue
-        if parsed.base >= end_offset or segment not in there:
+        if parsed.base >= end_offset or segment not in present:
             files.forget(f"{directory}/{name}")
             files.filesystem.remove(f"{directory}/{name}")
         elif parsed.kind is SegmentFileKind.LOG:

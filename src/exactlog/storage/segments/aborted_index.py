@@ -112,28 +112,28 @@ class AbortedIndex:
         """
         if not len(self):
             return []
-        self._drop_arrived()
+        self._drop_written()
         first_row = self._file_rows + self._taken_bytes // ABORTED_INDEX_ROW_SIZE
         content = bytes(memoryview(self._memory)[self._taken_bytes :])
         self._taken_bytes = len(self._memory)
         rows = NewRows(self._path, ABORTED_INDEX_ROW_SIZE, first_row, content, is_last, is_synced=True)
         return self._taken.hand_out(rows)
 
-    def _drop_arrived(self) -> None:
+    def _drop_written(self) -> None:
         """Drop from memory the rows that have been written to the file."""
-        arrived = b"".join(rows.content for rows in self._taken.pop_written())
-        if arrived:
-            del self._memory[: len(arrived)]
-            self._taken_bytes -= len(arrived)
-            self._file_rows += len(arrived) // ABORTED_INDEX_ROW_SIZE
-            self._file_crc = crc32c.crc32c(arrived, self._file_crc)
-            self._file_end = decode_aborted_transaction(arrived[-ABORTED_INDEX_ROW_SIZE:]).last_offset
+        written = b"".join(rows.content for rows in self._taken.pop_written())
+        if written:
+            del self._memory[: len(written)]
+            self._taken_bytes -= len(written)
+            self._file_rows += len(written) // ABORTED_INDEX_ROW_SIZE
+            self._file_crc = crc32c.crc32c(written, self._file_crc)
+            self._file_end = decode_aborted_transaction(written[-ABORTED_INDEX_ROW_SIZE:]).last_offset
 
     def drop_memory(self) -> None:
         """Drop all rows from memory. The segment must be sealed and its file complete."""
         self.attach(rows=len(self), crc=self.crc)
 
-    def write_anew(self, filesystem: Filesystem, *, is_sealed: bool) -> None:
+    def rewrite_file(self, filesystem: Filesystem, *, is_sealed: bool) -> None:
         """Overwrite the file with the rows that `replace` set.
 
         Raises:

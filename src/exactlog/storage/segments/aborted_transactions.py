@@ -32,7 +32,7 @@ def find_aborted(
     for segment in segments[segment_of(segments, start_offset) :]:
         if not len(segment.aborted):
             continue
-        in_range = _ask(segments, segment, start_offset, end_offset)
+        in_range = _query_index(segments, segment, start_offset, end_offset)
         found += in_range.transactions
         if in_range.is_complete:
             break
@@ -62,7 +62,9 @@ def rebuild_aborted(segments: Sequence[Segment], damaged: Collection[Segment]) -
             segment.aborted.replace(transactions)
 
 
-def _ask(segments: Sequence[Segment], segment: Segment, start_offset: Offset, end_offset: Offset) -> AbortedInRange:
+def _query_index(
+    segments: Sequence[Segment], segment: Segment, start_offset: Offset, end_offset: Offset
+) -> AbortedInRange:
     try:
         return segment.aborted.find(start_offset, end_offset)
     except (DamageError, OSError) as error:

@@ -47,7 +47,7 @@ def read_batches(
     if offset >= segments[index].next_offset:  # the offset is in a gap left by compaction
         index += 1
     if segments[index].is_rewritten:
-        index, offset = _pass_over_emptied(segments, index, offset, end_offset)
+        index, offset = _skip_empty_batches(segments, index, offset, end_offset)
     segment = segments[index]
     end_position = segment.size if end_offset >= segment.next_offset else segment.locate(end_offset)[0]
     return segment.read(offset, bytes_max=bytes_max, end_position=end_position, at_least_one_batch=at_least_one_batch)
@@ -109,7 +109,7 @@ def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) ->
     return segment.offset_at(segment.locate(first_offset)[0] + len(content))
 
 
-def _pass_over_emptied(segments: Sequence[Segment], index: int, offset: int, end_offset: int) -> tuple[int, int]:
+def _skip_empty_batches(segments: Sequence[Segment], index: int, offset: int, end_offset: int) -> tuple[int, int]:
     """Return the segment index and offset of the next batch with records, or the arguments if there is none."""
     for number in range(index, len(segments)):
         segment = segments[number]

@@ -103,7 +103,7 @@ class Segment:
     __slots__ = (
         "_files",
         "_indexed_position",
-        "_youngest",
+        "_newest_batch",
         "aborted",
         "base_offset",
         "data_max_timestamp",
@@ -128,7 +128,7 @@ class Segment:
         self.next_offset = base_offset
         self.max_timestamp: int = NO_TIMESTAMP
         self.data_max_timestamp: int = NO_TIMESTAMP
-        self._youngest: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
+        self._newest_batch: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
         self._indexed_position: int | None = None  # the position in the last index row; None until it is read
         self.index = SegmentIndex(files.open_files, directory, name)
         self.aborted = AbortedIndex(files.open_files, directory, name)
@@ -148,7 +148,7 @@ class Segment:
                 self.max_timestamp = max(self.max_timestamp, timestamp)
                 if header.record_count and not header.attributes & CONTROL_BIT:
                     self.data_max_timestamp = timestamp
-                    self._youngest = header
+                    self._newest_batch = header
             if position >= indexed_from:
                 self._add_to_index(header, position)
                 indexed_from = position + self._files.index_interval_bytes
@@ -158,10 +158,8 @@ class Segment:
 
     def _add_to_index(self, header: BatchHeader, position: int) -> None:
         """Add an offset row for a batch, and a time row for the batch with the greatest timestamp so far."""
-        youngest = self._youngest
-        time_row = (
-            None if youngest is None else TimeIndexRow(youngest.max_timestamp, youngest.last_offset - self.base_offset)
-        )
+        newest = self._newest_batch
+        time_row = None if newest is None else TimeIndexRow(newest.max_timestamp, newest.last_offset - self.base_offset)
         self.index.append(IndexRow(header.base_offset - self.base_offset, position), time_row)
         self._indexed_position = position
 
@@ -194,7 +192,7 @@ class Segment:
     def _last_boundary(self, content: bytes, position: int) -> int:
         """Return the end of the last complete batch in `content`, which was read at `position`."""
         end = len(content)
-        boundary = max(0, self._ask_index(lambda: self._floor_by_position(position + end)) - position)
+        boundary = max(0, self._query_index(lambda: self._floor_by_position(position + end)) - position)
         while boundary + BATCH_OVERHEAD <= end:
             size = batch_size(content, boundary)
             if size < BATCH_OVERHEAD:
@@ -210,7 +208,7 @@ class Segment:
         Raises:
             DamageError: the segment is corrupt.
         """
-        start = self._ask_index(lambda: self._floor(offset))
+        start = self._query_index(lambda: self._floor(offset))
         for position, header in self.headers_from(start):
             if header.next_offset > offset:
                 if position - start > _STRIDES_MAX * self._files.index_interval_bytes:
@@ -248,7 +246,7 @@ class Segment:
         """Yield, in offset order, the batches that have a timestamp at or after `timestamp_ms`."""
         if timestamp_ms > self.max_timestamp:
             return
-        start = self._ask_index(lambda: self._floor_by_time(timestamp_ms))
+        start = self._query_index(lambda: self._floor_by_time(timestamp_ms))
         for position, header in self.headers_from(start):
             if header.max_timestamp >= timestamp_ms:
                 yield position, header
@@ -258,7 +256,7 @@ class Segment:
 
         Transaction markers are ignored. `end_offset` must be a batch boundary.
         """
-        latest, position = self._ask_index(lambda: self._youngest_below(start_offset, end_offset))
+        latest, position = self._query_index(lambda: self._max_timestamp_below(start_offset, end_offset))
         for at, header in self.headers_from(position):
             if header.base_offset >= end_offset:
                 break
@@ -338,7 +336,7 @@ class Segment:
 
     # --- index lookups, each checked against the batches ----------------------------------------------------------
 
-    def _ask_index(self, find: Callable[[], T | None]) -> T:
+    def _query_index(self, find: Callable[[], T | None]) -> T:
         """Return `find()`. If it raises or returns None, the index is unusable: rebuild it and try again."""
         try:
             position = find()
@@ -365,7 +363,7 @@ class Segment:
         row = self.index.floor_by_time(timestamp_ms - 1)
         return 0 if row is None else self._position_of(row)
 
-    def _youngest_below(self, start_offset: int, end_offset: int) -> tuple[int, int] | None:
+    def _max_timestamp_below(self, start_offset: int, end_offset: int) -> tuple[int, int] | None:
         """Return the greatest indexed timestamp in an offset range (-1 if none), and the position to scan on from.
 
         No record of the range before that position has a greater timestamp.
@@ -406,9 +404,9 @@ class Segment:
     def _rebuild_index(self, reason: str) -> None:
         # A reader next to a running broker expects missing rows, because the newest are still in the broker's memory.
         level = logging.INFO if self._files.is_read_only else logging.WARNING
-        _logger.log(level, "%s: rebuilding the index: %s", self.path, reason)
+        _logger.log(level, "%s: the index is being rebuilt: %s", self.path, reason)
         headers = [header for _, header in self.headers_from(0)]
         self.index.clear()
-        self.size, self._youngest, self._indexed_position = 0, None, None
+        self.size, self._newest_batch, self._indexed_position = 0, None, None
         self.max_timestamp = self.data_max_timestamp = NO_TIMESTAMP
         self.on_appended(headers, 0)

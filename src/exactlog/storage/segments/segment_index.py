@@ -161,13 +161,13 @@ class SegmentIndex:
         """The position in the last offset row, or 0 if there are no rows."""
         return self._last_rows().position
 
-    def append(self, row: IndexRow, youngest: TimeIndexRow | None) -> None:
+    def append(self, row: IndexRow, newest: TimeIndexRow | None) -> None:
         """Add an offset row, and also the time row if its timestamp exceeds the last one."""
         timestamp = self._last_rows().timestamp
         self._offsets.append(relative_offset=row.relative_offset, position=row.position)
-        if youngest is not None and youngest.timestamp > timestamp:
-            self._times.append(timestamp=youngest.timestamp, relative_offset=youngest.relative_offset)
-            timestamp = youngest.timestamp
+        if newest is not None and newest.timestamp > timestamp:
+            self._times.append(timestamp=newest.timestamp, relative_offset=newest.relative_offset)
+            timestamp = newest.timestamp
         self._last = _LastRows(row.position, timestamp)
 
     def clear(self) -> None:

@@ -40,7 +40,7 @@ class StoredBatch(NamedTuple):
         return batch
 
 
-class TransactionFates:
+class TransactionOutcomes:
     """Finds the marker that ends each queried batch's transaction. Queries must be in ascending offset order.
 
     It scans ahead of the reader, at most once over the log and only as far as a query requires. It keeps one integer
@@ -65,19 +65,19 @@ class TransactionFates:
         while markers and markers[0] // 2 < offset:
             markers.popleft()
         while not markers:
-            self._walk_on(batch)
+            self._scan_to_next_marker(batch)
         return markers[0] % 2 == 0
 
-    def _walk_on(self, asked: StoredBatch) -> None:
+    def _scan_to_next_marker(self, queried: StoredBatch) -> None:
         """Scan forward and record the next marker of any producer after the queried batch."""
         for batch in self._batches:
-            if batch.header.is_control and batch.header.base_offset > asked.header.base_offset:
+            if batch.header.is_control and batch.header.base_offset > queried.header.base_offset:
                 for offset, is_commit in _markers_of(batch):
                     self._markers.setdefault(batch.header.producer_id, deque()).append(2 * offset + is_commit)
                 return
         raise DamageError(
-            f"{asked.segment.path}: the transaction of producer {asked.header.producer_id} at offset "
-            f"{asked.header.base_offset} has no marker, although it is below the last stable offset",
+            f"{queried.segment.path}: the transaction of producer {queried.header.producer_id} at offset "
+            f"{queried.header.base_offset} has no marker, although it is below the last stable offset",
             hint=_HINT,
         )
 

@@ -23,7 +23,7 @@ from exactlog.storage.verify.indexes import NOTHING_COUNTED, CountedRows, aborte
 from exactlog.storage.verify.segments import SegmentWalk
 
 
-class Named(Struct, frozen=True):
+class Reference(Struct, frozen=True):
     """The version that references some bytes, and the rules that apply to them.
 
     Attributes:
@@ -39,7 +39,7 @@ class Named(Struct, frozen=True):
     """Whether compaction wrote the bytes."""
 
 
-class BytesAudit:
+class BatchVerifier:
     """Verifies a partition's segments while its versions are replayed.
 
     Attributes:
@@ -60,38 +60,38 @@ class BytesAudit:
         """Start at version 0, with no producers."""
         self._producers = ProducerStates()
 
-    def follow_commit(self, commit: DeltaCommit, named: Named) -> bool:
+    def follow_commit(self, commit: DeltaCommit, reference: Reference) -> bool:
         """Verify the bytes that a version adds, and forget the segments that it removes.
 
         Returns:
             whether all the added bytes exist and match the commit.
         """
         adds = [operation for operation in commit.operations if operation.type == "add"]
-        named = replace(named, is_rewriting=commit.is_rewriting)
+        reference = replace(reference, is_rewriting=commit.is_rewriting)
         crc, faults = 0, 0
         for add in adds:
             walk = self._walk_of(add.segment, add.offset_start)
             if walk.position != add.position:
                 walk.skip_to(add.position, add.offset_start)
             faults_before, walk.data_crc = walk.faults, crc
-            self._follow(walk, end=add.position + add.size, end_offset=add.offset_end + 1, named=named)
+            self._follow(walk, end=add.position + add.size, end_offset=add.offset_end + 1, reference=reference)
             crc, faults = walk.data_crc, faults + walk.faults - faults_before
-            if faults and not named.is_rewriting:
+            if faults and not reference.is_rewriting:
                 # Do this now: later batches may end a transaction that began in the missing bytes.
                 self._forget_producers()
         if not faults and print_crc(crc) != commit.data_crc:
-            self._tell_changed(adds, commit, crc)
+            self._report_changed(adds, commit, crc)
             faults += 1
-        if faults and not named.is_rewriting:
+        if faults and not reference.is_rewriting:
             self._forget_producers()
         for operation in commit.operations:
             if operation.type == "remove":
                 self.walks.pop(operation.segment, None)
-        if named.is_rewriting:
+        if reference.is_rewriting:
             self.walks = dict(sorted(self.walks.items(), key=_base_offset))
         return not faults
 
-    def take_up(self, checkpoint: Checkpoint, named: Named) -> None:
+    def resume_from(self, checkpoint: Checkpoint, reference: Reference) -> None:
         """Continue from a checkpoint, because some versions before it are unavailable."""
         kept = {entry.name for entry in checkpoint.segments}
         self.walks = {name: walk for name, walk in self.walks.items() if name in kept}
@@ -99,8 +99,8 @@ class BytesAudit:
         for entry in checkpoint.segments:
             walk = self._walk_of(entry.name, entry.base)
             if walk.position < entry.size:
-                self._follow(walk, end=entry.size, end_offset=entry.next_offset, named=named)
-        self._take_up_producers(checkpoint)
+                self._follow(walk, end=entry.size, end_offset=entry.next_offset, reference=reference)
+        self._load_producers(checkpoint)
 
     def compare(self, checkpoint: Checkpoint) -> str | None:
         """Describe how a checkpoint differs from the scanned batches, or return None.
@@ -120,10 +120,10 @@ class BytesAudit:
                     f"not {aborted.count}, CRC {aborted.crc:08x}"
                 )
         if self._producers is None:
-            self._take_up_producers(checkpoint)
+            self._load_producers(checkpoint)
             return None
-        told = producers_of(checkpoint).snapshot()
-        return find_producers_difference(told, checkpoint.open_transactions, self._producers)
+        recorded = producers_of(checkpoint).snapshot()
+        return find_producers_difference(recorded, checkpoint.open_transactions, self._producers)
 
     def stable_end_offset(self, end_offset: Offset) -> Offset | None:
         """Return the last stable offset for this end offset, or None if the producer state is unknown."""
@@ -157,37 +157,37 @@ class BytesAudit:
             walk = self.walks[name] = SegmentWalk(self._filesystem, self._directory, name, base_offset, counted)
         return walk
 
-    def _follow(self, walk: SegmentWalk, *, end: int, end_offset: int, named: Named) -> None:
-        batches = walk.walk(end, end_offset, version=named.version, is_loss_allowed=named.is_loss_allowed)
+    def _follow(self, walk: SegmentWalk, *, end: int, end_offset: int, reference: Reference) -> None:
+        batches = walk.walk(end, end_offset, version=reference.version, is_loss_allowed=reference.is_loss_allowed)
         faults_before = walk.faults
         for position, header in batches:
-            if named.is_rewriting:
-                self._take_rewritten(walk, position, header, named)
+            if reference.is_rewriting:
+                self._take_rewritten(walk, position, header, reference)
                 continue
             if walk.faults > faults_before:
                 self._forget_producers()
-            _check_leader_epoch(walk, position, header, named)
+            _check_leader_epoch(walk, position, header, reference)
             if header.is_control:
-                self._take_marker(walk, position, header, named)
+                self._take_marker(walk, position, header, reference)
                 continue
             if self._is_deep:
-                _decode_all(walk, position, header, named)
+                _decode_all(walk, position, header, reference)
             if self._producers is not None:
                 self._producers.replay(header)
 
-    def _take_rewritten(self, walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
+    def _take_rewritten(self, walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:
         """Check a compacted batch. Its effect on the producer state was replayed from the original batch."""
-        _check_leader_epoch(walk, position, header, named)
+        _check_leader_epoch(walk, position, header, reference)
         if header.is_control:
             walk.take_unknown_abort(header.last_offset)
         elif self._is_deep:
-            _decode_all(walk, position, header, named)
+            _decode_all(walk, position, header, reference)
 
-    def _take_marker(self, walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
+    def _take_marker(self, walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:
         try:
             markers = [decode_marker(record) for record in decode_records(walk.read_batch(position, header))]
         except DecodeError as error:
-            walk.tell(Kind.MARKER_DAMAGED, str(error), version=named.version, position=position)
+            walk.report(Kind.MARKER_DAMAGED, str(error), version=reference.version, position=position)
             return
         for marker in markers:
             if marker is None:
@@ -202,27 +202,27 @@ class BytesAudit:
     def _forget_producers(self) -> None:
         self._producers = None
 
-    def _take_up_producers(self, checkpoint: Checkpoint) -> None:
+    def _load_producers(self, checkpoint: Checkpoint) -> None:
         self._producers = producers_of(checkpoint)
 
-    def _tell_changed(self, adds: Sequence[Operation], commit: DeltaCommit, crc: int) -> None:
+    def _report_changed(self, adds: Sequence[Operation], commit: DeltaCommit, crc: int) -> None:
         message = f"the bytes of version {commit.version} have CRC {print_crc(crc)}, but its delta commit says "
         for name in dict.fromkeys(add.segment for add in adds):
             position = next(add.position for add in adds if add.segment == name)
-            self.walks[name].tell(
+            self.walks[name].report(
                 Kind.BYTES_CHANGED, message + commit.data_crc, version=commit.version, position=position
             )
 
 
-def _check_leader_epoch(walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
-    leader_epoch = _epoch_at(named.leader_epochs, header.base_offset)
+def _check_leader_epoch(walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:
+    leader_epoch = _epoch_at(reference.leader_epochs, header.base_offset)
     if header.leader_epoch > leader_epoch:
         message = f"a batch has leader epoch {header.leader_epoch}, but its offset is in epoch {leader_epoch}"
-        walk.tell(Kind.LEADER_EPOCH_WRONG, message, version=named.version, position=position)
+        walk.report(Kind.LEADER_EPOCH_WRONG, message, version=reference.version, position=position)
 
 
-def _base_offset(named_walk: tuple[str, SegmentWalk]) -> int:
-    return named_walk[1].base_offset
+def _base_offset(entry: tuple[str, SegmentWalk]) -> int:
+    return entry[1].base_offset
 
 
 def _epoch_at(leader_epochs: Sequence[LeaderEpochEntry], offset: int) -> int:
@@ -231,7 +231,7 @@ def _epoch_at(leader_epochs: Sequence[LeaderEpochEntry], offset: int) -> int:
     return leader_epochs[max(0, index - 1)].epoch if leader_epochs else -1
 
 
-def _decode_all(walk: SegmentWalk, position: int, header: BatchHeader, named: Named) -> None:
+def _decode_all(walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:
     """Decode every record of a batch, as a consumer would."""
     next_offset = header.base_offset
     try:
@@ -243,4 +243,4 @@ def _decode_all(walk: SegmentWalk, position: int, header: BatchHeader, named: Na
             next_offset = Offset(record.offset + 1)
     except DecodeError as error:
         message = f"the batch of offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error}"
-        walk.tell(Kind.RECORDS_DAMAGED, message, version=named.version, position=position)
+        walk.report(Kind.RECORDS_DAMAGED, message, version=reference.version, position=position)

@@ -42,12 +42,12 @@ _COMPARED_BYTES: Final = 1024 * 1024
 _ATTEMPTS_MAX: Final = 5
 """How often to retry reading the catalog or the commit journal while a running broker changes it."""
 
-AuditTables: TypeAlias = Callable[[Sequence[str]], Mapping[str, TableReport]]
+VerifyTables: TypeAlias = Callable[[Sequence[str]], Mapping[str, TableReport]]
 """Verifies partitions by directory name. A partition that is absent from the result was not verified."""
 
 
 def audit_data_directory(
-    filesystem: Filesystem, directory: str, *, is_deep: bool = False, audit_tables: AuditTables | None = None
+    filesystem: Filesystem, directory: str, *, is_deep: bool = False, audit_tables: VerifyTables | None = None
 ) -> AuditReport:
     """Verify the catalog, each partition, and that they agree with each other.
 
@@ -63,18 +63,18 @@ def audit_data_directory(
     names = filesystem.list_names(directory)
     partitions = sorted(name for name in names if parse_partition_directory_name(name) is not None)
     topics = _read_topics(filesystem, directory, findings)
-    journal = _AuditedJournal(filesystem, directory, findings)
-    audited = None if audit_tables is None else audit_tables(partitions)
+    journal = _ReplayedCommitJournal(filesystem, directory, findings)
+    verified = None if audit_tables is None else audit_tables(partitions)
     tables = []
     for name in partitions:
-        table = journal.audit_table(name, is_deep=is_deep) if audited is None else audited.get(name)
+        table = journal.audit_table(name, is_deep=is_deep) if verified is None else verified.get(name)
         if table is None or not filesystem.exists(f"{directory}/{name}"):
             continue  # deleted concurrently; if its topic still exists, it is reported as missing below
         tables.append(table)
         if topics is not None:
-            _look_for_owner(name, table, topics, findings)
+            _check_owner(name, table, topics, findings)
     if topics is not None:
-        _look_for_missing(filesystem, directory, topics, findings)
+        _check_missing(filesystem, directory, topics, findings)
     for name in sorted(set(names) - _KNOWN_NAMES - set(partitions)):
         findings.add(make_finding(Kind.FOREIGN_FILE, name, "exactlog did not create this file"))
     for folder in _UNFINISHED_DIRECTORIES:
@@ -91,7 +91,7 @@ def audit_partition(filesystem: Filesystem, data_directory: str, name: str, *, i
         UnavailableError: a running broker keeps removing the files that are being verified.
     """
     findings = Findings()
-    table = _AuditedJournal(filesystem, data_directory, findings).audit_table(name, is_deep=is_deep)
+    table = _ReplayedCommitJournal(filesystem, data_directory, findings).audit_table(name, is_deep=is_deep)
     return summarise((table,), findings.all())
 
 
@@ -103,12 +103,12 @@ def audit_partitions(
     Raises:
         UnavailableError: a running broker keeps removing the files that are being verified.
     """
-    journal = _AuditedJournal(filesystem, data_directory, Findings())  # the driver reports these findings
+    journal = _ReplayedCommitJournal(filesystem, data_directory, Findings())  # the driver reports these findings
     for name in names:
         yield journal.audit_table(name, is_deep=is_deep)
 
 
-class _AuditedJournal:
+class _ReplayedCommitJournal:
     """A data directory's commit journal, replayed into an overlay file system.
 
     Raises:
@@ -120,10 +120,10 @@ class _AuditedJournal:
         self._directory = directory
         self._tails: Mapping[str, JournaledTail] = {}
         self._changed: list[str] = []
-        place = f"{directory}/{JOURNAL_DIRECTORY}"
-        if not filesystem.exists(place):
+        journal_path = f"{directory}/{JOURNAL_DIRECTORY}"
+        if not filesystem.exists(journal_path):
             return
-        for name in sorted(filesystem.list_names(place)):
+        for name in sorted(filesystem.list_names(journal_path)):
             if parse_journal_name(name) is None:
                 findings.add(
                     make_finding(Kind.FOREIGN_FILE, f"{JOURNAL_DIRECTORY}/{name}", "exactlog did not create this file")
@@ -261,7 +261,7 @@ def _decode_topic(  # noqa: PLR0917  one argument per column
     return CatalogTopic(name, UUID(topic_id), partitions, json.loads(config), TopicState(state), created_ms)
 
 
-def _look_for_owner(name: str, table: TableReport, topics: Mapping[str, CatalogTopic], findings: Findings) -> None:
+def _check_owner(name: str, table: TableReport, topics: Mapping[str, CatalogTopic], findings: Findings) -> None:
     topic = topics.get(name)
     if topic is None:
         findings.add(make_finding(Kind.PARTITION_UNNAMED, name, "this partition is not in the catalog"))
@@ -271,11 +271,11 @@ def _look_for_owner(name: str, table: TableReport, topics: Mapping[str, CatalogT
         findings.add(make_finding(kind, name, message))
 
 
-def _look_for_missing(
+def _check_missing(
     filesystem: Filesystem, directory: str, topics: Mapping[str, CatalogTopic], findings: Findings
 ) -> None:
-    there = set(filesystem.list_names(directory))
-    missing = [name for name, topic in topics.items() if topic.state is TopicState.LIVE and name not in there]
+    present = set(filesystem.list_names(directory))
+    missing = [name for name, topic in topics.items() if topic.state is TopicState.LIVE and name not in present]
     if not missing:
         return
     now = _read_topics(filesystem, directory, Findings()) or {}  # a topic may have been deleted concurrently

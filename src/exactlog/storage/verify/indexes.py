@@ -110,20 +110,20 @@ class SegmentIndexes:
         self._first_offset = counted.first_offset
         self._is_counted_as_sealed = counted.is_sealed
 
-    def meet_batch(self, position: int, header: BatchHeader, max_timestamp: int) -> None:
+    def check_batch(self, position: int, header: BatchHeader, max_timestamp: int) -> None:
         """Check the next batch. `max_timestamp` is the greatest data timestamp up to and including it."""
-        is_youngest = header.max_timestamp == max_timestamp and not header.is_control and header.record_count > 0
-        self._offsets.meet(position, header.base_offset - self._base)
-        self._times.meet(header.last_offset - self._base, max_timestamp if is_youngest else _NO_VALUE)
+        is_newest = header.max_timestamp == max_timestamp and not header.is_control and header.record_count > 0
+        self._offsets.check(position, header.base_offset - self._base)
+        self._times.check(header.last_offset - self._base, max_timestamp if is_newest else _NO_VALUE)
 
-    def meet_abort(self, aborted: AbortedTransaction) -> None:
+    def check_abort(self, aborted: AbortedTransaction) -> None:
         """Check the row of an abort marker."""
         is_whole = aborted.first_offset >= self._first_offset
-        self._aborted.meet(aborted.last_offset, aborted if is_whole else None)
+        self._aborted.check(aborted.last_offset, aborted if is_whole else None)
 
-    def meet_unknown_abort(self, offset: int) -> None:
+    def accept_unknown_abort(self, offset: int) -> None:
         """Accept any row at this offset, because the transaction that its marker may abort is unknown."""
-        self._aborted.meet(offset, None)
+        self._aborted.check(offset, None)
 
     def skip_to(self, position: int, offset: int) -> None:
         """Skip the rows before this point, because their batches could not be scanned."""
@@ -153,18 +153,18 @@ class _IndexFile:
         self._path = f"{directory}/{name}"
         self.name = name
         self.row_size = row_size
-        self.is_there = filesystem.exists(self._path)
-        self.size = filesystem.file_size(self._path) if self.is_there else 0
+        self.exists = filesystem.exists(self._path)
+        self.size = filesystem.file_size(self._path) if self.exists else 0
 
     @property
-    def rows_that_are_there(self) -> int:
+    def row_count(self) -> int:
         """The number of complete rows, from the trailer if there is one, else from the file size."""
         trailer = self._trailer()
         return self.size // self.row_size if trailer is None else trailer.row_count
 
     def chunks(self, size: int, *, chunk_size: int) -> Iterator[bytes]:
         """Yield the first `size` bytes in chunks."""
-        if not self.is_there:
+        if not self.exists:
             return
         file = self._filesystem.open(self._path, read_only=True)
         for position in range(0, size, chunk_size):
@@ -177,7 +177,7 @@ class _IndexFile:
             row_count: the number of rows that the checkpoint counts.
             is_due: whether the segment was sealed before the checkpoint, so that a trailer is required.
         """
-        if not self.is_there:
+        if not self.exists:
             return
         trailer = self._trailer()
         if trailer is not None:
@@ -213,12 +213,12 @@ class _Rows:
         self.file = file
         self.count = count
         self.fault: Finding | None = None
-        self._met = 0
+        self._checked = 0
         self._ignored_below = 0
         self._rows = self._read(kind)
         self._row = self._next()
 
-    def meet(self, point: int, value: object) -> None:
+    def check(self, point: int, value: object) -> None:
         """Advance to `point`. If a row is at that point, it must equal `value`, unless `value` is None."""
         while (row := self._upcoming()) is not None and row[0] < point:
             self._pass()
@@ -236,12 +236,12 @@ class _Rows:
         """Yield a finding if a row is wrong or if there are fewer rows than the checkpoint counts."""
         while self._row is not None:
             self._pass()
-        missing = self.count - self._met
+        missing = self.count - self._checked
         if self.fault is not None:
             yield self.fault
         elif missing > 0:
             rows = "1 row" if missing == 1 else f"{missing} rows"
-            message = f"it lacks {rows}" if self.file.is_there else f"the file is missing and should have {rows}"
+            message = f"it lacks {rows}" if self.file.exists else f"the file is missing and should have {rows}"
             yield make_finding(Kind.INDEX_INCOMPLETE, self.file.name, message)
 
     def _upcoming(self) -> tuple[int, object] | None:
@@ -256,13 +256,13 @@ class _Rows:
             self._fail("it does not point to the start of a batch")
 
     def _fail(self, what: str) -> None:
-        position = self._met * self.file.row_size
-        message = f"row {self._met} of {self.count}: {what}"
+        position = self._checked * self.file.row_size
+        message = f"row {self._checked} of {self.count}: {what}"
         self.fault = make_finding(Kind.INDEX_DAMAGED, self.file.name, message, position=position)
         self._row = None
 
     def _advance(self) -> None:
-        self._met += 1
+        self._checked += 1
         self._row = self._next()
 
     def _next(self) -> tuple[int, object] | None:
@@ -270,14 +270,14 @@ class _Rows:
             return next(self._rows, None)
         except (DamageError, OSError) as error:
             self.fault = make_finding(
-                Kind.INDEX_DAMAGED, self.file.name, str(error), position=self._met * self.file.row_size
+                Kind.INDEX_DAMAGED, self.file.name, str(error), position=self._checked * self.file.row_size
             )
             return None
 
     def _read(self, kind: SegmentFileKind) -> Iterator[tuple[int, object]]:
         """Yield the point and the value of each row."""
         row_size = self.file.row_size
-        size = min(self.count, self.file.rows_that_are_there) * row_size
+        size = min(self.count, self.file.row_count) * row_size
         for chunk in self.file.chunks(size, chunk_size=_ROWS_PER_READ * row_size):
             rows = chunk[: len(chunk) // row_size * row_size]
             match kind:

@@ -33,7 +33,7 @@ from exactlog.core.model.ids import DeltaVersion, Offset
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document, in_delta_log, is_half_written
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.settings import FlushMode, recorded_flush_mode
-from exactlog.storage.verify.batches import BytesAudit, Named
+from exactlog.storage.verify.batches import BatchVerifier, Reference
 from exactlog.storage.verify.findings import Findings, Kind, TableReport, make_finding
 from exactlog.storage.verify.indexes import CountedRows, aborted_rows_of
 
@@ -43,7 +43,7 @@ _ATTEMPTS_MAX: Final = 5
 """How often to restart when a running broker packs or removes files during verification."""
 _VERSIONS_PER_LOG_LINE: Final = 10_000
 
-_MAY_HAVE_GONE: Final = frozenset({Kind.SEGMENT_MISSING, Kind.VERSIONS_MISSING, Kind.TABLE_UNKNOWN})
+_CONCURRENT_REMOVAL_KINDS: Final = frozenset({Kind.SEGMENT_MISSING, Kind.VERSIONS_MISSING, Kind.TABLE_UNKNOWN})
 """The findings that a running broker could cause by removing files concurrently."""
 
 
@@ -57,20 +57,23 @@ def audit_table(filesystem: Filesystem, directory: str, *, is_deep: bool = False
         UnavailableError: a running broker keeps removing the files that are being verified.
     """
     for _ in range(_ATTEMPTS_MAX):
-        audit = TableAudit(filesystem, directory, is_deep=is_deep)
+        verifier = TableVerifier(filesystem, directory, is_deep=is_deep)
         try:
-            report = audit.run()
+            report = verifier.run()
         except FileNotFoundError as error:
             _logger.info("%s changed during verification (%s); restarting", directory, error)
             continue
-        if not any(finding.kind in _MAY_HAVE_GONE for finding in report.findings) or not audit.has_changed():
+        if (
+            not any(finding.kind in _CONCURRENT_REMOVAL_KINDS for finding in report.findings)
+            or not verifier.has_changed()
+        ):
             return report
     raise UnavailableError(
         f"{directory} keeps changing while it is verified", hint="run verify again, or run it on a copy"
     )
 
 
-class TableAudit:
+class TableVerifier:
     """One attempt to verify one partition."""
 
     def __init__(self, filesystem: Filesystem, directory: str, *, is_deep: bool) -> None:
@@ -79,15 +82,15 @@ class TableAudit:
         self._is_deep = is_deep
         self._findings = Findings()
         self._listing: DeltaLogListing | None = None
-        self._bytes = BytesAudit(filesystem, directory, {}, is_deep=is_deep)
+        self._bytes = BatchVerifier(filesystem, directory, {}, is_deep=is_deep)
         self._table: TableState | None = None
         self._metadata: TableMetadata | None = None
         self._cursors: _Cursors | None = None
         self._newest_document: DeltaVersion | None = None
         self._oldest_version: DeltaVersion | None = None
         self._chain: tuple[DeltaVersion, str] | None = None
-        self._doubled: list[DeltaVersion] = []
-        self._start = _Start()
+        self._duplicated: list[DeltaVersion] = []
+        self._recovery = _RecoveryCheck()
 
     def run(self) -> TableReport:
         """Verify the partition. Call this only once.
@@ -99,22 +102,24 @@ class TableAudit:
         try:
             listing = self._listing = DeltaLogListing(self._filesystem, self._directory)
         except (FileNotFoundError, NotADirectoryError):
-            self._tell(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "the directory is missing")
+            self._add_finding(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "the directory is missing")
             return self._report()
         if listing.newest_version is None:
-            self._tell(Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "it holds neither a delta commit nor a checkpoint")
+            self._add_finding(
+                Kind.DELTA_LOG_MISSING, DELTA_LOG_DIRECTORY, "it holds neither a delta commit nor a checkpoint"
+            )
             return self._report()
-        counted = self._look_ahead(listing)
-        self._bytes = BytesAudit(self._filesystem, self._directory, counted, is_deep=self._is_deep)
+        counted = self._counted_index_rows(listing)
+        self._bytes = BatchVerifier(self._filesystem, self._directory, counted, is_deep=self._is_deep)
         self._replay_all(listing)
         if self._cursors is None:
             message = "there is neither a version 0 nor a checkpoint to replay the versions from"
-            self._tell(Kind.TABLE_UNKNOWN, DELTA_LOG_DIRECTORY, message)
-        elif (refusal := self._start.refusal) is not None:
-            self._tell(Kind.START_REFUSED, DELTA_LOG_DIRECTORY, refusal)
+            self._add_finding(Kind.TABLE_UNKNOWN, DELTA_LOG_DIRECTORY, message)
+        elif (failure := self._recovery.failure) is not None:
+            self._add_finding(Kind.START_REFUSED, DELTA_LOG_DIRECTORY, failure)
         for finding in self._bytes.finish():
             self._findings.add(finding)
-        self._look_at_names(listing)
+        self._check_names(listing)
         return self._report()
 
     def has_changed(self) -> bool:
@@ -142,15 +147,17 @@ class TableAudit:
             message = (
                 f"the checkpoint has version {checkpoints[-1]}, but the newest delta commit is {self._newest_document}"
             )
-            self._tell(Kind.CHECKPOINT_AHEAD, file, message, version=checkpoints[-1])
+            self._add_finding(Kind.CHECKPOINT_AHEAD, file, message, version=checkpoints[-1])
         for version in checkpoints:
             self._take_checkpoint(listing, version)
-        if self._doubled:
-            message = f"versions {self._doubled[0]} to {self._doubled[-1]} exist both as loose files and in a pack"
-            self._tell(Kind.PACKING_UNFINISHED, DELTA_LOG_DIRECTORY, message, version=self._doubled[-1])
+        if self._duplicated:
+            message = (
+                f"versions {self._duplicated[0]} to {self._duplicated[-1]} exist both as loose files and in a pack"
+            )
+            self._add_finding(Kind.PACKING_UNFINISHED, DELTA_LOG_DIRECTORY, message, version=self._duplicated[-1])
 
     def _take_version(self, version: DeltaVersion, documents: Sequence[Document]) -> None:
-        self._look_for_gap(version)
+        self._check_gap(version)
         self._newest_document = version
         found = self._decode(version, documents)
         if found is None:
@@ -163,28 +170,28 @@ class TableAudit:
         if self._table is None and version == 0:
             self._table = TableState(table=DELTA_LOG_DIRECTORY)
             self._bytes.begin()
-            self._start.begin_here()
+            self._recovery.begin_here()
         if self._table is not None and self._table.version == version - 1:
             self._replay(document, decoded, self._table)
         elif self._chain is not None and self._chain[0] == version - 1 and self._chain[1] != decoded.commit.prev_crc:
             message = f"its prev_crc is {decoded.commit.prev_crc}, but version {version - 1} has {self._chain[1]}"
-            self._tell(Kind.CHAIN_BROKEN, document.file, message, version=version, position=document.position)
+            self._add_finding(Kind.CHAIN_BROKEN, document.file, message, version=version, position=document.position)
         self._chain = version, decoded.chain_crc
         if any(operation.type == "remove" for operation in decoded.commit.operations):
-            self._start.remove_at(version)
+            self._recovery.remove_at(version)
         if decoded.commit.metadata is not UNSET:
             self._metadata = decoded.commit.metadata
 
-    def _look_for_gap(self, version: DeltaVersion) -> None:
+    def _check_gap(self, version: DeltaVersion) -> None:
         before = self._newest_document
         if before is None or version == before + 1:
             return
         kind = Kind.VERSIONS_LOST if self._is_lenient else Kind.VERSIONS_MISSING
         message = f"versions {before + 1} to {version - 1} are missing, though version {version} exists"
-        self._tell(kind, DELTA_LOG_DIRECTORY, message, version=before + 1)
+        self._add_finding(kind, DELTA_LOG_DIRECTORY, message, version=before + 1)
         self._lose(before + 1)
-        is_taken_up = self._table is not None and self._table.version == version - 1
-        self._oldest_version = DeltaVersion(version - 1) if is_taken_up else None
+        is_resumed = self._table is not None and self._table.version == version - 1
+        self._oldest_version = DeltaVersion(version - 1) if is_resumed else None
 
     def _decode(self, version: DeltaVersion, documents: Sequence[Document]) -> tuple[Document, DecodedCommit] | None:
         """Check all copies of a version's commit. Return the first valid one, or None if there is none."""
@@ -208,12 +215,12 @@ class TableAudit:
                 kind = Kind.COPY_LOST if is_lost else Kind.COPY_DAMAGED
             else:
                 kind = Kind.VERSIONS_LOST if is_lost else Kind.COMMIT_DAMAGED
-            self._tell(kind, document.file, problem, version=version, position=document.position)
+            self._add_finding(kind, document.file, problem, version=version, position=document.position)
         if len(good) > 1:
-            self._doubled = [*self._doubled[:1], version]
+            self._duplicated = [*self._duplicated[:1], version]
             if any(decoded.commit != good[0][1].commit for _, decoded in good):
                 message = f"it and {good[1][0].file} hold different delta commits of version {version}"
-                self._tell(Kind.COMMITS_DIFFER, good[0][0].file, message, version=version)
+                self._add_finding(Kind.COMMITS_DIFFER, good[0][0].file, message, version=version)
         return good[0] if good else None
 
     def _replay(self, document: Document, decoded: DecodedCommit, table: TableState) -> None:
@@ -223,29 +230,31 @@ class TableAudit:
         except DamageError as error:
             self._table = None
             message = str(error).removeprefix(f"{DELTA_LOG_DIRECTORY}: ")
-            self._tell(Kind.CHAIN_BROKEN, document.file, message, version=commit.version, position=document.position)
+            self._add_finding(
+                Kind.CHAIN_BROKEN, document.file, message, version=commit.version, position=document.position
+            )
             return
         self._metadata = table.metadata
         self._cursors = _Cursors(commit.version, commit.log_start_offset, commit.end_offset)
-        named = Named(commit.version, table.leader_epochs, is_loss_allowed=self._is_lenient)
-        if not self._bytes.follow_commit(commit, named):
-            self._start.lose(commit.version)
+        reference = Reference(commit.version, table.leader_epochs, is_loss_allowed=self._is_lenient)
+        if not self._bytes.follow_commit(commit, reference):
+            self._recovery.lose(commit.version)
         stable_end_offset = self._bytes.stable_end_offset(commit.end_offset)
         if stable_end_offset is not None:
             self._check_stable_offset(document, commit, max(stable_before, stable_end_offset, commit.log_start_offset))
 
     def _check_stable_offset(self, document: Document, commit: DeltaCommit, expected: Offset) -> None:
-        told = commit.last_stable_offset
-        if told == expected:
+        recorded = commit.last_stable_offset
+        if recorded == expected:
             return
-        reason = "a transaction is open there" if told > expected else "no transaction is open before it"
-        message = f"its last_stable_offset is {told}, not {expected}: {reason}"
-        self._tell(Kind.STABLE_OFFSET_WRONG, document.file, message, version=commit.version)
+        reason = "a transaction is open there" if recorded > expected else "no transaction is open before it"
+        message = f"its last_stable_offset is {recorded}, not {expected}: {reason}"
+        self._add_finding(Kind.STABLE_OFFSET_WRONG, document.file, message, version=commit.version)
 
     def _lose(self, version: int) -> None:
         """Record that a version's commit is missing or corrupt."""
         if self._is_lenient:  # otherwise it has already been reported as corruption
-            self._start.lose(version)
+            self._recovery.lose(version)
 
     @property
     def _is_lenient(self) -> bool:
@@ -261,19 +270,19 @@ class TableAudit:
         except FileNotFoundError:
             return  # vacuumed since the listing
         except (DamageError, OSError) as error:
-            self._tell(Kind.CHECKPOINT_DAMAGED, file, str(error).removeprefix(f"{file}: "), version=version)
+            self._add_finding(Kind.CHECKPOINT_DAMAGED, file, str(error).removeprefix(f"{file}: "), version=version)
             return
-        if not self._is_lenient or self._has_its_bytes(checkpoint):
-            self._start.begin_here()
+        if not self._is_lenient or self._has_segment_data(checkpoint):
+            self._recovery.begin_here()
         if self._table is None or self._table.version != version:
-            self._take_up(checkpoint)
+            self._resume_from(checkpoint)
             return
-        told = TableState.from_checkpoint(checkpoint, table=DELTA_LOG_DIRECTORY).freeze()
-        difference = find_table_difference(told, self._table.freeze()) or self._bytes.compare(checkpoint)
+        recorded = TableState.from_checkpoint(checkpoint, table=DELTA_LOG_DIRECTORY).freeze()
+        difference = find_table_difference(recorded, self._table.freeze()) or self._bytes.compare(checkpoint)
         if difference is not None:
-            self._tell(Kind.CHECKPOINT_DIFFERS, file, difference, version=version)
+            self._add_finding(Kind.CHECKPOINT_DIFFERS, file, difference, version=version)
 
-    def _has_its_bytes(self, checkpoint: Checkpoint) -> bool:
+    def _has_segment_data(self, checkpoint: Checkpoint) -> bool:
         try:
             return all(
                 self._filesystem.file_size(f"{self._directory}/{entry.name}") >= entry.size
@@ -282,16 +291,16 @@ class TableAudit:
         except FileNotFoundError:
             return False
 
-    def _take_up(self, checkpoint: Checkpoint) -> None:
+    def _resume_from(self, checkpoint: Checkpoint) -> None:
         """Continue from a checkpoint, because the state before it is unknown."""
         self._table = TableState.from_checkpoint(checkpoint, table=DELTA_LOG_DIRECTORY)
         self._metadata = checkpoint.metadata
         if self._oldest_version is None:  # the checkpoint substitutes for its version's commit
             self._oldest_version = checkpoint.version
         self._cursors = _Cursors(checkpoint.version, checkpoint.log_start_offset, checkpoint.next_offset)
-        self._bytes.take_up(checkpoint, Named(None, checkpoint.leader_epochs, is_loss_allowed=self._is_lenient))
+        self._bytes.resume_from(checkpoint, Reference(None, checkpoint.leader_epochs, is_loss_allowed=self._is_lenient))
 
-    def _look_ahead(self, listing: DeltaLogListing) -> Mapping[str, CountedRows]:
+    def _counted_index_rows(self, listing: DeltaLogListing) -> Mapping[str, CountedRows]:
         """Return each segment's valid index row counts, from the newest readable checkpoint.
 
         That checkpoint's metadata also applies to the first versions, until one of them has its own.
@@ -316,39 +325,41 @@ class TableAudit:
 
     # --- names --------------------------------------------------------------------------------------------------
 
-    def _look_at_names(self, listing: DeltaLogListing) -> None:
+    def _check_names(self, listing: DeltaLogListing) -> None:
         for name in listing.temporary:
-            self._tell(Kind.TEMPORARY_FILE, in_delta_log(name), "an unpublished temporary file")
+            self._add_finding(Kind.TEMPORARY_FILE, in_delta_log(name), "an unpublished temporary file")
         for name in listing.foreign:
-            self._tell(Kind.FOREIGN_FILE, in_delta_log(name), "exactlog did not create this file")
+            self._add_finding(Kind.FOREIGN_FILE, in_delta_log(name), "exactlog did not create this file")
         names = set(self._filesystem.list_names(self._directory))
         for name in sorted(names - {DELTA_LOG_DIRECTORY}):
             parsed = parse_segment_file_name(name)
             if is_temporary_name(name):
-                self._tell(Kind.TEMPORARY_FILE, name, "an unpublished temporary file")
+                self._add_finding(Kind.TEMPORARY_FILE, name, "an unpublished temporary file")
             elif parsed is None:
-                self._tell(Kind.FOREIGN_FILE, name, "exactlog did not create this file")
+                self._add_finding(Kind.FOREIGN_FILE, name, "exactlog did not create this file")
             elif self._cursors is not None:
-                self._look_at_segment_name(name, parsed, names)
+                self._check_segment_name(name, parsed, names)
 
-    def _look_at_segment_name(self, name: str, parsed: SegmentFileName, names: set[str]) -> None:
+    def _check_segment_name(self, name: str, parsed: SegmentFileName, names: set[str]) -> None:
         segment = print_segment_file_name(parsed.base, generation=parsed.generation)
         if segment in self._bytes.walks or self._cursors is None:
             return
         if parsed.kind is not SegmentFileKind.LOG:
             if segment not in names:
-                self._tell(Kind.SEGMENT_UNNAMED, name, "an index file without a segment")
+                self._add_finding(Kind.SEGMENT_UNNAMED, name, "an index file without a segment")
         elif parsed.base < self._cursors.end_offset:
-            self._tell(Kind.SEGMENT_REMOVED, name, f"its records are no longer part of version {self._cursors.version}")
+            self._add_finding(
+                Kind.SEGMENT_REMOVED, name, f"its records are no longer part of version {self._cursors.version}"
+            )
         else:
             message = (
                 f"the segment starts after the end of version {self._cursors.version} and is not in any version yet"
             )
-            self._tell(Kind.SEGMENT_UNNAMED, name, message)
+            self._add_finding(Kind.SEGMENT_UNNAMED, name, message)
 
     # --- reporting ------------------------------------------------------------------------------------------------
 
-    def _tell(
+    def _add_finding(
         self, kind: Kind, file: str, message: str, *, version: int | None = None, position: int | None = None
     ) -> None:
         self._findings.add(make_finding(kind, file, message, version=version, position=position))
@@ -374,7 +385,7 @@ class TableAudit:
         )
 
 
-class _Start:
+class _RecoveryCheck:
     """Predicts whether recovery could open the partition.
 
     Recovery replays from the newest usable checkpoint, or from version 0. It can drop versions that a power cut lost
@@ -382,12 +393,12 @@ class _Start:
     """
 
     def __init__(self) -> None:
-        self.refusal: str | None = "version 0 has expired, and no checkpoint has all of its segment data"
+        self.failure: str | None = "version 0 has expired, and no checkpoint has all of its segment data"
         self._first_lost: int | None = None
 
     def begin_here(self) -> None:
         """Record that recovery could start at this point."""
-        self.refusal = self._first_lost = None
+        self.failure = self._first_lost = None
 
     def lose(self, version: int) -> None:
         """Record that this version's commit or bytes are lost."""
@@ -396,8 +407,8 @@ class _Start:
 
     def remove_at(self, version: int) -> None:
         """Record that this version removed segments."""
-        if self._first_lost is not None and self.refusal is None:
-            self.refusal = (
+        if self._first_lost is not None and self.failure is None:
+            self.failure = (
                 f"version {version} removed records, and no later checkpoint is usable, so the producer "
                 f"state at version {self._first_lost} cannot be rebuilt"
             )

@@ -153,7 +153,7 @@ def _repair_table(filesystem: Filesystem, found: TableReport, *, dry_run: bool) 
     plan = plan_repair(filesystem, found)
     remaining = plan.remaining
     if plan.steps and not dry_run:
-        _Repair(filesystem, found.path).carry_out(plan.steps)
+        _Repair(filesystem, found.path).execute(plan.steps)
         after = audit_table(filesystem, found.path)
         remaining = tuple(finding for finding in after.findings if finding.is_damage)
     return TableRepair(
@@ -211,7 +211,7 @@ class _Repair:
         self._filesystem = filesystem
         self._directory = directory
 
-    def carry_out(self, steps: Sequence[Step]) -> None:
+    def execute(self, steps: Sequence[Step]) -> None:
         rebuilt, of_aborted = [], []
         for step in steps:
             _logger.info("%s: %s %s", self._directory, step.kind, step.file)
@@ -280,7 +280,7 @@ class _Repair:
         rebuilt = [segment for segment in walked if segment.name in names]
         rebuild_aborted(walked, rebuilt)
         for segment in rebuilt:
-            segment.aborted.write_anew(self._filesystem, is_sealed=segment is not walked[-1])
+            segment.aborted.rewrite_file(self._filesystem, is_sealed=segment is not walked[-1])
 
 
 def _index_interval_of(metadata: TableMetadata) -> int:

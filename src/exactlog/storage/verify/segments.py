@@ -23,7 +23,7 @@ _ABSENCES: Final = frozenset({Kind.SEGMENT_MISSING, Kind.BYTES_MISSING, Kind.BYT
 """Reported only once per segment, because every later version would repeat them."""
 
 
-class _BrokenOffError(Exception):
+class _ScanStoppedError(Exception):
     """The scan cannot continue to the next batch."""
 
     def __init__(self, kind: Kind, position: int | None, message: str) -> None:
@@ -58,7 +58,7 @@ class SegmentWalk:
         self._file: File | None = None
         self._window = memoryview(b"")
         self._window_position = 0
-        self._is_absence_told = False
+        self._is_absence_reported = False
         self._damaged_offset: int | None = None  # the previous batch's base offset, if that batch was corrupt
         self.name = name
         self.base_offset = base_offset
@@ -95,13 +95,15 @@ class SegmentWalk:
                 self.skip_to(end, end_offset)
             if self.next_offset != end_offset:
                 message = f"the batches up to byte {end} have end offset {self.next_offset}, expected {end_offset}"
-                raise _BrokenOffError(Kind.OFFSETS_BROKEN, end, message)
-        except _BrokenOffError as error:
+                raise _ScanStoppedError(Kind.OFFSETS_BROKEN, end, message)
+        except _ScanStoppedError as error:
             if self._damaged_offset is None:  # otherwise it is a consequence of the previous finding
-                self._tell(error, version)
+                self._report_stop(error, version)
             self.skip_to(end, end_offset)
         except OSError as error:
-            self._tell(_BrokenOffError(Kind.FILE_UNREADABLE, self.position, f"it cannot be read: {error}"), version)
+            self._report_stop(
+                _ScanStoppedError(Kind.FILE_UNREADABLE, self.position, f"it cannot be read: {error}"), version
+            )
             self.skip_to(end, end_offset)
 
     def take_abort(self, aborted: AbortedTransaction) -> None:
@@ -109,13 +111,13 @@ class SegmentWalk:
         if self.aborted is not None:
             self.aborted = self.aborted.followed_by(aborted)
         if self.indexes is not None:
-            self.indexes.meet_abort(aborted)
+            self.indexes.check_abort(aborted)
 
     def take_unknown_abort(self, offset: int) -> None:
         """Record a marker that may abort a transaction whose details are unknown."""
         self.aborted = None
         if self.indexes is not None:
-            self.indexes.meet_unknown_abort(offset)
+            self.indexes.accept_unknown_abort(offset)
 
     def skip_to(self, position: int, offset: int) -> None:
         """Resume at this position and offset, leaving the bytes before it unverified."""
@@ -129,7 +131,7 @@ class SegmentWalk:
     def read_batch(self, position: int, header: BatchHeader) -> memoryview:
         return self._bytes(position, header.size_bytes)
 
-    def tell(self, kind: Kind, message: str, *, version: int | None, position: int | None) -> None:
+    def report(self, kind: Kind, message: str, *, version: int | None, position: int | None) -> None:
         """Add a finding about this segment's bytes."""
         self.faults += 1
         self.findings.add(make_finding(kind, self.name, message, version=version, position=position))
@@ -139,13 +141,13 @@ class SegmentWalk:
         if self.indexes is None:
             return
         _logger.info("%s: %d batches", self._path, self.batches)
-        if not self._is_absence_told:
+        if not self._is_absence_reported:
             for finding in self.indexes.finish(is_active=is_active):
                 self.findings.add(finding)
             surplus = 0 if self._file is None else self._file.size() - self.position
             if surplus > 0:
                 message = f"{surplus} bytes follow the end of the last version"
-                self.tell(Kind.BYTES_BEHIND, message, version=None, position=self.position)
+                self.report(Kind.BYTES_BEHIND, message, version=None, position=self.position)
         self.indexes = self._file = None
         self._window = memoryview(b"")
 
@@ -155,47 +157,47 @@ class SegmentWalk:
                 self._file = self._filesystem.open(self._path, read_only=True)
         except FileNotFoundError:
             kind = Kind.BYTES_LOST if is_loss_allowed else Kind.SEGMENT_MISSING
-            raise _BrokenOffError(kind, None, f"the file is missing, but {_namer(version)} refers to it") from None
+            raise _ScanStoppedError(kind, None, f"the file is missing, but {_referrer(version)} refers to it") from None
         size = self._file.size()
         if size < end:
             kind = Kind.BYTES_LOST if is_loss_allowed else Kind.BYTES_MISSING
-            raise _BrokenOffError(kind, size, f"the file has {size} bytes, but {_namer(version)} needs {end}")
+            raise _ScanStoppedError(kind, size, f"the file has {size} bytes, but {_referrer(version)} needs {end}")
 
-    def _tell(self, error: _BrokenOffError, version: int | None) -> None:
+    def _report_stop(self, error: _ScanStoppedError, version: int | None) -> None:
         if error.kind in _ABSENCES:
-            if self._is_absence_told:
+            if self._is_absence_reported:
                 self.faults += 1
                 return
-            self._is_absence_told = True
-        self.tell(error.kind, str(error), version=version, position=error.position)
+            self._is_absence_reported = True
+        self.report(error.kind, str(error), version=version, position=error.position)
 
     def _next_batch(self, end: int, end_offset: int, version: int | None) -> Iterator[tuple[int, BatchHeader]]:
         position = self.position
         try:
             header = decode_header(self._bytes(position, min(BATCH_OVERHEAD, end - position)))
         except DecodeError as error:
-            raise _BrokenOffError(Kind.BATCH_DAMAGED, position, str(error)) from error
+            raise _ScanStoppedError(Kind.BATCH_DAMAGED, position, str(error)) from error
         if position + header.size_bytes > end:
             message = f"a batch declares {header.size_bytes} bytes, but only {end - position} are left"
-            raise _BrokenOffError(Kind.BATCH_DAMAGED, position, message)
-        is_behind_gap = self._may_have_gaps and self.next_offset < header.base_offset < end_offset
-        is_in_line = header.base_offset == self.next_offset or is_behind_gap
-        is_behind_damage = self._damaged_offset is not None and self._damaged_offset < header.base_offset < end_offset
-        if is_behind_gap or is_behind_damage:
+            raise _ScanStoppedError(Kind.BATCH_DAMAGED, position, message)
+        is_after_gap = self._may_have_gaps and self.next_offset < header.base_offset < end_offset
+        is_in_line = header.base_offset == self.next_offset or is_after_gap
+        is_after_damage = self._damaged_offset is not None and self._damaged_offset < header.base_offset < end_offset
+        if is_after_gap or is_after_damage:
             self.next_offset = header.base_offset
         if header.base_offset != self.next_offset or header.last_offset_delta < 0:
             message = (
                 f"a batch has offsets {header.base_offset} to {header.last_offset}, but should start at "
                 f"{self.next_offset}"
             )
-            raise _BrokenOffError(Kind.OFFSETS_BROKEN, position, message)
+            raise _ScanStoppedError(Kind.OFFSETS_BROKEN, position, message)
         crc = self._take_crc(position, header.size_bytes)
         if crc != header.crc:
             if is_in_line:  # otherwise it is a consequence of the previous finding
                 message = (
                     f"the batch at offset {header.base_offset} has CRC {crc:08x}, but its header says {header.crc:08x}"
                 )
-                self.tell(Kind.BATCH_DAMAGED, message, version=version, position=position)
+                self.report(Kind.BATCH_DAMAGED, message, version=version, position=position)
             self.skip_to(position + header.size_bytes, header.next_offset)
             self._damaged_offset = header.base_offset  # the corruption may be in the header itself
             return
@@ -208,7 +210,7 @@ class SegmentWalk:
         if not header.is_control and header.record_count:
             self._data_max_timestamp = max(self._data_max_timestamp, header.max_timestamp)
         if self.indexes is not None:
-            self.indexes.meet_batch(position, header, self._data_max_timestamp)
+            self.indexes.check_batch(position, header, self._data_max_timestamp)
         yield position, header
 
     def _take_crc(self, position: int, size: int) -> int:
@@ -229,9 +231,9 @@ class SegmentWalk:
             self._window = memoryview(self._file.read_at(max(size, _WINDOW_BYTES), position))
             self._window_position, start = position, 0
         if len(self._window) - start < size:
-            raise _BrokenOffError(Kind.BYTES_MISSING, position, "the file became shorter while it was read")
+            raise _ScanStoppedError(Kind.BYTES_MISSING, position, "the file became shorter while it was read")
         return self._window[start : start + size]
 
 
-def _namer(version: int | None) -> str:
+def _referrer(version: int | None) -> str:
     return "a checkpoint" if version is None else f"version {version}"

@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.recovery.stray_files import remove_temporary, sweep_leftovers
+from exactlog.storage.recovery.stray_files import remove_stray_files, remove_temporary
 from exactlog.storage.segments.segment import SegmentFiles
 
 DIRECTORY = "/orders"
@@ -19,7 +19,7 @@ def left_of(*names, filesystem=None, directory=DIRECTORY):
     for name in (*TABLE, *names):
         filesystem.open(f"{directory}/{name}", create=True)
     files = SegmentFiles(filesystem, OpenFiles(filesystem, files_max=10))
-    removed = sweep_leftovers(files, directory, segments=TABLE, end_offset=END)
+    removed = remove_stray_files(files, directory, segments=TABLE, end_offset=END)
     return sorted(set(filesystem.list_names(directory)) - set(TABLE)), removed
 
 
