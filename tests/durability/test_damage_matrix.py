@@ -262,7 +262,7 @@ def check(written, target, damage, caplog):
             assert values == written.values[: len(values)], "nothing that was not written"
     if found == written.state:
         return
-    assert "are dropped" in caplog.text or "are cut off" in caplog.text
+    assert "dropping" in caplog.text or "truncating" in caplog.text
     assert found[3] <= written.state[3]
     if is_synced:
         # Bytes without a document were never acknowledged; a last document that is gone cannot be missed.

@@ -153,7 +153,7 @@ def test_a_task_that_outlives_its_driver_publishes_nothing(directory):
         (place, other, _) = run.places
     version = open_table(directory / place.name).snapshot().version
     (directory / "lock").write_text('{"pid": 1, "host": "elsewhere"}')
-    with pytest.raises(UnavailableError, match="not held"):
+    with pytest.raises(UnavailableError, match="no longer locked"):
         compact_partition(place)
     assert open_table(directory / place.name).snapshot().version == version
     assert other.name != place.name

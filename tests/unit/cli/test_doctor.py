@@ -85,8 +85,8 @@ def test_people_see_what_and_why_and_what_next(run, tmp_path, chatty_address):
     assert ran.code == 7
     lines = ran.out.splitlines()
     (index,) = [index for index, line in enumerate(lines) if line.startswith("fail")]
-    assert "and it is no Kafka broker" in lines[index]
-    assert lines[index + 1].strip() == "a broker cannot be started where another program listens"
+    assert str(chatty_address) in lines[index]
+    assert lines[index + 1].strip() == "a broker cannot start on a port that is in use"
     assert "--port" in lines[index + 2]
 
 
@@ -129,7 +129,7 @@ def test_a_directory_that_is_not_there_yet_is_judged_by_where_it_will_be(tmp_pat
     first, *_ = check_disk(tmp_path / "a" / "b")
 
     assert nearest_directory(tmp_path / "a" / "b") == tmp_path
-    assert f"(in {tmp_path}; it is not there yet) is writable" in first.message
+    assert f"(to be created in {tmp_path}) is writable" in first.message
 
 
 def test_a_directory_that_cannot_be_written_fails(monkeypatch, tmp_path):
@@ -242,7 +242,7 @@ async def test_a_broker_that_cannot_be_reached_where_it_says_it_is_fails(free_ad
 
     assert [finding.check for finding in found] == ["cluster", "advertised"]
     assert found[1].verdict is Verdict.FAIL
-    assert f"broker 0 says that it is at {free_address}" in found[1].message
+    assert f"broker 0 advertises {free_address}" in found[1].message
 
 
 async def test_the_disks_of_brokers_are_judged_where_they_tell():

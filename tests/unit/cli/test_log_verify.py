@@ -153,7 +153,7 @@ def test_progress_goes_to_standard_error_only_with_verbose(run, data_dir):
     command = [sys.executable, "-m", "exactlog.cli.main", "log", "verify", str(data_dir), "-v", "--json"]
     told = subprocess.run(command, capture_output=True, text=True, check=True)
     assert json.loads(told.stdout)["damage"] == 0
-    assert told.stderr.count("is verified") == 2
+    assert told.stderr.count("verifying") == 2
     assert f"{data_dir}/topic=t-part=1/{SEGMENT}: 2 batches" in told.stderr
 
 

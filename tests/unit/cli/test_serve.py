@@ -285,7 +285,7 @@ def test_a_flag_for_a_directory_goes_before_memory_in_the_environment(nodes, mon
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--data-dir", "d", "--in-memory"], "exclude each other"),
+        (["--data-dir", "d", "--in-memory"], "--in-memory"),
         (["--set", "flush.mod=none"], "unknown configuration flush.mod (from the command line)"),
         (["--set", "port=1", "--port", "2"], "two different values"),
         (["--flush-mode", "never"], "String must be one of: commit, interval, none"),

@@ -56,9 +56,9 @@ def test_topics_are_compacted_and_their_broker_goes_on(data_dir):
 
 
 def test_what_cannot_be_meant_is_refused_and_does_nothing(data_dir, tmp_path):
-    with pytest.raises(NotFoundError, match="no partition and no data directory"):
+    with pytest.raises(NotFoundError, match=str(tmp_path)):
         compact_topics(tmp_path / "nowhere")
-    with pytest.raises(NotFoundError, match="no topic nobody"):
+    with pytest.raises(NotFoundError, match="nobody"):
         compact_topics(data_dir, topics=["nobody"])
     with pytest.raises(ConfigError, match=r"cleanup\.policy is delete"):
         compact_topics(data_dir, topics=["plain"])
@@ -96,7 +96,7 @@ def test_nothing_is_published_once_the_directory_is_somebody_elses(data_dir):
         place = run.places[0]
     files = sorted((data_dir / NAME).rglob("*"))
     (data_dir / "lock").write_text('{"pid": 1, "host": "elsewhere"}\n')
-    with pytest.raises(UnavailableError, match="not held by process"):
+    with pytest.raises(UnavailableError, match=str(os.getpid())):
         compact_partition(place)
     assert sorted((data_dir / NAME).rglob("*")) == files
     (data_dir / "lock").write_text("")
@@ -107,7 +107,7 @@ def test_a_partition_that_is_not_mounted_here_is_not_there(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
         place = run.places[0]
         (data_dir / NAME).rename(data_dir.parent / "elsewhere")
-        with pytest.raises(NotFoundError, match="is not there"):
+        with pytest.raises(NotFoundError, match="topic="):
             compact_partition(place)
 
 

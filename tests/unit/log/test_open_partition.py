@@ -251,7 +251,7 @@ def test_the_configuration_of_the_topic_holds_without_the_broker_too(tmp_path):
         client.create_topic("orders", segment_bytes=1_000, max_message_bytes=600)
 
     with open_partition(tmp_path / "topic=orders-part=0") as table:
-        with pytest.raises(InvalidArgumentError, match=r"max\.message\.bytes is 600"):
+        with pytest.raises(InvalidArgumentError, match=r"max\.message\.bytes.*600"):
             table.append([bytes(600)])
         for _ in range(4):
             assert isinstance(table.append([bytes(450)]), Committed)
@@ -616,7 +616,7 @@ def test_an_append_that_is_interrupted_stops_the_partition_and_reopening_it_tell
         fault_points.arm(point, interrupt)
         with pytest.raises(Interrupted):
             table.append([b"a"], txn_id="t")
-        with pytest.raises(PartitionStoppedError, match="broken off"):
+        with pytest.raises(PartitionStoppedError, match="Interrupted"):
             table.append([b"a"], txn_id="t")
         assert another.append([b"b"]) == Committed(1, 0, 0), "no sync failed, so the others go on"
     with open_partition(path) as again:

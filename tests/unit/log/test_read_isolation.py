@@ -94,6 +94,6 @@ def test_what_is_stable_is_told_with_the_table(writer, path):
 def test_an_isolation_there_is_not_is_refused(writer, path, isolation):
     with (
         open_partition(path, read_only=True) as table,
-        pytest.raises(InvalidArgumentError, match="is none of read_committed, read_uncommitted"),
+        pytest.raises(InvalidArgumentError, match="read_committed, read_uncommitted"),
     ):
         table.read(isolation=isolation)

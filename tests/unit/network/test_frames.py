@@ -95,7 +95,7 @@ def test_a_frame_at_the_limit_is_taken():
 
 @pytest.mark.parametrize("size", [0, -1, -(2**31), 6, 2**31 - 1])
 def test_a_size_no_frame_may_have_is_refused(size):
-    with pytest.raises(FrameSizeError, match=f"a frame of {size} bytes; a frame has between 1 and 5") as refused:
+    with pytest.raises(FrameSizeError, match=f" {size} bytes.* 1 to 5") as refused:
         feed(receiver(frame_bytes_max=5), size.to_bytes(4, "big", signed=True))
     assert refused.value.foreign_protocol is None
 

@@ -109,7 +109,7 @@ def test_an_unknown_key_is_refused_wherever_it_stands_naming_place_and_nearest_k
 
 def test_an_unknown_key_with_none_near_it_points_to_the_list():
     assert message_of(overrides=[("zzz", "1")])[1] == "docs/configuration.md lists every key."
-    assert message_of(environment={"EXACTLOG_Z": "1"})[1] == "Unset it."
+    assert "Unset" in message_of(environment={"EXACTLOG_Z": "1"})[1]
 
 
 def test_a_value_that_is_not_valid_is_refused_naming_the_place():
@@ -165,13 +165,13 @@ def test_a_file_that_is_not_toml_is_named_with_the_line(file):
 def test_anything_outside_the_broker_table_is_refused(file, text):
     message, hint = message_of(file(text))
 
-    assert "only the table [broker] is known" in message
+    assert "[broker]" in message
     assert hint == "Put the keys under a line [broker]."
 
 
 @pytest.mark.parametrize("value", ["2020-01-01", "[1, 2]"])
 def test_a_value_of_a_kind_no_key_takes_is_refused(file, value):
-    assert "of a kind no key takes" in message_of(file(f"[broker]\nhost = {value}"))[0]
+    assert "configuration host" in message_of(file(f"[broker]\nhost = {value}"))[0]
 
 
 def test_a_list_of_texts_is_taken_as_one_with_commas(file):

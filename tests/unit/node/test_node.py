@@ -22,7 +22,7 @@ async def start_and_stop(config):
 async def test_a_data_directory_keeps_the_node_id_it_was_created_with(tmp_path):
     await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=4))
 
-    with pytest.raises(ConfigError, match=r"that of node 4, and node\.id is 5") as caught:
+    with pytest.raises(ConfigError, match=r"node 4.*node\.id is 5") as caught:
         await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=5))
 
     assert caught.value.hint == "Set node.id to 4, or use another data directory."

@@ -160,7 +160,7 @@ def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_
             f"warning: the broker advertises {config.host}, which other machines cannot reach; set --advertised "
             "HOST:PORT"
         )
-    settings.say("Press Ctrl-C to stop")
+    settings.say("Ctrl-C stops it")
     if is_ready_printed:
         write_line(ready_line(node, config))
         flush_output()

@@ -19,7 +19,7 @@ class Finding(Struct, frozen=True):
     Attributes:
         check: the check's short name, which is stable across releases.
         verdict: the outcome.
-        message: what was found.
+        message: the observation.
         why: why it matters. Empty if the check passed.
         hint: what to do. Empty if the check passed.
     """

@@ -327,7 +327,7 @@ class Compaction:
         if segment.size != file.size() or segment.next_offset != last.next_offset:
             raise InvariantError(
                 f"{path}: the rewritten segment has {segment.size} bytes up to offset {segment.next_offset}, "
-                "which is not what was written"
+                "which does not match its source"
             )
         return segment, crc
 

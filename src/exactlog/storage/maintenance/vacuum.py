@@ -28,7 +28,7 @@ from exactlog.storage.fs.filesystem import Filesystem
 
 
 class VacuumReport(Struct, frozen=True, kw_only=True):
-    """What a vacuum removed, or would remove in a dry run.
+    """The result of a vacuum, or the predicted result of a dry run.
 
     Attributes:
         versions_expired: the number of versions that can no longer be read.

@@ -412,7 +412,7 @@ class _Recovery:
         active.aborted.cut_file(self._filesystem)
         surplus = self._filesystem.file_size(active.path) - active.size
         if surplus > 0:
-            _logger.warning("%s: truncating %d uncommitted bytes from %s", self._name, surplus, active.name)
+            _logger.warning("%s: truncating %d bytes of uncommitted data from %s", self._name, surplus, active.name)
             RECOVERY_BEFORE_TRUNCATE.reach()
             active.truncate_file()
             RECOVERY_AFTER_TRUNCATE.reach()

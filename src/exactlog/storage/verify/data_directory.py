@@ -40,7 +40,7 @@ _KNOWN_NAMES: Final = frozenset(
 )
 _COMPARED_BYTES: Final = 1024 * 1024
 _ATTEMPTS_MAX: Final = 5
-"""How often to retry reading the catalog or the commit journal while a running broker changes it."""
+"""The number of attempts to read the catalog or the commit journal while a running broker changes it."""
 
 VerifyTables: TypeAlias = Callable[[Sequence[str]], Mapping[str, TableReport]]
 """Verifies partitions by directory name. A partition that is absent from the result was not verified."""

@@ -265,11 +265,11 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         severity: determined by the kind.
-        kind: what was found.
+        kind: the kind of problem.
         version: the delta version concerned, if any.
         file: the path, relative to the verified directory.
         position: the byte position in the file, or None if the finding concerns the whole file.
-        message: what was found, what was expected, and why it matters.
+        message: the observed state, the expected state, and the consequence.
         next_step: what the operator should do.
     """
 

@@ -40,7 +40,7 @@ from exactlog.storage.verify.indexes import CountedRows, aborted_rows_of
 _logger = logging.getLogger(__name__)
 
 _ATTEMPTS_MAX: Final = 5
-"""How often to restart when a running broker packs or removes files during verification."""
+"""The number of attempts. Verification restarts when a running broker packs or removes files."""
 _VERSIONS_PER_LOG_LINE: Final = 10_000
 
 _CONCURRENT_REMOVAL_KINDS: Final = frozenset({Kind.SEGMENT_MISSING, Kind.VERSIONS_MISSING, Kind.TABLE_UNKNOWN})

@@ -278,7 +278,7 @@ def test_a_pack_that_differs_from_the_files_it_stands_for_is_damage(filesystem):
     replace_file(filesystem, pack_path(0, 9), b"".join(documents))
     before = listing(filesystem)
 
-    with pytest.raises(DamageError, match="holds another delta version 4 than"):
+    with pytest.raises(DamageError, match="delta version 4"):
         pack(filesystem, DIRECTORY, FIRST_PACK)
 
     assert listing(filesystem) == before

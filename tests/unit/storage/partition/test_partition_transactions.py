@@ -345,7 +345,7 @@ def test_a_tail_ends_before_a_marker_that_cannot_be_read(flush_mode, caplog):
 
         assert (partition.high_watermark, partition.last_stable_offset) == (2, 2)
         assert partition.committed.aborted_transactions(0, 2)[0].last_offset == 1
-        assert "offsets 1 to 1 had no delta version yet" in caplog.text
+        assert "offsets 1 to 1" in caplog.text
 
 
 def test_a_version_with_a_marker_that_cannot_be_read_is_refused():

@@ -65,9 +65,9 @@ def test_after_a_power_cut_a_checkpoint_with_torn_bytes_behind_it_is_passed_over
     partition = disk.open()
 
     assert values_of(partition) == VALUES[:batch]
-    assert "checkpoint 6 is passed over" in caplog.text
+    assert "skipping checkpoint 6" in caplog.text
     assert SEGMENT in caplog.text
-    assert f"versions {batch + 1} to 7 are dropped" in caplog.text
+    assert f"dropping versions {batch + 1} to 7" in caplog.text
     assert disk.commit(partition, sequenced(7, batch, VALUES[batch])) == batch
 
 
@@ -130,7 +130,7 @@ def test_a_partition_that_nobody_opened_since_the_power_cut_is_checked_at_a_late
     disk.restart(leader_epoch=2, boot_epoch=1)
 
     assert values_of(disk.open()) == []
-    assert "checkpoint 6 is passed over" in caplog.text
+    assert "skipping checkpoint 6" in caplog.text
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
@@ -178,7 +178,7 @@ def test_a_checkpoint_of_another_history_is_passed_over(flush_mode, caplog):
     disk.restart()
 
     assert state_of(disk.open()) == before
-    assert "checkpoint 6 is passed over: it is of another history" in caplog.text
+    assert "skipping checkpoint 6: it belongs to another history" in caplog.text
 
 
 def test_it_is_told_by_the_commit_behind_it_where_its_own_is_gone(caplog):
@@ -190,7 +190,7 @@ def test_it_is_told_by_the_commit_behind_it_where_its_own_is_gone(caplog):
 
     with pytest.raises(DamageError, match="delta version 6") as caught:
         disk.open()
-    assert "checkpoint 6 is passed over: it is of another history" in caplog.text
+    assert "skipping checkpoint 6: it belongs to another history" in caplog.text
     assert caught.value.hint
 
 

@@ -130,7 +130,7 @@ def test_a_damaged_checkpoint_is_passed_over_for_an_older_one_and_at_last_for_a_
         replace_file(disk.filesystem, checkpoint_path(version), damaged(content))
         disk.restart()
         assert state_of(disk.open()) == before
-        assert f"checkpoint {version} is passed over" in caplog.text
+        assert f"skipping checkpoint {version}" in caplog.text
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"null\n", b"[]\n", b"\0" * 50])
@@ -150,7 +150,7 @@ def test_a_checkpoint_of_another_version_under_the_name_is_passed_over(caplog):
     disk.restart()
 
     assert state_of(disk.open()) == before
-    assert "checkpoint 20 is passed over" in caplog.text
+    assert "skipping checkpoint 20" in caplog.text
 
 
 def test_behind_a_checkpoint_the_older_commits_are_not_needed():
@@ -241,7 +241,7 @@ def test_missing_bytes_are_damage_that_names_the_segment(checkpoints):
     with pytest.raises(DamageError, match=f"{0:020d}.log") as caught:
         disk.open()
     assert "version 20" in str(caught.value)
-    assert "copy" in caught.value.hint
+    assert "backup" in caught.value.hint
 
 
 @pytest.mark.parametrize("checkpoints", [True, False])
@@ -448,7 +448,7 @@ def test_trailing_versions_without_their_bytes_are_dropped_with_a_warning(flush_
 
     assert values_of(reopened) == values_up_to(kept)
     assert reopened.table.version == kept
-    assert f"versions {kept + 1} to 25 are dropped" in caplog.text
+    assert f"dropping versions {kept + 1} to 25" in caplog.text
     assert not any(int(name[:20]) > kept for name in names(disk) if not name.startswith("."))
     assert disk.commit(reopened, batch_of(b"next")) == kept
     disk.publish(reopened)
@@ -480,7 +480,7 @@ def test_a_torn_trailing_version_is_dropped_and_its_bytes_get_a_new_one(flush_mo
 
     assert values_of(reopened) == values_up_to(14)
     assert reopened.table.version == 14
-    assert "versions 14 to 14 are dropped" in caplog.text
+    assert "dropping versions 14 to 14" in caplog.text
     assert "offsets 13 to 13" in caplog.text
 
 
@@ -561,7 +561,7 @@ def test_a_document_aside_that_does_not_follow_is_dropped_and_leaves_no_trace(fl
     disk.restart()
 
     assert state_of(disk.open()) == before
-    assert "version 8 had no name yet and is dropped" in caplog.text
+    assert "dropping unpublished version 8" in caplog.text
     assert not any(name.startswith(".") for name in names(disk))
 
 

@@ -253,7 +253,7 @@ def test_removed_bytes_that_would_have_to_be_replayed_are_a_refusal_that_asks_fo
         reopened(disk, disk.filesystem)
 
     assert str(caught.value) == (
-        f"orders-0: delta version 1: {segment_path(0)} is missing, since version 14 removed its records"
+        f"orders-0: delta version 1: {segment_path(0)} is missing, because version 14 removed its records"
     )
     assert f"restore a checkpoint of {DELTA_LOG}" in caught.value.hint
     assert disk.filesystem._files.keys() == before._files.keys(), "nothing is dropped"
@@ -267,7 +267,7 @@ def test_the_version_that_removed_a_file_which_is_gone_is_not_dropped(flush_mode
     replace_file(disk.filesystem, commit_path(12), b"")
     without(disk.filesystem, 0, 2, 4, 6)
 
-    with pytest.raises(DamageError, match=rf"version 12: {segment_path(0)} is missing, since version 14 removed"):
+    with pytest.raises(DamageError, match=rf"version 12: {segment_path(0)} is missing, because version 14 removed"):
         reopened(disk, disk.filesystem)
 
 
@@ -281,7 +281,7 @@ def test_a_removal_that_is_dropped_with_what_was_lost_before_it_brings_the_recor
 
     assert again.log_start_offset == 0
     assert values_of(again) == [b"%040d" % number for number in range(16)], "all of them have their bytes"
-    assert "versions 12 to 17 are dropped" in caplog.text
+    assert "dropping versions 12 to 17" in caplog.text
     before = state_of(again)
     remove_checkpoints(disk.filesystem)
     disk.restart()

@@ -205,7 +205,7 @@ def test_a_start_makes_a_damaged_one_anew(how, name, caplog):
         assert found(reopen(disk)) == aborted()
 
         assert rows_of(disk, name) == before
-        assert "was made anew" in caplog.text
+        assert "rebuilt" in caplog.text
         caplog.clear()
         assert found(reopen(disk)) == aborted()
         assert caplog.text == ""
@@ -270,7 +270,7 @@ def test_rows_that_a_checkpoint_counts_survive_a_power_cut(flush_mode, caplog):
 
     with DataDirectory(left, config=SMALL, checkpoint_interval=1, flush_mode=flush_mode, leader_epoch=9) as disk:
         assert found(disk.open()) == expected
-        assert "made anew" not in caplog.text
+        assert "rebuilt" not in caplog.text
 
 
 # --- repair ---------------------------------------------------------------------------------------------------------

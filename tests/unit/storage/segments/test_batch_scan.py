@@ -179,21 +179,21 @@ def changed(content, position):
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (CONTENT[:-1], f"bytes 0 to {len(CONTENT)}: only {len(CONTENT) - 1} bytes are there"),
-        (b"", "only 0 bytes are there"),
+        (CONTENT[:-1], f"bytes 0 to {len(CONTENT)}: only {len(CONTENT) - 1} of these bytes"),
+        (b"", "only 0 of these bytes"),
         (changed(CONTENT, 7), "a batch has offset 1, not 0"),
         (changed(CONTENT, len(BATCHES[0]) + 7), "a batch has offset 0, not 1"),
-        (changed(CONTENT, len(CONTENT) - 1), "they have CRC"),
+        (changed(CONTENT, len(CONTENT) - 1), "CRC"),
         (changed(CONTENT, 16), "magic 3"),
-        (changed(CONTENT, 10), "the batch at byte 0 is not whole"),
+        (changed(CONTENT, 10), "the batch at byte 0 is incomplete"),
         (bytes(len(CONTENT)), "magic 0"),
-        (BATCHES[0] + placed(batch_of(b"second", b""), offset=1)[0], "the batches end before offset 3, not with 1"),
+        (BATCHES[0] + placed(batch_of(b"second", b""), offset=1)[0], "offset 2, expected 1"),
     ],
     ids=["cut", "empty", "offset", "offset of the second", "CRC", "magic", "length", "zeros", "records"],
 )
 def test_other_bytes_than_were_committed_are_told_with_their_file(content, reason):
     size = max(len(content), len(CONTENT))
-    add = add_of(bytes(size) if reason.startswith("the batches end") else CONTENT, records=2)
+    add = add_of(bytes(size) if reason == "offset 2, expected 1" else CONTENT, records=2)
 
     with pytest.raises(UnusableBytesError) as caught:
         check(commit_of(add, content=CONTENT), (SEGMENT, content))
@@ -223,7 +223,7 @@ def test_a_size_that_nobody_has_room_for_is_only_compared(position, size):
         size=size,
     )
 
-    with pytest.raises(UnusableBytesError, match="bytes are there"):
+    with pytest.raises(UnusableBytesError, match=PATH):
         check(commit_of(add, content=CONTENT), (SEGMENT, CONTENT))
 
 
@@ -296,10 +296,10 @@ def test_whole_batches_are_not_torn():
     ("content", "told"),
     [
         (changed(CONTENT, len(CONTENT) - 1), f"the batch at byte {len(BATCHES[0])} does not match its checksum"),
-        (BATCHES[0] + bytes(len(BATCHES[1])), f"behind byte {len(BATCHES[0])}: "),
-        (changed(CONTENT, 10), "the batch at byte 0 is not whole"),
-        (changed(CONTENT, len(BATCHES[0]) + 7), f"the batch at byte {len(BATCHES[0])} has offsets 0 to 0"),
-        (changed(CONTENT, 15), "the batch at byte 0 is of leader epoch 1"),
+        (BATCHES[0] + bytes(len(BATCHES[1])), f"at byte {len(BATCHES[0])}: "),
+        (changed(CONTENT, 10), "the batch at byte 0 is incomplete"),
+        (changed(CONTENT, len(BATCHES[0]) + 7), f"the batch at byte {len(BATCHES[0])} has unexpected offsets 0 to 0"),
+        (changed(CONTENT, 15), "the batch at byte 0 has unexpected leader epoch 1"),
     ],
     ids=["CRC", "zeros", "length", "offset", "leader epoch"],
 )
@@ -311,4 +311,4 @@ def test_a_gap_that_a_rewriting_left_is_not_torn():
     content = BATCHES[0] + placed(batch_of(b"second"), offset=7)[0]
 
     assert torn_of(content, next_offset=8) is None
-    assert "has offsets 7 to 7" in torn_of(content, next_offset=7)
+    assert "offsets 7 to 7" in torn_of(content, next_offset=7)

@@ -331,7 +331,7 @@ def test_a_damaged_index_is_rebuilt_once_and_says_so(disk, caplog):
     for offset in range(segment.base_offset, segment.next_offset):
         partition.committed.read(offset, end_offset=segment.next_offset, bytes_max=100, at_least_one_batch=True)
 
-    assert caplog.text.count("the index is rebuilt") == 1
+    assert caplog.text.count("rebuilt") == 1
     assert segment.path in caplog.text
 
 

@@ -13,7 +13,7 @@ from exactlog.core.record.batch_format import CRC_POSITION, checksum
 from exactlog.storage.deltalog.packing import pack
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.verify.findings import MEANINGS, Kind, Severity
+from exactlog.storage.verify.findings import MEANINGS, MEANINGS, Kind, Severity
 from exactlog.storage.verify.partition import audit_table
 from exactlog.storage.verify.repair import StepKind
 from exactlog.testing import FailingFilesystem
@@ -645,7 +645,7 @@ def test_more_findings_than_anybody_reads_are_counted(files):
 
     assert str(findings[0].kind) == "batch-damaged"
     assert len(findings) == FINDINGS_PER_TABLE_MAX + 2
-    assert findings[-1].message.startswith("5 findings more")
+    assert findings[-1].message.startswith("5 more")
 
 
 def test_another_directory_than_a_partition_has_no_delta_log():
@@ -676,5 +676,5 @@ def test_a_finding_says_what_why_and_what_next(files):
     found = finding(files, Kind.BATCH_DAMAGED)
 
     assert found.message.startswith("the batch at offset 0 has CRC ")
-    assert found.message.endswith("; whoever reads these records gets an error")
-    assert found.next_step == "restore the segment from a copy"
+    assert found.message.endswith(MEANINGS[Kind.BATCH_DAMAGED].why)
+    assert found.next_step == MEANINGS[Kind.BATCH_DAMAGED].next_step
