@@ -15,7 +15,7 @@ from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.storage.engines.commit_journal import Journal
+from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_engine import JournalEngine
 from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
 from exactlog.storage.engines.files_engine import FilesEngine
@@ -53,7 +53,7 @@ class Durability:
         if is_journaled:
             filesystem.make_directories(f"{root}/{JOURNAL_DIRECTORY}")  # PartitionStore.prepare syncs the name
             redone = self.redone
-            journal = Journal(filesystem, root, number=redone.next_number, sequence=redone.next_sequence)
+            journal = CommitJournal(filesystem, root, number=redone.next_number, sequence=redone.next_sequence)
             self.engine = JournalEngine(filesystem, open_files, journal)
 
     def start(

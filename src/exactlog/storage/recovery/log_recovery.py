@@ -39,7 +39,7 @@ from exactlog.storage.deltalog.producer_entries import producers_of
 from exactlog.storage.fault_points import RECOVERY_AFTER_TRUNCATE, RECOVERY_BEFORE_TRUNCATE
 from exactlog.storage.fs.atomic_write import publish_new, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
-from exactlog.storage.partition.write_group import Group
+from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.recovery.checkpoint_choice import choose_checkpoint
 from exactlog.storage.recovery.partition_history import RESTORE_BYTES, RESTORE_COMMIT, PartitionHistory
 from exactlog.storage.recovery.stray_files import remove_stray_files, remove_temporary
@@ -67,7 +67,7 @@ class RecoveredLog(Struct):
     """Sorted by base offset. Empty if the partition has no records yet."""
     last_checkpoint: LastCheckpoint | None
     commit_bytes_since_checkpoint: int
-    adopted: list[Group]
+    adopted: list[WriteGroup]
     """Valid batches after the last version, from the commit journal or from flush modes `interval` and `none`.
 
     The producer state and the indexes include them, but the table does not. The caller must publish a version for them.
@@ -358,9 +358,9 @@ class _Recovery:
                     hint=RESTORE_BYTES,
                 )
 
-    def _adopt(self, segment: Segment, next_offset: Offset) -> Group:
+    def _adopt(self, segment: Segment, next_offset: Offset) -> WriteGroup:
         """Adopt the valid batches after the end of a segment, and return them as a group, which may be empty."""
-        group = Group(segment, position=segment.size, base_offset=next_offset)
+        group = WriteGroup(segment, position=segment.size, base_offset=next_offset)
         leader_epoch = max(self.log.table.leader_epoch, self.log.adopted_leader_epoch)
         file = self._files.open(segment.path)
         for found in find_valid_tail(file, segment.size, next_offset=next_offset, leader_epoch=leader_epoch):

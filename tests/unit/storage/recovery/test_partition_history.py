@@ -97,9 +97,7 @@ def test_when_a_commit_behind_it_is_of_another_history_that_one_is_told():
     other, _ = filled(25, node_id=2)
     replace_file(disk.filesystem, commit_path(21), other.filesystem.read_file(commit_path(21)))
 
-    with pytest.raises(
-        DamageError, match=rf"delta version 21 .*prev_crc.*{commit_path(21)}"
-    ) as told:
+    with pytest.raises(DamageError, match=rf"delta version 21 .*prev_crc.*{commit_path(21)}") as told:
         chosen(disk.filesystem)
     assert "restore the file" in told.value.hint
 

@@ -13,7 +13,7 @@ from exactlog.core.record.batch_format import CRC_POSITION, checksum
 from exactlog.storage.deltalog.packing import pack
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.verify.findings import MEANINGS, MEANINGS, Kind, Severity
+from exactlog.storage.verify.findings import MEANINGS, Kind, Severity
 from exactlog.storage.verify.partition import audit_table
 from exactlog.storage.verify.repair import StepKind
 from exactlog.testing import FailingFilesystem
