@@ -42,7 +42,7 @@ def write(filesystem, path, content):
 # --- files -------------------------------------------------------------------------------------------------------
 
 
-def test_a_missing_file_is_made_only_when_asked_for(filesystem, root):
+def test_open_creates_a_missing_file_only_with_create(filesystem, root):
     with pytest.raises(FileNotFoundError):
         filesystem.open(f"{root}/a")
     assert not filesystem.exists(f"{root}/a")
@@ -54,7 +54,7 @@ def test_a_missing_file_is_made_only_when_asked_for(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b""
 
 
-def test_opening_with_create_keeps_what_is_there(filesystem, root):
+def test_open_with_create_keeps_existing_content(filesystem, root):
     write(filesystem, f"{root}/a", b"kept")
 
     assert filesystem.open(f"{root}/a", create=True).read_at(10, 0) == b"kept"
@@ -109,7 +109,7 @@ def test_a_gap_that_was_never_written_reads_as_zeros(filesystem, root):
     assert file.read_at(10, 0) == b"\0\0\0\0x"
 
 
-def test_nothing_written_behind_the_end_makes_no_gap(filesystem, root):
+def test_empty_write_past_the_end_does_not_extend_the_file(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((), 10)
     file.write_at((b"", b""), 10)
@@ -155,7 +155,7 @@ def test_truncating_cuts_or_extends_with_zeros(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"12\0\0"
 
 
-def test_cut_off_bytes_do_not_come_back(filesystem, root):
+def test_truncated_bytes_do_not_reappear(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"12345",), 0)
     file.truncate(2)
@@ -206,7 +206,7 @@ def test_an_open_file_outlives_being_replaced(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"new"
 
 
-def test_an_open_file_goes_along_with_its_new_name(filesystem, root):
+def test_open_file_follows_a_rename(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     filesystem.rename(f"{root}/a", f"{root}/b")
     file.write_at((b"x",), 0)
@@ -214,7 +214,7 @@ def test_an_open_file_goes_along_with_its_new_name(filesystem, root):
     assert filesystem.read_file(f"{root}/b") == b"x"
 
 
-def test_syncs_of_what_is_there_succeed(filesystem, root):
+def test_syncing_existing_files_succeeds(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"x",), 0)
     file.sync_data()
@@ -228,7 +228,7 @@ def test_syncs_of_what_is_there_succeed(filesystem, root):
             sync(f"{root}/missing")
 
 
-def test_what_is_not_there_has_no_size_and_no_bytes(filesystem, root):
+def test_missing_file_cannot_be_sized_or_read(filesystem, root):
     for ask in (filesystem.file_size, filesystem.read_file, filesystem.remove):
         with pytest.raises(FileNotFoundError):
             ask(f"{root}/missing")
@@ -257,7 +257,7 @@ def test_a_list_of_names_is_not_changed_later(filesystem, root):
     assert names == ["a"]
 
 
-def test_a_file_is_no_directory(filesystem, root):
+def test_file_cannot_be_used_as_a_directory(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     write(filesystem, f"{root}/b", b"y")
 
@@ -311,7 +311,7 @@ def test_only_an_empty_directory_is_removed(filesystem, root):
         filesystem.remove_directory(f"{root}/d")
 
 
-def test_removing_a_directory_as_if_it_were_a_file_is_refused(filesystem, root):
+def test_remove_rejects_a_directory(filesystem, root):
     filesystem.make_directories(f"{root}/d")
 
     with pytest.raises((IsADirectoryError, PermissionError)):
@@ -338,7 +338,7 @@ def test_a_rename_to_another_name_of_the_same_file_keeps_both(filesystem, root):
     assert sorted(filesystem.list_names(root)) == ["a", "b"]
 
 
-def test_a_rename_never_puts_a_file_in_the_place_of_a_directory_nor_one_of_these_in_that_of_a_file(filesystem, root):
+def test_rename_never_replaces_a_directory_with_a_file_or_a_file_with_a_directory(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     filesystem.make_directories(f"{root}/d")
 
@@ -399,7 +399,7 @@ def test_a_renamed_directory_takes_everything_below_it_along(filesystem, root):
     assert not filesystem.exists(f"{root}/from/d")
 
 
-def test_a_directory_is_never_renamed_over_one_that_holds_something(filesystem, root):
+def test_rename_never_replaces_a_non_empty_directory(filesystem, root):
     filesystem.make_directories(f"{root}/new")
     filesystem.make_directories(f"{root}/old")
     write(filesystem, f"{root}/old/precious", b"x")
@@ -434,7 +434,7 @@ def test_a_link_never_takes_a_name_that_is_in_use(filesystem, root):
         filesystem.link(f"{root}/a", f"{root}/missing/c")
 
 
-def test_a_directory_gets_no_second_name(filesystem, root):
+def test_directory_cannot_be_linked(filesystem, root):
     filesystem.make_directories(f"{root}/d")
 
     with pytest.raises((PermissionError, IsADirectoryError)):
@@ -443,7 +443,7 @@ def test_a_directory_gets_no_second_name(filesystem, root):
 
 
 @pytest.mark.parametrize("take", ["link", "create"])
-def test_a_name_is_taken_once_however_many_threads_want_it(filesystem, root, take):
+def test_only_one_of_many_threads_links_a_name(filesystem, root, take):
     write(filesystem, f"{root}/mine", b"")
 
     def wins(name):
@@ -531,7 +531,7 @@ def carry_out(filesystem, root, call, *arguments):
 
 
 @given(calls=calls)
-def test_they_all_do_the_same(calls):
+def test_all_implementations_behave_the_same(calls):
     with tempfile.TemporaryDirectory() as directory:
         filesystems = [make() for make in IMPLEMENTATIONS.values()]
         for filesystem in filesystems:
@@ -565,7 +565,7 @@ def test_a_read_that_the_kernel_cuts_short_is_finished(tmp_path, monkeypatch):
     assert file.read_at(100, 2) == b"llo world"
 
 
-def test_a_file_that_nobody_uses_any_more_closes_itself(tmp_path):
+def test_unreferenced_file_is_closed(tmp_path):
     before = open_descriptors(tmp_path)
     file = OsFilesystem().open(str(tmp_path / "a"), create=True)
     assert open_descriptors(tmp_path) == before + 1

@@ -42,7 +42,7 @@ def data_dir(tmp_path):
     return root
 
 
-def test_topics_are_compacted_and_their_broker_goes_on(data_dir):
+def test_compacted_topics_are_served_by_the_restarted_broker(data_dir):
     before = [newest_by_key(committed(data_dir, f"topic=keyed-part={number}")) for number in (0, 1)]
 
     done = compact_topics(data_dir)
@@ -55,7 +55,7 @@ def test_topics_are_compacted_and_their_broker_goes_on(data_dir):
         assert BrokerWriter(broker, "plain").plain(b"b") == 1
 
 
-def test_what_cannot_be_meant_is_refused_and_does_nothing(data_dir, tmp_path):
+def test_invalid_compaction_request_changes_nothing(data_dir, tmp_path):
     with pytest.raises(NotFoundError, match=str(tmp_path)):
         compact_topics(tmp_path / "nowhere")
     with pytest.raises(NotFoundError, match="nobody"):
@@ -65,14 +65,14 @@ def test_what_cannot_be_meant_is_refused_and_does_nothing(data_dir, tmp_path):
     assert compact_topics(data_dir / "topic=plain-part=0") == ()
 
 
-def test_a_directory_that_somebody_has_is_refused(data_dir):
+def test_compaction_rejects_a_locked_directory(data_dir):
     with Broker(data_dir), pytest.raises(DirectoryLockedError, match=str(os.getpid())):
         compact_topics(data_dir)
     with open_partition(data_dir / NAME), pytest.raises(DirectoryLockedError):
         compact_topics(data_dir)
 
 
-def test_a_partition_that_is_damaged_keeps_none_of_the_others(data_dir):
+def test_corrupt_partition_does_not_prevent_compacting_the_others(data_dir):
     log = min((data_dir / NAME).glob("*.log"))
     content = bytearray(log.read_bytes())
     content[-1] ^= 1
@@ -83,7 +83,7 @@ def test_a_partition_that_is_damaged_keeps_none_of_the_others(data_dir):
     assert not any(".g1." in path.name for path in (data_dir / NAME).iterdir())
 
 
-def test_a_partition_that_another_process_compacts_is_left_to_it(data_dir):
+def test_partition_locked_by_another_process_is_not_compacted(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
         place = run.places[0]
         with PartitionHold(str(data_dir), place.name, place.holder), pytest.raises(UnavailableError, match="another"):
@@ -91,7 +91,7 @@ def test_a_partition_that_another_process_compacts_is_left_to_it(data_dir):
         assert compact_partition(place).records_removed > 5
 
 
-def test_nothing_is_published_once_the_directory_is_somebody_elses(data_dir):
+def test_nothing_is_published_after_the_directory_changes_owner(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
         place = run.places[0]
     files = sorted((data_dir / NAME).rglob("*"))
@@ -103,7 +103,7 @@ def test_nothing_is_published_once_the_directory_is_somebody_elses(data_dir):
     assert holder_of(str(data_dir)) is None
 
 
-def test_a_partition_that_is_not_mounted_here_is_not_there(data_dir):
+def test_unmounted_partition_raises_not_found(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
         place = run.places[0]
         (data_dir / NAME).rename(data_dir.parent / "elsewhere")
@@ -111,7 +111,7 @@ def test_a_partition_that_is_not_mounted_here_is_not_there(data_dir):
             compact_partition(place)
 
 
-def test_the_holder_of_a_directory_that_was_never_locked_is_nobody(tmp_path):
+def test_directory_that_was_never_locked_has_no_holder(tmp_path):
     assert holder_of(str(tmp_path)) is None
     with DirectoryLock(str(tmp_path)):
         assert holder_of(str(tmp_path)).pid == os.getpid()
@@ -119,7 +119,7 @@ def test_the_holder_of_a_directory_that_was_never_locked_is_nobody(tmp_path):
 
 @pytest.mark.parametrize("flush_mode", ["commit", "interval", "none"])
 @pytest.mark.parametrize("engine", ["journal", "files"])
-def test_what_a_killed_broker_has_left_is_compacted_and_the_next_one_serves_it(tmp_path, flush_mode, engine):
+def test_directory_of_a_killed_broker_is_compacted_and_served_again(tmp_path, flush_mode, engine):
     config = {"flush.mode": flush_mode, "commit.engine": engine}
     with Broker(tmp_path, config=config) as broker:
         with RawClient(broker.port) as raw:
@@ -149,7 +149,7 @@ def record_of(number, **fields):
     return build_batch([NewRecord(b"%d" % number, b"key-%d" % (number % 5), timestamp_ms=FIRST_MS)], **fields)
 
 
-def test_readers_go_on_with_what_they_began_and_find_what_is_new_when_they_look(data_dir):
+def test_readers_finish_their_version_and_see_compaction_after_a_refresh(data_dir):
     table = open_table(data_dir / NAME)
     version, before = table.snapshot().version, list(table.read())
     reading = table.read()
@@ -174,7 +174,7 @@ def test_readers_go_on_with_what_they_began_and_find_what_is_new_when_they_look(
         assert partition.current_version() > version + 1
 
 
-def test_who_reads_while_replaced_files_go_is_told_which_version_is_left(data_dir):
+def test_read_of_deleted_replaced_segments_names_the_oldest_version(data_dir):
     table = open_table(data_dir / NAME)
     version = table.snapshot().version
     compact_topics(data_dir)

@@ -34,7 +34,7 @@ def opened(root, **settings):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_readers_audits_and_recovery_agree_on_a_compacted_log(tmp_path, seed):
+def test_readers_verification_and_recovery_agree_on_a_compacted_log(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE)
     before = committed(tmp_path, NAME)
     state_before = opened(tmp_path)
@@ -94,7 +94,7 @@ def first_times(root, version):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_runs_at_later_times_end_with_neither_tombstones_nor_markers_of_nothing(tmp_path, seed):
+def test_later_runs_remove_tombstones_and_orphaned_markers(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE)
     before = newest_by_key(committed(tmp_path, NAME))
     for days in (0, 2, 4):
@@ -116,7 +116,7 @@ def limit_of(table):
     )
 
 
-def test_a_dry_run_says_the_same_and_changes_nothing(tmp_path):
+def test_dry_run_reports_the_same_result_and_changes_nothing(tmp_path):
     write_log(tmp_path, seed=1, places=PLACE)
     files = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
     trial = compact_at(tmp_path, NAME, is_trial=True)
@@ -127,7 +127,7 @@ def test_a_dry_run_says_the_same_and_changes_nothing(tmp_path):
     assert not real.is_dry_run
 
 
-def test_the_index_of_aborted_transactions_is_found_damaged_and_made_anew(tmp_path):
+def test_corrupt_aborted_index_is_detected_and_rebuilt(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path), config=COMPACT) as disk:
         partition = disk.make(PLACE[0])
         writer = TransactionalWriter(disk, partition)
@@ -188,7 +188,7 @@ def test_a_rewritten_segment_that_is_damaged_is_found(tmp_path):
     assert "segment-missing" in [str(finding.kind) for finding in findings_of(tmp_path, NAME)]
 
 
-def test_the_lag_and_the_policy_of_a_topic_are_minded(tmp_path):
+def test_compaction_respects_min_lag_and_cleanup_policy(tmp_path):
     write_log(tmp_path, seed=1, places=PLACE)
     newest = max(record.timestamp_ms for record in everything(tmp_path, NAME))
     young = replace(COMPACT, min_compaction_lag_ms=NOW_MS - newest + 100_000_000)
@@ -198,7 +198,7 @@ def test_the_lag_and_the_policy_of_a_topic_are_minded(tmp_path):
 
 
 @pytest.mark.parametrize("changed", [{"position": 7}, {"size": 61}, {"offset_end": 3}, {"segment": f"{0:020d}.log"}])
-def test_a_rewriting_version_that_is_none_stops_the_partition_and_is_named(tmp_path, changed):
+def test_invalid_compaction_version_stops_the_partition_and_is_named(tmp_path, changed):
     write_log(tmp_path, seed=1, places=PLACE, removes=False)
     version = compact_at(tmp_path, NAME).version
     delta_log = tmp_path / NAME / "_delta_log"

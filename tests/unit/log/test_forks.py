@@ -41,7 +41,7 @@ def in_a_fork(attempt):
     return name
 
 
-def test_a_fork_does_not_write_and_takes_nothing_along(path):
+def test_forked_child_cannot_use_a_writable_handle_or_take_the_lock(path):
     with open_partition(path) as mine:
         for use in (
             lambda: mine.append([b"of the fork"]),
@@ -77,7 +77,7 @@ def test_a_fork_that_closes_its_copy_does_not_unlock_its_parents(path):
     handles.pop().close()
 
 
-def test_a_fork_in_the_middle_of_an_append_of_another_thread_refuses_too(path):
+def test_child_forked_during_another_threads_append_raises(path):
     arrived, go_on = threading.Event(), threading.Event()
 
     def wait_there():

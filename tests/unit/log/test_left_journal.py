@@ -53,14 +53,14 @@ def filesystem():
     return filesystem
 
 
-def test_who_writes_finds_all_that_the_broker_has_acknowledged(filesystem):
+def test_writer_sees_all_records_acknowledged_by_the_broker(filesystem):
     with open_partition(DIRECTORY, filesystem=filesystem) as partition:
         assert values(partition) == ALL
         assert partition.append([b"fourth"]) == Committed(4, 3, 3), "the third record has got version 3"
         assert values(partition) == [*ALL, b"fourth"]
 
 
-def test_the_journal_stays_and_the_next_broker_goes_on_from_there(filesystem):
+def test_commit_journal_is_kept_for_the_next_broker(filesystem):
     journal = filesystem.read_file(f"{JOURNAL}/{print_journal_name(1)}")
     for value in (b"fourth", b"fifth"):
         with open_partition(DIRECTORY, filesystem=filesystem) as partition:
@@ -89,7 +89,7 @@ def test_records_that_are_removed_without_a_broker_stay_removed_when_it_starts(f
         assert (partition.log_start_offset, values_of(partition, 2)) == (2, [*ALL[2:], b"fourth"])
 
 
-def test_who_only_reads_changes_nothing(filesystem):
+def test_read_only_handle_changes_nothing(filesystem):
     filesystem = left_behind()
     before = files_below(filesystem)
     with open_partition(DIRECTORY, read_only=True, filesystem=filesystem) as partition:
@@ -98,7 +98,7 @@ def test_who_only_reads_changes_nothing(filesystem):
     assert files_below(filesystem) == before
 
 
-def test_a_damaged_journal_is_told_and_nothing_is_written(filesystem):
+def test_corrupt_commit_journal_raises_and_nothing_is_written(filesystem):
     replace_file(filesystem, f"{JOURNAL}/{print_journal_name(1)}", bytes(500))
     before = files_below(filesystem)
 
@@ -114,7 +114,7 @@ def put_catalog(root):
     catalog.close()
 
 
-def test_beside_a_catalog_too(tmp_path):
+def test_commit_journal_is_replayed_when_there_is_a_catalog(tmp_path):
     left_behind(OsFilesystem(), root=str(tmp_path))
     put_catalog(tmp_path)
     directory = tmp_path / "topic=orders-part=0"
@@ -125,7 +125,7 @@ def test_beside_a_catalog_too(tmp_path):
         assert partition.append([b"fourth"]) == Committed(4, 3, 3)
 
 
-def test_a_damaged_journal_keeps_nobody_from_trying_again(tmp_path):
+def test_corrupt_commit_journal_does_not_leave_the_directory_locked(tmp_path):
     """The lock is let go of."""
     left_behind(OsFilesystem(), root=str(tmp_path))
     put_catalog(tmp_path)
@@ -140,14 +140,14 @@ def test_a_damaged_journal_keeps_nobody_from_trying_again(tmp_path):
         assert values(partition) == ALL
 
 
-def test_another_partition_of_the_directory_may_be_made_meanwhile(filesystem):
+def test_new_partition_can_be_created_while_a_commit_journal_exists(filesystem):
     with open_partition(f"{ROOT}/topic=mine-part=0", filesystem=filesystem) as partition:
         partition.append([b"mine"])
     with open_partition(DIRECTORY, filesystem=copy_of(filesystem)) as partition:
         assert values(partition) == ALL
 
 
-def test_in_a_directory_without_a_journal_none_is_made():
+def test_library_creates_no_commit_journal():
     filesystem = MemoryFilesystem()
     with open_partition(DIRECTORY, filesystem=filesystem) as partition:
         partition.append([b"first"])

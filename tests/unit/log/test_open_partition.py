@@ -72,7 +72,7 @@ def files_below(directory):
 # --- owners ------------------------------------------------------------------------------------------------------
 
 
-def test_handles_of_one_process_share_the_log_and_the_last_one_lets_go(path):
+def test_handles_share_the_log_and_the_last_close_unlocks(path):
     first, second = open_partition(path), open_partition(path)
     other = open_partition(path.with_name("topic=orders-part=1"))
     assert first.append([b"a"]) == Committed(1, 0, 0)
@@ -86,7 +86,7 @@ def test_handles_of_one_process_share_the_log_and_the_last_one_lets_go(path):
     assert opens_elsewhere(path)
 
 
-def test_a_handle_that_is_dropped_lets_go_too(path):
+def test_garbage_collected_handle_unlocks(path):
     open_partition(path).append([b"a"])
 
     assert opens_elsewhere(path)
@@ -105,14 +105,14 @@ def test_all_paths_to_a_directory_lead_to_one_owner(path, tmp_path, monkeypatch)
         handle.close()
 
 
-def test_the_operating_systems_file_system_is_locked_also_when_it_is_given_by_name(path):
+def test_explicit_os_filesystem_takes_the_lock(path):
     with open_partition(path, filesystem=OsFilesystem()) as first, open_partition(path) as second:
         first.append([b"a"])
         assert second.append([b"b"], expected_version=1) == Committed(2, 1, 1)
         assert not opens_elsewhere(path)
 
 
-def test_whoever_comes_second_is_told_the_pid_of_the_owner(path):
+def test_lock_error_names_the_owners_pid(path):
     code = "import sys; from exactlog.log import open_partition; open_partition(sys.argv[1])"
     with open_partition(path):
         second = subprocess.run([sys.executable, "-c", code, str(path)], capture_output=True, text=True, check=False)
@@ -122,7 +122,7 @@ def test_whoever_comes_second_is_told_the_pid_of_the_owner(path):
             pass
 
 
-def test_a_closed_handle_refuses_and_the_others_go_on(path):
+def test_closed_handle_raises_and_other_handles_keep_working(path):
     first, second = open_partition(path), open_partition(path)
     first.append([b"a", b"b"])
     begun, transaction = first.read(), first.append_transactional([b"c"])
@@ -147,13 +147,13 @@ def test_a_closed_handle_refuses_and_the_others_go_on(path):
 
 
 @pytest.mark.parametrize("name", ["orders", "topic=orders", "topic=-part=0", "topic=a/b-part=0x"])
-def test_another_name_is_no_partition(tmp_path, name):
+def test_invalid_directory_name_is_rejected(tmp_path, name):
     with pytest.raises(InvalidArgumentError, match="partition"):
         open_partition(tmp_path / name)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_partition_is_made_where_there_is_none_but_not_to_be_read(path):
+def test_missing_partition_is_created_unless_read_only(path):
     with pytest.raises(NotFoundError, match="does not exist"):
         open_partition(path, read_only=True)
     assert not path.parent.exists()
@@ -194,7 +194,7 @@ def test_a_partition_that_cannot_be_opened_keeps_no_lock_even_while_its_error_is
 # --- beside a broker ---------------------------------------------------------------------------------------------
 
 
-def test_a_broker_that_runs_is_not_disturbed_and_what_it_publishes_can_be_read(tmp_path):
+def test_read_only_handle_follows_a_running_broker(tmp_path):
     with Broker(data_dir=tmp_path) as broker, RawClient(broker.port) as client:
         topic = client.create_topic("orders")
         directory = tmp_path / "topic=orders-part=0"
@@ -208,7 +208,7 @@ def test_a_broker_that_runs_is_not_disturbed_and_what_it_publishes_can_be_read(t
                 assert values(reader) == [b"%d" % number for number in range(1, version + 1)]
 
 
-def test_what_is_appended_without_the_broker_is_served_by_it_and_the_other_way_round(tmp_path):
+def test_library_and_broker_read_each_others_appends(tmp_path):
     directory = tmp_path / "topic=orders-part=0"
     with Broker(data_dir=tmp_path) as broker, RawClient(broker.port) as client:
         topic = client.create_topic("orders", segment_ms=2**62)  # its batches come from different years
@@ -234,7 +234,7 @@ def test_what_is_appended_without_the_broker_is_served_by_it_and_the_other_way_r
         assert table.load_state().leader_epoch > epochs[1][0]
 
 
-def test_a_partition_that_the_catalog_does_not_know_is_refused_and_not_made(tmp_path):
+def test_new_partition_outside_the_catalog_is_rejected_and_not_created(tmp_path):
     with Broker(data_dir=tmp_path) as broker, RawClient(broker.port) as client:
         client.create_topic("orders", partitions=2)
 
@@ -292,7 +292,7 @@ def test_a_reader_changes_nothing_and_follows_the_writer(path):
     assert files_below(path.parent) == written
 
 
-def test_a_reader_reads_from_a_disk_that_takes_nothing():
+def test_reader_works_on_a_read_only_disk():
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as writer:
         writer.append([b"a"])
@@ -301,7 +301,7 @@ def test_a_reader_reads_from_a_disk_that_takes_nothing():
         assert values(reader) == [b"a"]
 
 
-def test_a_read_that_has_begun_stays_as_of_its_version_whatever_happens_meanwhile(path):
+def test_started_read_stays_at_its_version(path):
     with open_partition(path) as table:
         table.append([b"a", b"b"])
         begun, again = table.read(), table.read(1)
@@ -313,7 +313,7 @@ def test_a_read_that_has_begun_stays_as_of_its_version_whatever_happens_meanwhil
         assert [record.value for record in again] == [b"b"]
 
 
-def test_the_past_is_read_by_version_and_by_time_and_what_is_gone_is_said(path):
+def test_reads_by_version_and_time_work_and_deleted_data_raises(path):
     with open_partition(path) as table:
         table.append([b"a"])
         first = table.load_state()
@@ -344,7 +344,7 @@ def test_both_isolations_read_the_same_where_there_are_no_transactions(path, iso
             values(table, isolation="dirty")
 
 
-def test_records_below_an_offset_are_taken_away_for_good(path):
+def test_delete_records_before_is_permanent(path):
     with open_partition(path) as table:
         table.append([b"a", b"b"])
         table.append([b"c"])
@@ -375,7 +375,7 @@ def test_records_below_an_offset_are_taken_away_for_good(path):
     ],
     ids=repr,
 )
-def test_bounds_that_cannot_be_meant_are_refused_before_anything_is_read(path, bounds):
+def test_invalid_read_bounds_are_rejected_before_reading(path, bounds):
     with open_partition(path) as table, pytest.raises(InvalidArgumentError):
         table.read(**bounds)
 
@@ -419,7 +419,7 @@ def test_records_are_values_pairs_or_whole_records(path):
     ],
     ids=lambda records: repr(records)[:40],
 )
-def test_what_is_no_list_of_records_is_refused(path, records):
+def test_non_list_of_records_is_rejected(path, records):
     with open_partition(path) as table:
         with pytest.raises(InvalidArgumentError):
             table.append(records)
@@ -471,7 +471,7 @@ def test_compression_changes_nothing_that_is_read_or_remembered(path, compressio
     ],
     ids=lambda terms: repr(terms)[:40],
 )
-def test_terms_that_cannot_be_meant_are_refused(path, terms):
+def test_invalid_append_conditions_are_rejected(path, terms):
     with open_partition(path) as table:
         with pytest.raises(InvalidArgumentError):
             table.append([b"a"], **terms)
@@ -497,7 +497,7 @@ def test_any_text_is_an_id_and_is_the_same_after_reopening(path, txn_id):
             assert table.append([b"a"], txn_id=txn_id) == Committed(1, 0, 0)
 
 
-def test_ids_and_sequences_are_judged_before_expectations(path):
+def test_duplicates_are_detected_before_expectations_are_checked(path):
     with open_partition(path) as table:
         first = table.append([b"a"], txn_id="t", origin_id=9, origin_seq=4)
         assert table.append([b"a"], txn_id="t") == first
@@ -577,7 +577,7 @@ def test_a_disk_too_full_for_a_partition_is_an_error_and_leaves_room_for_a_secon
 
 
 @pytest.mark.parametrize("operation", ["sync_data", "sync", "sync_directory"])
-def test_after_a_failed_sync_every_handle_refuses_with_the_first_reason(operation):
+def test_failed_sync_stops_every_handle_with_the_first_reason(operation):
     files = FailingFilesystem()
     first, second = (open_partition(IN_MEMORY, filesystem=files) for _ in range(2))
     first.append([b"acknowledged"])
@@ -608,7 +608,7 @@ def test_after_a_failed_sync_every_handle_refuses_with_the_first_reason(operatio
 @pytest.mark.parametrize(
     "point", ["storage.round.after_segment_write", "storage.publish.before_link", "storage.publish.after_link"]
 )
-def test_an_append_that_is_interrupted_stops_the_partition_and_reopening_it_tells(path, point):
+def test_interrupted_append_stops_the_partition_until_reopened(path, point):
     def interrupt():
         raise Interrupted
 
@@ -637,7 +637,7 @@ def test_an_append_that_is_interrupted_stops_the_partition_and_reopening_it_tell
         ),
     ],
 )
-def test_after_a_failed_sync_reopening_in_place_finds_what_is_good_and_goes_on_for_good(operation):
+def test_reopening_after_a_failed_sync_recovers_durably(operation):
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as table:
         table.append([b"acknowledged"])
@@ -660,7 +660,7 @@ def test_after_a_failed_sync_reopening_in_place_finds_what_is_good_and_goes_on_f
         "storage.publish.after_link",
     ],
 )
-def test_what_a_retry_is_told_after_a_kill_outlives_a_power_cut(point):
+def test_retry_acknowledged_after_a_kill_survives_a_power_cut(point):
     def die():
         raise Interrupted
 

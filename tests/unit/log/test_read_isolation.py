@@ -51,7 +51,7 @@ def test_beside_a_broker_what_is_aborted_is_never_seen(writer, path):
         assert values(table, isolation="read_uncommitted") == [b"a", b"b"]
 
 
-def test_a_transaction_that_was_open_as_of_a_version_is_invisible_there_for_ever(broker, writer, path):
+def test_transaction_open_at_a_version_is_never_visible_as_of_that_version(broker, writer, path):
     writer.write(1, b"a")
     writer.plain(b"b")
     with open_partition(path, read_only=True) as table:
@@ -81,7 +81,7 @@ def test_markers_come_on_request_only(writer, path):
         assert [decode_marker(record).is_commit for record in (found[0], found[2])] == [False, True]
 
 
-def test_what_is_stable_is_told_with_the_table(writer, path):
+def test_snapshot_reports_the_last_stable_offset(writer, path):
     writer.plain(b"a")
     writer.write(1, b"b")
 
@@ -91,7 +91,7 @@ def test_what_is_stable_is_told_with_the_table(writer, path):
 
 
 @pytest.mark.parametrize("isolation", ["dirty", "READ_COMMITTED", "", None, 1])
-def test_an_isolation_there_is_not_is_refused(writer, path, isolation):
+def test_unknown_isolation_is_rejected(writer, path, isolation):
     with (
         open_partition(path, read_only=True) as table,
         pytest.raises(InvalidArgumentError, match="read_committed, read_uncommitted"),

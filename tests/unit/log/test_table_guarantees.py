@@ -138,7 +138,7 @@ def test_maybe_checkpoint_writes_one_when_one_is_due_and_only_then(orders, path)
 
 
 @pytest.mark.parametrize("kind", ["rubbish", "zeros", "a whole batch", "half a batch"])
-def test_recovery_truncates_extra_bytes_and_the_offsets_go_on(orders, path, kind):
+def test_recovery_truncates_extra_bytes_and_offsets_continue(orders, path, kind):
     """Teste de recovery truncando bytes extras e verificando offsets; its own test: orphan bytes are cut on reopen."""
     orders.append([b"a", b"b"])
     orders.close()
@@ -158,7 +158,7 @@ def test_recovery_truncates_extra_bytes_and_the_offsets_go_on(orders, path, kind
         assert [record.offset for record in again.read(0)] == [0, 1, 2]
 
 
-def test_recovery_heeds_no_index_rows_that_nobody_committed(orders, path):
+def test_recovery_ignores_uncommitted_index_rows(orders, path):
     """Truncar bytes não confirmados em `.log`/`.index` comparando com o snapshot (§4.1)."""
     written = [b"%05d" % number * 1_000 for number in range(12)]
     for value in written:
@@ -296,7 +296,7 @@ def test_a_payload_that_is_changed_after_the_append_keeps_its_old_bytes(orders):
     assert values(orders) == [b"old"]
 
 
-def test_the_store_of_the_seed_is_there_by_its_names(orders):
+def test_delta_store_exposes_the_partition_operations(orders):
     """§3.2: CurrentVersion, BeginTransaction, Commit, Abort, LoadState, MaybeCheckpoint."""
     store = DeltaStore(orders)
     first, second = store.begin_transaction([b"a"]), store.begin_transaction()
@@ -319,7 +319,7 @@ def test_the_store_of_the_seed_is_there_by_its_names(orders):
         store.current_version()
 
 
-def test_a_commit_of_somebody_else_is_never_overwritten(orders, path):
+def test_commit_of_another_writer_is_never_overwritten(orders, path):
     """The seed's own code renames over it; delta-io #7567, #1410, #683: both writers believe they won."""
     orders.append([b"a"])
     put_version_in_place(OsFilesystem(), str(path), b"of a stranger", txn_id="stranger:1")
@@ -331,7 +331,7 @@ def test_a_commit_of_somebody_else_is_never_overwritten(orders, path):
     orders.close()
 
 
-def test_every_append_is_a_delta_commit_and_is_there_after_a_restart(orders, path):
+def test_every_append_is_a_delta_commit_and_survives_a_restart(orders, path):
     """The seed's own code acknowledges a plain append, shows it, and cuts it off at the next start."""
     orders.append([b"plain"])
     orders.close()
@@ -340,7 +340,7 @@ def test_every_append_is_a_delta_commit_and_is_there_after_a_restart(orders, pat
         assert values(again) == [b"plain"]
 
 
-def test_a_commit_without_its_bytes_is_refused_by_name_and_not_taken_for_an_empty_version(orders, path):
+def test_commit_without_its_bytes_raises_and_is_not_read_as_empty(orders, path):
     """The seed's own code takes over a commit of another node without its bytes, and cannot be opened again."""
     orders.append([b"a"])
     whole = orders.load_state().segments[0].size
@@ -374,7 +374,7 @@ def test_an_empty_read_is_empty(orders):
     assert [record.offset for record in orders.read(0)] == [0]
 
 
-def test_bytes_that_are_no_text_come_back_as_they_were(orders):
+def test_binary_values_round_trip(orders):
     """The seed's own code mangles them unless asked for raw ones."""
     payload = bytes(range(256))
     orders.append([payload, ("key", b"\xff")])
@@ -409,7 +409,7 @@ sys.stdin.read()
 """
 
 
-def test_a_second_process_is_turned_away_naming_the_first_and_may_read(path):
+def test_second_process_cannot_write_but_can_read(path):
     """The seed's own code lets both write, and the second silently overwrites the first."""
     process = subprocess.Popen(
         [sys.executable, "-c", WAITING, str(path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -116,14 +116,14 @@ class PlayedOwner:
         return answers
 
 
-def test_answers_to_one_read_leave_in_one_write():
+def test_responses_to_one_read_are_sent_in_one_write():
     owner = PlayedOwner(ToyHandler(echo))
     owner.receive(framed(b"a", b"bb", b"ccc"))
     assert owner.transport.writes == [framed(b"a", b"bb", b"ccc")]
     assert owner.turns == []
 
 
-def test_answers_that_become_ready_in_one_turn_leave_in_one_write():
+def test_responses_ready_in_one_loop_iteration_are_sent_in_one_write():
     owner = PlayedOwner(handler := ToyHandler(answer_later))
     owner.receive(framed(b"a", b"b", b"c"))
     handler.replies[0].send([b"A"])
@@ -133,7 +133,7 @@ def test_answers_that_become_ready_in_one_turn_leave_in_one_write():
     assert owner.transport.writes == [framed(b"A", b"B")]
 
 
-def test_an_answer_waits_for_the_earlier_ones_and_then_leaves_with_them():
+def test_response_waits_for_earlier_responses():
     owner = PlayedOwner(handler := ToyHandler(answer_later))
     owner.receive(framed(b"a", b"b", b"c"))
     handler.replies[2].send([b"C"])
@@ -144,7 +144,7 @@ def test_an_answer_waits_for_the_earlier_ones_and_then_leaves_with_them():
     assert owner.transport.writes == [framed(b"A", b"B", b"C")]
 
 
-def test_the_parts_of_an_answer_leave_in_order_and_their_size_in_front():
+def test_response_parts_are_sent_in_order_after_the_size_prefix():
     owner = PlayedOwner(handler := ToyHandler(answer_later))
     owner.receive(framed(b"a"))
     large = bytes(range(256)) * 256
@@ -153,7 +153,7 @@ def test_the_parts_of_an_answer_leave_in_order_and_their_size_in_front():
     assert owner.answers() == [b"head" + large + b"tail"]
 
 
-def test_a_large_answer_does_not_wait_for_the_end_of_the_read():
+def test_large_response_is_sent_before_the_read_ends():
     writes_seen = []
 
     def on_frame(connection, frame, reply):
@@ -166,7 +166,7 @@ def test_a_large_answer_does_not_wait_for_the_end_of_the_read():
     assert len(owner.answers()) == 3
 
 
-def test_a_frame_is_answered_once():
+def test_second_response_to_a_frame_raises():
     owner = PlayedOwner(handler := ToyHandler(echo))
     owner.receive(framed(b"a"))
     with pytest.raises(InvariantError, match=r"10\.0\.0\.1:5000"):
@@ -176,7 +176,7 @@ def test_a_frame_is_answered_once():
     assert owner.answers() == [b"a"]
 
 
-def test_an_answer_too_large_for_its_size_is_refused():
+def test_response_of_2_gib_is_rejected():
     class Huge(bytes):
         def __len__(self):
             return 2**31
@@ -187,7 +187,7 @@ def test_an_answer_too_large_for_its_size_is_refused():
         handler.replies[0].send([Huge()])
 
 
-def test_answers_after_the_end_are_ignored():
+def test_responses_after_close_are_ignored():
     owner = PlayedOwner(handler := ToyHandler(answer_later))
     owner.receive(framed(b"a", b"b"))
     handler.replies[0].send([b"A"])
@@ -201,7 +201,7 @@ def test_answers_after_the_end_are_ignored():
     assert handler.closed == [owner.connection]
 
 
-def test_answers_above_the_pending_limit_leave_at_once_and_only_those_that_must_wait_stop_the_reading():
+def test_only_responses_blocked_by_an_earlier_one_pause_reading():
     def on_frame(connection, frame, reply):
         if frame != b"later":
             reply.send([bytes(frame) * 50])
@@ -217,7 +217,7 @@ def test_answers_above_the_pending_limit_leave_at_once_and_only_those_that_must_
     assert owner.transport.is_reading
 
 
-def test_a_quiet_connection_with_unread_answers_is_idle_but_not_while_its_peer_takes_some():
+def test_connection_with_unread_responses_is_idle_unless_the_peer_is_reading():
     owner = PlayedOwner(ToyHandler(echo), idle_ms_max=100)
     owner.transport.unwritten_bytes = 1_000
     owner.connection.expire(now_ms=50)
@@ -303,7 +303,7 @@ class Story:
 
 
 @given(st.data())
-def test_whatever_the_order_of_events_every_frame_is_handed_out_once_and_answered_in_order(data):
+def test_every_frame_is_delivered_once_and_responded_to_in_order(data):
     story = Story(data)
     while not story.is_over():
         events = story.events()

@@ -57,7 +57,7 @@ def test_connections_that_share_a_buffer_do_not_touch_each_others_frames(data):
     assert received == sent
 
 
-def test_frames_may_be_left_uncut_and_cut_later():
+def test_frames_can_be_detached_and_parsed_later():
     target = receiver()
     buffer = target.get_buffer()
     stream = framed(b"one", b"two", b"three")
@@ -69,7 +69,7 @@ def test_frames_may_be_left_uncut_and_cut_later():
     assert [target.next_frame(), target.next_frame(), target.next_frame()] == [b"two", b"three", None]
 
 
-def test_a_claim_without_bytes_gets_little_memory():
+def test_declared_size_alone_allocates_little_memory():
     target = receiver(frame_bytes_max=100_000_000)
     feed(target, (100_000_000).to_bytes(4, "big"))
     assert len(target.get_buffer()) <= 16 * 1024
@@ -94,7 +94,7 @@ def test_a_frame_at_the_limit_is_taken():
 
 
 @pytest.mark.parametrize("size", [0, -1, -(2**31), 6, 2**31 - 1])
-def test_a_size_no_frame_may_have_is_refused(size):
+def test_out_of_range_frame_size_is_rejected(size):
     with pytest.raises(FrameSizeError, match=f" {size} bytes.* 1 to 5") as refused:
         feed(receiver(frame_bytes_max=5), size.to_bytes(4, "big", signed=True))
     assert refused.value.foreign_protocol is None
@@ -117,7 +117,7 @@ def test_a_foreign_protocol_is_named_and_never_within_the_default_limit(first_by
         feed(receiver(frame_bytes_max=100 * 1024 * 1024), first_bytes)
 
 
-def test_after_clear_nothing_is_left():
+def test_clear_discards_received_bytes():
     target = receiver()
     feed(target, framed(b"x" * 100)[:50])
     target.clear()

@@ -37,14 +37,14 @@ async def test_a_frame_split_at_any_byte_is_one_frame():
         st.binary(min_size=1, max_size=50) | st.sampled_from([bytes(300_000), bytes(1_500_000)]), max_size=8
     )
 )
-async def test_many_frames_in_one_go_are_answered_in_order(frames):
+async def test_pipelined_frames_get_responses_in_order(frames):
     async with serving() as served:
         peer = await served.connect()
         peer.send(*frames)
         assert [await peer.receive() for _ in frames] == frames
 
 
-async def test_a_large_answer_in_parts_arrives_whole_and_in_order():
+async def test_large_multipart_response_arrives_whole_and_in_order():
     async with serving(answer_later) as served:
         peer = await served.connect()
         peer.send(b"fetch")
@@ -54,7 +54,7 @@ async def test_a_large_answer_in_parts_arrives_whole_and_in_order():
         assert await peer.receive() == b"head" + large + b"middle" + large + b"tail"
 
 
-async def test_answers_leave_in_the_order_of_their_frames_whatever_the_order_of_completion():
+async def test_responses_follow_request_order_not_completion_order():
     async with serving(answer_later) as served:
         peer = await served.connect()
         peer.send(b"a", b"b", b"c")
@@ -64,7 +64,7 @@ async def test_answers_leave_in_the_order_of_their_frames_whatever_the_order_of_
         assert [await peer.receive() for _ in range(3)] == [b"A", b"B", b"C"]
 
 
-async def test_a_skipped_frame_stalls_nobody():
+async def test_skipped_frame_does_not_block_later_responses():
     async with serving(lambda _, frame, reply: reply.skip() if frame == b"acks=0" else reply.send([frame])) as served:
         peer = await served.connect()
         peer.send(b"acks=0", b"acks=0", b"metadata")
@@ -72,7 +72,7 @@ async def test_a_skipped_frame_stalls_nobody():
         assert await peer.ask(b"again") == b"again"
 
 
-async def test_a_frame_handled_on_one_connection_may_answer_another():
+async def test_handler_can_respond_on_another_connection():
     def on_frame(connection, frame, reply):
         if frame == b"produce":
             served.handler.replies[0].send([b"woken"])
@@ -125,7 +125,7 @@ async def test_frames_that_arrive_while_held_wait_until_release():
         assert [await peer.receive() for _ in range(3)] == [b"created", b"produce", b"fetch"]
 
 
-async def test_frames_above_the_in_flight_limit_wait_until_half_are_answered():
+async def test_reading_pauses_at_the_in_flight_limit_until_half_have_responses():
     def on_frame(connection, frame, reply):
         if frame == b"settle":
             reply.send([frame])
@@ -151,7 +151,7 @@ async def test_frames_above_the_in_flight_limit_wait_until_half_are_answered():
         assert [await peer.receive() for _ in sent] == [b"answer"] * 10
 
 
-async def test_a_peer_that_does_not_read_is_not_read_from_and_stalls_nobody():
+async def test_peer_that_does_not_read_is_paused_and_does_not_block_others():
     answer = bytes(MIB)
 
     def on_frame(connection, frame, reply):
@@ -170,7 +170,7 @@ async def test_a_peer_that_does_not_read_is_not_read_from_and_stalls_nobody():
         assert served.server.pending_bytes == 0
 
 
-async def test_answers_that_wait_for_an_earlier_one_count_as_pending():
+async def test_queued_responses_count_as_pending_bytes():
     def on_frame(connection, frame, reply):
         if frame != b"long poll":
             reply.send([frame])
@@ -186,7 +186,7 @@ async def test_answers_that_wait_for_an_earlier_one_count_as_pending():
         assert [await peer.receive() for _ in sent] == sent
 
 
-async def test_the_server_reads_from_nobody_while_reading_is_paused():
+async def test_pause_reading_pauses_all_connections():
     def on_frame(connection, frame, reply):
         reply.send([frame])
         if frame == b"the last straw":
@@ -214,7 +214,7 @@ async def test_the_server_reads_from_nobody_while_reading_is_paused():
 
 
 @pytest.mark.parametrize("size", [0, -1, 1_001, 2**31 - 1])
-async def test_an_impossible_size_closes_that_connection_after_the_answers_before_it(size, caplog):
+async def test_invalid_size_closes_the_connection_after_earlier_responses(size, caplog):
     async with serving(frame_bytes_max=1_000) as served:
         peer, other = await served.connect(), await served.connect()
         peer.send_raw(framed(b"good") + size.to_bytes(4, "big", signed=True) + b"rest")
@@ -240,7 +240,7 @@ async def test_a_foreign_protocol_is_named_at_debug_level_only(hello, name, capl
     assert record.levelno == logging.DEBUG
 
 
-async def test_one_connection_too_many_is_closed_and_a_place_that_becomes_free_is_taken(caplog):
+async def test_connection_over_the_limit_is_closed_and_a_freed_slot_is_reused(caplog):
     async with serving(connections_max=2) as served:
         peers = [await served.connect(), await served.connect()]
         for peer in peers:
@@ -257,7 +257,7 @@ async def test_one_connection_too_many_is_closed_and_a_place_that_becomes_free_i
         assert len(served.handler.opened) == 3
 
 
-async def test_an_idle_connection_is_closed_one_that_waits_for_an_answer_is_not():
+async def test_idle_connection_is_closed_unless_a_request_is_in_flight():
     def on_frame(connection, frame, reply):
         if frame != b"long poll":
             reply.send([frame])
@@ -287,7 +287,7 @@ async def test_an_idle_connection_is_closed_one_that_waits_for_an_answer_is_not(
         assert served.metric('connection_close_total{reason="idle"}') == 2
 
 
-async def test_the_server_looks_for_idle_connections_by_itself():
+async def test_idle_sweep_runs_on_a_timer():
     async with serving(idle_ms_max=4) as served:
         peer = await served.connect()
         await served.handler.until(lambda: served.handler.opened)
@@ -332,7 +332,7 @@ async def test_a_handler_that_fails_closes_its_connection_alone(caplog):
     assert "Traceback" in caplog.text
 
 
-async def test_a_handler_that_fails_when_a_connection_opens_or_closes_hurts_nobody(caplog):
+async def test_handler_error_on_open_or_close_affects_no_other_connection(caplog):
     async with serving() as served:
         other = await served.connect()
         await other.ask(b"hello")
@@ -370,7 +370,7 @@ async def test_a_peer_that_leaves_or_vanishes_is_forgotten():
         assert served.metric("connection_count") == 0
 
 
-async def test_what_a_peer_sent_before_it_left_is_handled():
+async def test_frames_sent_before_a_disconnect_are_handled():
     async with serving(lambda _, frame, reply: reply.skip()) as served:
         peer = await served.connect()
         peer.send(b"acks=0", b"acks=0")
@@ -393,7 +393,7 @@ async def test_a_connection_has_a_peer_an_id_and_room_for_a_session():
         assert connections[1].session is None
 
 
-async def test_bytes_frames_and_answers_are_counted():
+async def test_bytes_frames_and_responses_are_counted():
     async with serving() as served:
         peer = await served.connect()
         await peer.ask(b"12345")
@@ -408,7 +408,7 @@ async def test_bytes_frames_and_answers_are_counted():
 # --- start, stop, abort ---------------------------------------------------------------------------------------
 
 
-async def test_stop_answers_what_is_in_flight_and_takes_nothing_new():
+async def test_stop_finishes_requests_in_flight_and_accepts_no_new_ones():
     async with serving(answer_later) as served:
         busy, idle = await served.connect(), await served.connect()
         busy.send(b"a", b"b")
@@ -441,7 +441,7 @@ async def test_stop_ends_connections_that_their_peers_have_reset_a_moment_ago(ca
     assert caplog.text == ""
 
 
-async def test_stop_gives_up_on_what_is_not_answered_in_time(caplog):
+async def test_stop_drops_requests_that_exceed_the_drain_timeout(caplog):
     async with serving(answer_later) as served:
         peer = await served.connect()
         peer.send(b"never answered")
@@ -453,7 +453,7 @@ async def test_stop_gives_up_on_what_is_not_answered_in_time(caplog):
     assert "1 connections dropped with requests in flight" in caplog.text
 
 
-async def test_stop_does_not_wait_for_a_peer_that_stays_although_it_has_its_answers(monkeypatch, caplog):
+async def test_stop_does_not_wait_for_a_peer_that_has_all_its_responses(monkeypatch, caplog):
     monkeypatch.setattr("exactlog.network.server.SHUTDOWN_LINGER_MS", 1)
     async with serving() as served:
         peer = await served.connect()
@@ -463,7 +463,7 @@ async def test_stop_does_not_wait_for_a_peer_that_stays_although_it_has_its_answ
     assert caplog.text == ""
 
 
-async def test_abort_drops_every_socket_without_answers(caplog):
+async def test_abort_drops_every_socket_without_responding(caplog):
     async with serving(answer_later) as served:
         peer, other = await served.connect(), await served.connect()
         peer.send(b"a", b"b")

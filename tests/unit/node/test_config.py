@@ -45,7 +45,7 @@ def test_a_file_gives_keys_plain_or_quoted(file):
     assert (config.auto_create_topics_enable, config.node_id) == (False, 3)
 
 
-def test_flag_goes_before_environment_before_file(file):
+def test_flag_overrides_environment_which_overrides_file(file):
     path = file('[broker]\nhost = "file"\nnode.id = 1\nnum.partitions = 1\n')
     environment = {"EXACTLOG_NODE_ID": "2", "EXACTLOG_NUM_PARTITIONS": "2", "PATH": "/bin"}
 
@@ -93,7 +93,7 @@ def message_of(*args, **kwargs):
     return str(caught.value), caught.value.hint
 
 
-def test_an_unknown_key_is_refused_wherever_it_stands_naming_place_and_nearest_key(file):
+def test_unknown_key_error_names_its_source_and_the_nearest_key(file):
     path = file('[broker]\nflush.mod = "commit"\n')
 
     assert message_of(path) == (f"unknown configuration flush.mod (from {path})", "Did you mean flush.mode?")
@@ -112,7 +112,7 @@ def test_an_unknown_key_with_none_near_it_points_to_the_list():
     assert "Unset" in message_of(environment={"EXACTLOG_Z": "1"})[1]
 
 
-def test_a_value_that_is_not_valid_is_refused_naming_the_place():
+def test_invalid_value_error_names_its_source():
     assert message_of(environment={"EXACTLOG_PORT": "http"})[0] == (
         "Invalid value http for configuration port: Not a number of type INT (from environment variable EXACTLOG_PORT)"
     )
@@ -121,7 +121,7 @@ def test_a_value_that_is_not_valid_is_refused_naming_the_place():
     )
 
 
-def test_values_that_clash_are_refused_naming_both_places(file):
+def test_conflicting_values_error_names_both_sources(file):
     path = file("[broker]\nmin_timeout_ms = 5000\n")
 
     message, hint = message_of(path, overrides=[("transaction.max.timeout.ms", "4000")])
@@ -162,7 +162,7 @@ def test_a_file_that_is_not_toml_is_named_with_the_line(file):
 
 
 @pytest.mark.parametrize("text", ['flush.mode = "commit"', "[brokers]", "broker = 1"])
-def test_anything_outside_the_broker_table_is_refused(file, text):
+def test_keys_outside_the_broker_table_are_rejected(file, text):
     message, hint = message_of(file(text))
 
     assert "[broker]" in message
@@ -170,15 +170,15 @@ def test_anything_outside_the_broker_table_is_refused(file, text):
 
 
 @pytest.mark.parametrize("value", ["2020-01-01", "[1, 2]"])
-def test_a_value_of_a_kind_no_key_takes_is_refused(file, value):
+def test_value_of_an_unsupported_type_is_rejected(file, value):
     assert "configuration host" in message_of(file(f"[broker]\nhost = {value}"))[0]
 
 
-def test_a_list_of_texts_is_taken_as_one_with_commas(file):
+def test_list_of_strings_is_joined_with_commas(file):
     assert load_config(file('[broker]\nhost = ["a", "b"]')).host == "a,b"
 
 
-def test_the_system_clock_tells_milliseconds_and_does_not_go_back():
+def test_system_clock_returns_milliseconds_and_is_monotonic():
     clock = SystemClock()
 
     assert clock.now_ms() > 1_700_000_000_000

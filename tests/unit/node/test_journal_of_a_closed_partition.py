@@ -68,7 +68,7 @@ def closed_topic(broker):
     return closed, other, lambda: commit.write_bytes(document)
 
 
-def test_what_was_left_of_a_partition_that_cannot_be_opened_is_kept_and_the_rest_goes(broker):
+def test_commit_journal_keeps_only_the_records_of_an_unopenable_partition(broker):
     closed, other, repair = closed_topic(broker)
     with RawClient(broker.port) as client:
         assert client.produce(closed, batch_of(b"c")).error_code == ErrorCode.KAFKA_STORAGE_ERROR
@@ -91,7 +91,7 @@ def test_what_was_left_of_a_partition_that_cannot_be_opened_is_kept_and_the_rest
     assert journal_of(broker) == ([], set())
 
 
-def test_what_a_partition_that_stops_has_committed_is_kept_and_the_rest_goes(broker, tmp_path):
+def test_commit_journal_keeps_only_the_records_of_a_stopped_partition(broker, tmp_path):
     with RawClient(broker.port) as client:
         topic, other = client.create_topic("closed"), client.create_topic("other")
         client.produce(topic, batch_of(b"a"))

@@ -29,7 +29,7 @@ async def test_a_data_directory_keeps_the_node_id_it_was_created_with(tmp_path):
     await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=4))
 
 
-async def test_a_node_that_cannot_listen_closes_its_catalog_and_lets_go_of_the_directory(tmp_path, monkeypatch):
+async def test_node_that_cannot_listen_closes_its_catalog_and_unlocks_the_directory(tmp_path, monkeypatch):
     closed = []
     close = Catalog.close
     monkeypatch.setattr(Catalog, "close", lambda catalog: (closed.append(catalog), close(catalog)))

@@ -32,7 +32,7 @@ def produce_versions(broker, client, topic, count):
         wait_published(broker)
 
 
-def test_each_number_says_what_happened(broker, engine):
+def test_storage_metrics_match_the_operations(broker, engine):
     with RawClient(broker.port) as client:
         topic = client.create_topic()
         before = broker.metrics()
@@ -52,7 +52,7 @@ def test_each_number_says_what_happened(broker, engine):
     assert after["exactlog_rounds_refused_total"] == 0
 
 
-def test_the_age_of_a_checkpoint_counts_from_the_first_commit_behind_it(broker):
+def test_checkpoint_age_counts_from_the_first_later_commit(broker):
     def age():
         return broker.metrics()["exactlog_checkpoint_age_seconds_max"]
 
@@ -66,7 +66,7 @@ def test_the_age_of_a_checkpoint_counts_from_the_first_commit_behind_it(broker):
         wait_until(lambda: age() >= 7)
 
 
-def test_what_a_restart_replays_is_counted(broker):
+def test_replayed_versions_are_counted(broker):
     with RawClient(broker.port) as client:
         topic = client.create_topic()
         produce_versions(broker, client, topic, 4)

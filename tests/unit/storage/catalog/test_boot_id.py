@@ -22,14 +22,14 @@ def boot(monkeypatch, tmp_path):
     return lambda name: path.write_text(f"{name}\n")
 
 
-def test_it_is_the_first_epoch_since_the_machine_was_started_whatever_the_number_of_starts(catalog, boot):
+def test_boot_epoch_is_the_first_epoch_since_the_last_reboot(catalog, boot):
     boot("first")
     assert [note_boot(catalog, epoch) for epoch in (3, 4, 5)] == [3, 3, 3]
     boot("second")
     assert [note_boot(catalog, epoch) for epoch in (6, 7)] == [6, 6]
 
 
-def test_where_the_operating_system_does_not_tell_it_is_not_known(catalog, boot):
+def test_boot_epoch_is_none_without_a_boot_id(catalog, boot):
     assert note_boot(catalog, 3) is None
     boot("first")
     assert note_boot(catalog, 4) == 4
@@ -54,5 +54,5 @@ def test_a_crash_between_the_two_settings_does_not_make_an_earlier_epoch_of_this
     assert note_boot(catalog, 5) == 5
 
 
-def test_this_machine_tells(catalog):
+def test_note_boot_works_with_the_real_boot_id(catalog):
     assert note_boot(catalog, 7) in (7, None)

@@ -57,7 +57,7 @@ def test_the_owner_epoch_is_one_higher_at_every_start(open_catalog):
     assert [open_catalog().advance_owner_epoch() for _ in range(4)] == [0, 1, 2, 3]
 
 
-def test_no_producer_id_is_given_twice(open_catalog):
+def test_producer_ids_are_never_assigned_twice(open_catalog):
     blocks = [open_catalog().reserve_producer_ids(), open_catalog().reserve_producer_ids(5)]
     blocks.append(open_catalog().reserve_producer_ids())
 
@@ -102,7 +102,7 @@ def test_the_configuration_of_a_topic_is_replaced(open_catalog):
     assert [each.config for each in open_catalog().topics()] == [{"retention.bytes": "3"}, {}]
 
 
-def test_a_plan_to_grow_is_carried_out_or_dropped_or_forgotten_with_its_topic(open_catalog):
+def test_partition_plan_is_applied_dropped_or_removed_with_its_topic(open_catalog):
     topics = [topic(name) for name in ("a", "b", "c", "d")]
     catalog = open_catalog()
     for each in topics:
@@ -121,7 +121,7 @@ def test_a_plan_to_grow_is_carried_out_or_dropped_or_forgotten_with_its_topic(op
     assert catalog.partition_plans() == {topics[3].topic_id: 7}
 
 
-def test_a_plan_that_there_is_not_cannot_be_carried_out_and_changes_nothing(open_catalog):
+def test_applying_a_missing_plan_fails_and_changes_nothing(open_catalog):
     catalog, orders = open_catalog(), topic("orders")
     catalog.add_topic(orders)
 
@@ -138,7 +138,7 @@ def test_a_catalog_from_before_there_were_plans_is_opened(open_catalog, path):
     assert open_catalog().partition_plans() == {}
 
 
-def test_what_is_set_on_brokers_outlives_a_restart_each_scope_for_itself(open_catalog):
+def test_dynamic_broker_config_survives_a_restart_per_scope(open_catalog):
     catalog = open_catalog()
     assert catalog.broker_config(BrokerScope.NODE) == {}
     catalog.set_broker_config(BrokerScope.NODE, {"retention.ms": "1"})
@@ -151,7 +151,7 @@ def test_what_is_set_on_brokers_outlives_a_restart_each_scope_for_itself(open_ca
 
 
 @pytest.mark.parametrize("which", ["name", "id"])
-def test_a_name_and_an_id_are_there_once(open_catalog, which):
+def test_topic_names_and_ids_are_unique(open_catalog, which):
     catalog = open_catalog()
     first = topic("orders")
     catalog.add_topic(first)
@@ -173,7 +173,7 @@ def test_a_catalog_in_memory_leaves_nothing(tmp_path):
 
 
 @pytest.mark.parametrize("content", [b"not a database at all", b"SQLite format 3\0" + bytes(4_000)])
-def test_a_file_that_is_no_catalog_is_damage_that_names_it(path, content):
+def test_corrupt_catalog_error_names_the_file(path, content):
     Path(path).write_bytes(content)
 
     with pytest.raises(DamageError, match=r"catalog\.db") as caught:
@@ -181,7 +181,7 @@ def test_a_file_that_is_no_catalog_is_damage_that_names_it(path, content):
     assert caught.value.hint
 
 
-def test_a_place_where_no_file_can_be_is_damage_too(tmp_path):
+def test_catalog_in_a_missing_directory_raises_damage_error(tmp_path):
     with pytest.raises(DamageError, match="missing"):
         Catalog(str(tmp_path / "missing" / "catalog.db"))
 
@@ -211,7 +211,7 @@ def test_ids_come_back_as_ids(open_catalog):
     assert catalog.topics()[0].topic_id == UUID(int=7)
 
 
-def test_what_the_disk_refuses_is_an_os_error_that_names_the_catalog(tmp_path):
+def test_disk_error_is_an_os_error_that_names_the_catalog(tmp_path):
     catalog = Catalog(str(tmp_path / "catalog.db"))
     catalog._connection.execute("PRAGMA max_page_count = 1")  # as good as a full disk
     big = "x" * 1_000_000

@@ -76,13 +76,13 @@ def directory_of(*, commits=(), packed=(), checkpoints=()):
         (range(20, 26), [(0, 5), (3, 19)], [], 0, 25),
     ],
 )
-def test_the_oldest_version_is_the_lowest_from_which_on_every_one_is_there(commits, packed, made, oldest, newest):
+def test_oldest_version_starts_the_newest_unbroken_run(commits, packed, made, oldest, newest):
     delta_log = DeltaLogFiles(directory_of(commits=commits, packed=packed, checkpoints=made), DIRECTORY)
 
     assert (delta_log.oldest_version, delta_log.newest_version) == (oldest, newest)
 
 
-def test_there_is_no_table_without_a_directory_or_without_a_name_in_it():
+def test_missing_or_empty_delta_log_raises():
     filesystem = MemoryFilesystem()
     with pytest.raises(DamageError, match="_delta_log is missing"):
         DeltaLogFiles(filesystem, DIRECTORY)
@@ -92,7 +92,7 @@ def test_there_is_no_table_without_a_directory_or_without_a_name_in_it():
         DeltaLogFiles(filesystem, DIRECTORY)
 
 
-def test_temporary_and_foreign_names_are_no_versions(filesystem):
+def test_temporary_and_foreign_names_are_not_versions(filesystem):
     for name in (f".{40:020d}.json.tmp", "notes.txt", "_last_checkpoint"):
         replace_file(filesystem, f"{DELTA_LOG}/{name}", b"x")
 
@@ -155,7 +155,7 @@ def test_packs_that_are_read_are_open_and_never_more_than_a_few():
     assert len(delta_log._open_packs) == PACKS_OPEN_MAX
 
 
-def test_the_next_version_is_looked_for_under_its_name_only(filesystem, packed):
+def test_read_next_tries_only_the_loose_file(filesystem, packed):
     for version in (32, 33):
         filesystem.remove(commit_path(version))
     filesystem.remove(f"{DELTA_LOG}/{print_checkpoint_name(32)}")
@@ -199,7 +199,7 @@ def test_a_pack_without_any_version_that_stays_is_removed(filesystem, version, l
     assert loose(filesystem) == []
 
 
-def test_a_crash_while_versions_are_dropped_leaves_those_below_and_dropping_goes_on(packed):
+def test_crash_while_dropping_versions_keeps_lower_ones_and_can_resume(packed):
     finished = copy_of(packed)
     DeltaLogFiles(finished, DIRECTORY).remove_from(15)
     counted = FailingFilesystem(packed)

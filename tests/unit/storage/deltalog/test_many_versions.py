@@ -125,7 +125,7 @@ def follow(filesystem, newest):
 
 @both
 @pytest.mark.parametrize("work", [open_table, list_newest, state_oldest, follow])
-def test_this_costs_the_same_with_ten_times_the_versions(tables, is_packed, work):
+def test_operation_cost_is_independent_of_the_version_count(tables, is_packed, work):
     (_, operations, bytes_read), (_, operations_of_more, bytes_read_of_more) = costs_of(
         tables, work, is_packed=is_packed
     )
@@ -230,7 +230,7 @@ def test_to_pack_everything_reads_every_document_once_and_lists_the_names_once(t
         assert packs(filesystem) == [(1_000 * index, 1_000 * index + 999) for index in range(count)]
 
 
-def test_one_more_pack_costs_the_same_with_ten_times_the_versions_behind_it(tables):
+def test_next_pack_cost_is_independent_of_the_version_count(tables):
     few = packed_but_one(tables[1][1], packs_made=1)
     many = packed_but_one(tables[1][1], packs_made=len(list(plans_of(tables[1][1]))) - 1)
 
@@ -249,7 +249,7 @@ def packed_but_one(filesystem, *, packs_made):
 
 
 @both
-def test_a_vacuum_touches_what_goes_and_little_else(tables, is_packed):
+def test_vacuum_touches_little_besides_the_expired_files(tables, is_packed):
     for versions, loose, in_packs in tables:
         filesystem = copy_of(in_packs if is_packed else loose)
         before = len(filesystem.list_names(DELTA_LOG))

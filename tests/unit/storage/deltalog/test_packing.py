@@ -90,7 +90,7 @@ def test_everything_can_be_replayed_from_packs_alone(filesystem, state):
     assert reopened_state(filesystem) == state
 
 
-def test_the_first_checkpoint_of_each_pack_stays_and_those_behind(filesystem):
+def test_packing_keeps_each_packs_first_checkpoint_and_later_ones(filesystem):
     before = checkpoints(filesystem)
     assert before == [4, 8, 12, 16, 20, 24, 28, 32]
 
@@ -109,7 +109,7 @@ def test_the_newest_two_good_checkpoints_stay_wherever_they_are(filesystem):
     assert checkpoints(filesystem) == [4, 8, 16, 32]
 
 
-def test_without_a_checkpoint_behind_it_nothing_is_packed(filesystem):
+def test_nothing_is_packed_without_a_covering_checkpoint(filesystem):
     for version in (12, 16, 20, 24, 28):
         filesystem.remove(checkpoint_path(version))
     replace_file(filesystem, checkpoint_path(32), b"")
@@ -117,7 +117,7 @@ def test_without_a_checkpoint_behind_it_nothing_is_packed(filesystem):
     assert pack_all(filesystem) == []
 
 
-def test_what_is_asked_again_and_again_costs_nothing(filesystem):
+def test_planning_the_next_pack_needs_no_io(filesystem):
     watched = CountingFilesystem(filesystem)
     progress = PackingProgress.of(DeltaLogFiles(watched, DIRECTORY), pack_versions=PACK_VERSIONS)
     watched.clear()
@@ -132,7 +132,7 @@ def test_what_is_asked_again_and_again_costs_nothing(filesystem):
     assert watched.operations == []
 
 
-def test_the_progress_that_a_directory_shows_goes_on_where_packing_stopped(filesystem):
+def test_packing_progress_resumes_from_the_directory_listing(filesystem):
     pack_all(filesystem)
 
     assert PackingProgress.of(DeltaLogFiles(filesystem, DIRECTORY), pack_versions=10) == PackingProgress(20, 10)
@@ -171,7 +171,7 @@ def test_a_pack_of_any_size_is_written_in_portions(filesystem, monkeypatch):
     assert max(operation.size for operation in watched.operations if operation.name == "write_at") < 2_000
 
 
-def test_packs_that_a_larger_one_holds_go(filesystem, state):
+def test_packs_contained_in_a_larger_pack_are_removed(filesystem, state):
     pack_all(filesystem)
 
     assert pack_all(filesystem, pack_versions=20) == []
@@ -182,7 +182,7 @@ def test_packs_that_a_larger_one_holds_go(filesystem, state):
     assert reopened_state(filesystem) == state
 
 
-def test_the_points_of_a_packing_are_passed_in_order(filesystem):
+def test_packing_reaches_its_fault_points_in_order(filesystem):
     passed = []
     points = (PACK_BEFORE_RENAME, PACK_AFTER_RENAME, PACK_BEFORE_UNLINK)
     for point in points:
@@ -260,7 +260,7 @@ def broken_off(filesystem, *, unlinked):
 
 
 @pytest.mark.parametrize("unlinked", [[], [0, 1, 2], range(9), [1, 5, 8]])
-def test_a_pack_that_is_there_already_is_our_own_earlier_success(filesystem, state, unlinked):
+def test_existing_identical_pack_is_reused(filesystem, state, unlinked):
     broken_off(filesystem, unlinked=unlinked)
     check_versions(filesystem, oldest=0, newest=VERSIONS)
     assert reopened_state(filesystem) == state
@@ -285,7 +285,7 @@ def test_a_pack_that_differs_from_the_files_it_stands_for_is_damage(filesystem):
 
 
 @pytest.mark.parametrize("damage", [lambda lines: lines[:-1], lambda lines: [*lines, b"{}\n"], lambda lines: [b"\n"]])
-def test_a_pack_with_more_or_fewer_lines_than_versions_is_damage_and_takes_nothing_away(filesystem, damage):
+def test_pack_with_a_wrong_line_count_raises_and_removes_nothing(filesystem, damage):
     documents = broken_off(filesystem, unlinked=[])
     replace_file(filesystem, pack_path(0, 9), b"".join(damage(documents)))
     before = listing(filesystem)
@@ -327,7 +327,7 @@ def check_left(filesystem, finished, state):
     assert listing(filesystem) == finished
 
 
-def test_after_a_crash_at_any_operation_everything_is_there_and_the_next_packing_finishes(written):
+def test_packing_crash_at_any_operation_loses_nothing_and_can_resume(written):
     content, state = written
     finished = copy_of(content)
     pack_all(finished)
@@ -340,7 +340,7 @@ def test_after_a_crash_at_any_operation_everything_is_there_and_the_next_packing
 
 
 @pytest.mark.parametrize("luck", [None, 1, 2, 3])
-def test_after_a_power_cut_at_any_operation_everything_is_there_and_the_next_packing_finishes(written, luck):
+def test_packing_power_cut_at_any_operation_loses_nothing_and_can_resume(written, luck):
     content, state = written
     finished = copy_of(content)
     pack_all(finished)
@@ -367,7 +367,7 @@ def test_a_full_disk_leaves_everything_as_it_was(written):
 
 
 @pytest.mark.parametrize("operation", ["sync", "sync_directory"])
-def test_a_failed_sync_is_told_as_such_and_no_file_goes(written, operation):
+def test_failed_sync_raises_sync_failed_and_removes_no_file(written, operation):
     failing = FailingFilesystem(written[0])
     failing.fail(operation)
 
@@ -379,7 +379,7 @@ def test_a_failed_sync_is_told_as_such_and_no_file_goes(written, operation):
 
 
 @pytest.mark.parametrize("operation", ["create", "write_at", "link", "read_file", "list_names"])
-def test_what_the_disk_refuses_leaves_everything_as_it_was(written, operation):
+def test_disk_error_leaves_the_delta_log_unchanged(written, operation):
     failing = FailingFilesystem(written[0])
     before = listing(failing)
     with failing.fail(operation), pytest.raises(OSError, match="Input/output error"):
@@ -455,7 +455,7 @@ def test_names_that_were_listed_in_the_middle_of_a_packing_are_listed_again(file
     check_versions(Torn(filesystem), oldest=0, newest=VERSIONS)
 
 
-def test_a_checkpoint_that_went_while_the_table_was_opened_is_looked_for_once_more(filesystem):
+def test_checkpoint_removed_during_open_triggers_one_relisting(filesystem):
     """delta #1351: a clean-up takes the checkpoint away between the listing and the reading."""
     watched = CountingFilesystem(filesystem)
 
@@ -490,7 +490,7 @@ def test_a_damaged_line_costs_its_version_only(filesystem, state):
     assert reopened_state(filesystem) == state
 
 
-def test_a_copy_in_a_pack_serves_where_the_file_of_its_own_is_damaged(filesystem, state):
+def test_packed_copy_is_used_if_the_loose_file_is_corrupt(filesystem, state):
     broken_off(filesystem, unlinked=[])
     replace_file(filesystem, commit_path(5), b"")
 
@@ -498,7 +498,7 @@ def test_a_copy_in_a_pack_serves_where_the_file_of_its_own_is_damaged(filesystem
     assert reopened_state(filesystem) == state
 
 
-def test_the_file_of_its_own_is_what_counts_where_there_are_two(filesystem):
+def test_loose_file_is_preferred_over_the_packed_copy(filesystem):
     documents = broken_off(filesystem, unlinked=[])
     documents[4] = sealed_again(documents[4], txn_id="broker-1:1:1")
     replace_file(filesystem, pack_path(0, 9), b"".join(documents))

@@ -57,7 +57,7 @@ def test_versions_come_in_order_with_every_document_of_each(files):
     assert damage(files) == []
 
 
-def test_of_many_packs_no_more_is_open_than_one_after_the_other(files):
+def test_scan_opens_packs_one_at_a_time(files):
     for first in range(0, 30, 2):
         put_pack(files, first, first + 1)
         remove(files, commit_name(first), commit_name(first + 1))
@@ -69,7 +69,7 @@ def test_of_many_packs_no_more_is_open_than_one_after_the_other(files):
     assert len([each for each in counting.operations if each.name == "open"]) == 1
 
 
-def test_documents_that_cannot_be_read_are_told_and_the_others_go_on(files):
+def test_unreadable_commits_are_reported_and_the_scan_continues(files):
     put_pack(files, 3, 6)
     remove(files, *map(commit_name, range(3, 7)))
     failing = FailingFilesystem(files)
@@ -86,7 +86,7 @@ def test_documents_that_cannot_be_read_are_told_and_the_others_go_on(files):
     assert all("cannot be read" in problem for problem in problems.values())
 
 
-def test_a_name_that_has_gone_is_told_at_once(files):
+def test_file_removed_after_listing_raises_immediately(files):
     listing = DeltaLogListing(files, DIRECTORY)
     remove(files, commit_name(5))
 
@@ -126,5 +126,5 @@ def test_a_document_with_a_bit_turned_over_is_not_half_written_but_damaged(byte,
 
 
 @pytest.mark.parametrize("content", [b"\xff", b"nonsense", b"[" * 100_000])
-def test_what_is_no_beginning_of_a_document_is_not_half_written(content):
+def test_invalid_json_prefix_is_not_half_written(content):
     assert not is_half_written(content)

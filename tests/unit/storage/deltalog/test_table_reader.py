@@ -70,7 +70,7 @@ def values(records):
 
 
 @pytest.mark.parametrize("checkpoints", [True, False])
-def test_as_of_every_version_the_table_is_what_it_was_then(filesystem, model, checkpoints):
+def test_read_as_of_each_version_matches_the_table_at_that_version(filesystem, model, checkpoints):
     if not checkpoints:
         remove_checkpoints(filesystem)
     table = TableReader(filesystem, DIRECTORY)
@@ -187,7 +187,7 @@ def test_the_versions_are_listed_in_either_order_and_the_newest_so_many(filesyst
     assert len(list(table.versions(limit=1_000))) == VERSIONS + 1
 
 
-def test_the_table_says_what_it_is(filesystem):
+def test_reader_exposes_the_table_metadata(filesystem):
     table = TableReader(filesystem, f"{DIRECTORY}/")
 
     assert table.name == "topic=orders-part=0"
@@ -232,7 +232,7 @@ def test_a_table_of_the_operating_systems_files_opens_by_path(tmp_path):
 # --- beside a writer ---------------------------------------------------------------------------------------------
 
 
-def test_a_reader_sees_what_was_published_when_it_was_opened():
+def test_reader_sees_the_versions_published_before_it_opened():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(12))
@@ -244,7 +244,7 @@ def test_a_reader_sees_what_was_published_when_it_was_opened():
         assert len(list(TableReader(disk.filesystem, DIRECTORY).read())) == 52
 
 
-def test_what_has_no_version_yet_is_not_seen():
+def test_unpublished_records_are_not_visible():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(3))
@@ -264,7 +264,7 @@ def test_reading_changes_nothing_and_opens_nothing_for_writing(filesystem):
     assert set(watched.names()) <= {"list_names", "read_file", "open", "read_at", "size", "exists", "file_size"}
 
 
-def test_opening_reads_the_newest_checkpoint_and_what_is_behind_it_only(filesystem):
+def test_open_reads_only_the_newest_checkpoint_and_later_commits(filesystem):
     watched = CountingFilesystem(filesystem)
     TableReader(watched, DIRECTORY)
 
@@ -275,7 +275,7 @@ def test_opening_reads_the_newest_checkpoint_and_what_is_behind_it_only(filesyst
 # --- damage ------------------------------------------------------------------------------------------------------
 
 
-def test_index_rows_that_only_the_broker_has_yet_are_no_cause_for_alarm(caplog):
+def test_missing_index_rows_next_to_a_broker_cause_no_warning(caplog):
     with DataDirectory() as disk:
         partition = disk.make()
         for _ in range(9):  # more bytes than a look-up walks over before it makes an index of its own
@@ -287,7 +287,7 @@ def test_index_rows_that_only_the_broker_has_yet_are_no_cause_for_alarm(caplog):
     assert caplog.text == ""
 
 
-def test_a_damaged_checkpoint_is_passed_over(filesystem, model):
+def test_corrupt_checkpoint_is_skipped(filesystem, model):
     replace_file(filesystem, f"{DELTA_LOG}/{20:020d}.checkpoint.json", b"{")
 
     assert values(TableReader(filesystem, DIRECTORY).read()) == model[-1][1]
@@ -300,7 +300,7 @@ def test_a_damaged_commit_is_named(filesystem):
         TableReader(filesystem, DIRECTORY)
 
 
-def test_a_directory_that_holds_no_table_is_told_so():
+def test_directory_without_a_table_raises():
     filesystem = MemoryFilesystem()
     filesystem.make_directories("/x")
 
@@ -309,7 +309,7 @@ def test_a_directory_that_holds_no_table_is_told_so():
 
 
 @pytest.mark.parametrize("position", [20, -3])
-def test_bytes_that_are_not_what_was_committed_are_damage_that_names_the_place(filesystem, position):
+def test_corrupt_bytes_error_names_the_segment(filesystem, position):
     table = TableReader(filesystem, DIRECTORY)
     segment = table.snapshot().segments[1]
     path = f"{DIRECTORY}/{segment.name}"

@@ -46,7 +46,7 @@ def numbers_of(records):
 # --- following ---------------------------------------------------------------------------------------------------
 
 
-def test_a_reader_follows_a_writer_as_often_as_it_is_told_to(disk, partition):
+def test_reader_follows_a_writer_on_each_refresh(disk, partition):
     table = TableReader(disk.filesystem, DIRECTORY)
     for end in range(40):
         assert numbers_of(table.read()) == list(range(end))
@@ -64,7 +64,7 @@ def test_a_reader_follows_a_writer_as_often_as_it_is_told_to(disk, partition):
     assert len(partition.segments) > 3
 
 
-def test_what_is_not_published_is_not_followed():
+def test_refresh_ignores_unpublished_records():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         partition = disk.make()
         table = TableReader(disk.filesystem, DIRECTORY)
@@ -91,7 +91,7 @@ def test_records_that_are_being_read_stay_those_of_the_version_they_are_read_as_
     assert numbers_of(table.read()) == list(range(30))
 
 
-def test_a_reader_that_goes_on_reads_the_new_versions_and_nothing_else():
+def test_refresh_reads_only_the_new_versions():
     disk = DataDirectory(CountingFilesystem(MemoryFilesystem()), config=CONFIG, checkpoint_interval=4)
     partition = disk.make()
     append(disk, partition, *range(200))
@@ -133,7 +133,7 @@ def test_following_a_segment_that_grows_reads_each_batch_of_it_a_few_times_only(
 
 
 @pytest.mark.parametrize("behind", [0, 1, 9, 10, 11, 25])
-def test_a_reader_goes_on_over_versions_that_were_packed_meanwhile(behind):
+def test_refresh_continues_over_newly_packed_versions(behind):
     with DataDirectory(config=CONFIG, checkpoint_interval=4) as disk:
         partition = disk.make()
         append(disk, partition, *range(10))
@@ -215,7 +215,7 @@ def test_a_time_whose_version_has_lost_records_is_the_same_error(disk, partition
     assert numbers_of(table.read(as_of_timestamp=times[oldest])) == [4, 5]
 
 
-def test_a_segment_that_goes_while_it_is_being_read_is_the_same_error_not_a_short_read(disk, partition):
+def test_segment_deleted_during_a_read_raises_instead_of_a_short_read(disk, partition):
     append(disk, partition, *range(40))
     table = TableReader(disk.filesystem, DIRECTORY)
     reading = table.read()
@@ -269,7 +269,7 @@ def test_a_new_version_that_is_damaged_is_named_and_the_table_stays_as_it_was(di
     assert numbers_of(table.read()) == list(range(13))
 
 
-def test_a_damaged_version_behind_which_there_is_a_checkpoint_holds_nobody_up(disk, partition):
+def test_corrupt_version_covered_by_a_checkpoint_does_not_block_refresh(disk, partition):
     append(disk, partition, *range(10))
     table = TableReader(disk.filesystem, DIRECTORY)
     append(disk, partition, *range(10, 15))
@@ -310,7 +310,7 @@ def test_a_version_whose_commit_is_gone_is_read_by_its_checkpoint():
     assert table.version_at(times[0] - 1) == 12
 
 
-def test_with_the_first_versions_gone_all_others_are_read_and_those_are_said_to_be_expired():
+def test_expired_versions_raise_and_later_ones_are_readable():
     """deltalake 1.6.6, live: versions 0 to 2 gone, a checkpoint at 5; the error was "No table metadata"."""
     filesystem, _ = write_table(versions=8, checkpoint_interval=5)
     for version in range(3):
@@ -389,7 +389,7 @@ def rename_segments(filesystem, table):
     return list(names.values())
 
 
-def test_batches_of_any_number_of_records_are_told_their_versions():
+def test_records_map_to_their_versions_for_any_batch_size():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         for version in range(1, 20):

@@ -60,14 +60,14 @@ def test_aborted_records_are_left_out_and_committed_ones_are_not(disk, do):
     assert values(reader_of(disk).read(isolation=UNCOMMITTED)) == [b"a", b"b", b"c"]
 
 
-def test_records_of_an_open_transaction_are_withheld_with_all_that_is_behind_them(disk, do):
+def test_open_transaction_hides_itself_and_all_later_records(disk, do):
     do(("plain", b"a"), ("write", 1, b"b"), ("plain", b"c"), ("write", 2, b"d"), ("commit", 2))
 
     assert values(reader_of(disk).read()) == [b"a"]
     assert values(reader_of(disk).read(isolation=UNCOMMITTED)) == [b"a", b"b", b"c", b"d"]
 
 
-def test_what_was_open_as_of_a_version_is_never_seen_there_whatever_became_of_it(disk, do):
+def test_transaction_open_at_a_version_stays_hidden_whatever_its_outcome(disk, do):
     do(("write", 1, b"a"), ("plain", b"b"), ("commit", 1))
     table = reader_of(disk)
 
@@ -76,7 +76,7 @@ def test_what_was_open_as_of_a_version_is_never_seen_there_whatever_became_of_it
     assert uncommitted == [[], [b"a"], [b"a", b"b"], [b"a", b"b"]]
 
 
-def test_as_of_a_time_it_is_the_same(disk, do, writer):
+def test_read_by_timestamp_hides_open_transactions(disk, do, writer):
     before = disk.clock.time_ms
     do(("write", 1, b"a"))
     disk.clock.time_ms += 1_000
@@ -87,7 +87,7 @@ def test_as_of_a_time_it_is_the_same(disk, do, writer):
     assert values(table.read(as_of_timestamp=before + 1_000)) == [b"a"]
 
 
-def test_a_producer_that_aborts_and_commits_by_turns_is_told_apart(disk, do):
+def test_alternating_aborts_and_commits_of_one_producer_are_distinguished(disk, do):
     for number in range(6):
         do(("write", 1, b"%d" % number), ("write", 1, b"%d again" % number), ("abort" if number % 2 else "commit", 1))
 
@@ -96,7 +96,7 @@ def test_a_producer_that_aborts_and_commits_by_turns_is_told_apart(disk, do):
     ]
 
 
-def test_any_range_of_offsets_is_read_by_what_became_of_it_later(disk, do):
+def test_range_read_uses_markers_after_the_range(disk, do):
     do(("write", 1, b"a"), ("write", 2, b"b"), ("write", 1, b"c"), ("plain", b"d"), ("commit", 2), ("abort", 1))
     table = reader_of(disk)
 
@@ -127,7 +127,7 @@ def test_markers_come_on_request_only(disk, do):
     assert [record.offset for record in everything] == [0, 1, 2, 3]
 
 
-def test_markers_behind_an_open_transaction_are_withheld_too(disk, do):
+def test_markers_after_an_open_transaction_are_hidden(disk, do):
     do(("write", 1, b"a"), ("write", 2, b"b"), ("commit", 2))
 
     assert list(reader_of(disk).read(include_control=True)) == []
@@ -204,7 +204,7 @@ def test_every_version_shows_what_a_naive_reader_finds(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_range_of_it_is_the_same_records(seed):
+def test_every_range_matches_the_full_read(seed):
     with DataDirectory(config=SMALL) as disk:
         writer = TransactionalWriter(disk, disk.make())
         model = write_at_random(writer, random.Random(100 + seed), versions=20)
@@ -253,7 +253,7 @@ def test_a_transaction_over_several_segments_is_left_out_in_all_of_them(disk, do
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_version_that_is_published_later_tells_the_stable_offset_of_its_own_end(flush_mode):
+def test_each_version_reports_its_own_last_stable_offset(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         writer = TransactionalWriter(disk, disk.make())
         writer.in_a_round(writer.write, 1, b"a")
@@ -271,7 +271,7 @@ def test_a_version_that_is_published_later_tells_the_stable_offset_of_its_own_en
 # --- what is damaged ----------------------------------------------------------------------------------------------
 
 
-def test_nothing_behind_the_end_of_a_version_is_looked_at(disk, writer):
+def test_read_examines_nothing_past_the_versions_end(disk, writer):
     """A version reads all its records though the batch behind its last one is not a batch any more."""
     for value in (b"a", b"b", b"c"):
         writer.in_a_round(writer.plain, value)
@@ -287,7 +287,7 @@ def test_nothing_behind_the_end_of_a_version_is_looked_at(disk, writer):
         list(table.read())
 
 
-def test_a_reader_that_follows_looks_at_nothing_behind_the_end_of_a_version_either(disk, writer):
+def test_refreshed_reader_examines_nothing_past_the_versions_end(disk, writer):
     writer.in_a_round(writer.plain, b"a")
     table = reader_of(disk)
     assert values(table.read()) == [b"a"]
@@ -317,7 +317,7 @@ def test_a_marker_whose_bytes_are_damaged_is_damage_not_a_guess(disk, do, writer
     assert values(reader_of(disk).read(isolation=UNCOMMITTED)) == [b"a", b"b"]
 
 
-def test_a_transaction_that_should_be_decided_and_has_no_marker_is_damage(disk, do, writer):
+def test_missing_marker_below_the_stable_offset_raises(disk, do, writer):
     do(("write", 1, b"a"))
     put_version(disk.filesystem, batch_of(b"b"), segment=writer.partition.segments[0].name, last_stable_offset=2)
 
@@ -349,7 +349,7 @@ def test_a_table_without_transactions_costs_no_second_walk(disk, writer):
     assert costs[0] == costs[1]
 
 
-def test_one_with_transactions_costs_one_walk_more_however_many_there_are(disk, writer):
+def test_table_with_transactions_needs_only_one_extra_scan(disk, writer):
     for number in range(30):
         writer.in_a_round(writer.write, number, b"%d" % number * 200)
     for number in range(30):

@@ -41,7 +41,7 @@ def steps_of(write):
     return len(filesystem.operations)
 
 
-def test_a_new_file_is_synced_before_it_has_its_name_and_its_name_last(filesystem):
+def test_publish_syncs_the_file_before_linking_and_the_directory_after(filesystem):
     publish_new(filesystem, "/d", "a.json", b"new", durable=True)
 
     assert filesystem.names() == ["create", "write_at", "sync", "link", "remove", "sync_directory"]
@@ -59,14 +59,14 @@ def test_a_replaced_file_is_synced_before_it_has_its_name(filesystem):
 
 
 @pytest.mark.parametrize("write", [publish_new, replace])
-def test_what_need_not_be_durable_is_not_synced(filesystem, write):
+def test_non_durable_write_is_not_synced(filesystem, write):
     write(filesystem, "/d", "a.json", b"new", durable=False)
 
     assert not SYNCS.intersection(filesystem.names())
     assert filesystem.read_file("/d/a.json") == b"new"
 
 
-def test_a_taken_name_stays_as_it_is(filesystem):
+def test_publish_does_not_overwrite_an_existing_name(filesystem):
     publish_new(filesystem, "/d", "a.json", b"theirs", durable=True)
 
     with pytest.raises(FileExistsError):
@@ -86,7 +86,7 @@ def test_a_leftover_of_an_earlier_try_is_overwritten_whole(filesystem, write):
 @pytest.mark.parametrize(
     ("write", "step"), [(write, step) for write in (publish_new, replace) for step in range(steps_of(write))]
 )
-def test_whatever_step_fails_the_file_is_whole_or_not_there(filesystem, write, step):
+def test_failure_at_any_step_leaves_the_whole_file_or_none(filesystem, write, step):
     failed = fail_at(filesystem, step)
 
     with pytest.raises(OSError, match="Input/output error") as caught:

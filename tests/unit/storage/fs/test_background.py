@@ -42,7 +42,7 @@ async def test_the_work_of_a_lane_is_done_in_order_and_lanes_run_side_by_side(ba
 
 
 @pytest.mark.parametrize("error", [OSError("no room"), ValueError("no room in our own code")])
-async def test_work_that_fails_is_given_up_and_the_next_goes_on(background, caplog, error):
+async def test_failed_task_is_abandoned_and_the_next_runs(background, caplog, error):
     lane = background.lane()
     results = []
 
@@ -68,7 +68,7 @@ async def test_a_failed_sync_in_the_background_is_final(background):
     assert background.failed == ["[Errno 5] Input/output error"]
 
 
-async def test_work_that_meets_the_end_of_its_threads_is_dropped(background):
+async def test_task_submitted_after_executor_shutdown_is_dropped(background):
     lane = background.lane()
     results = []
     background.executor.shutdown()

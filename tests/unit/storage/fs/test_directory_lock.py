@@ -39,7 +39,7 @@ def python(program, *arguments):
     )
 
 
-def test_a_second_process_is_refused_and_told_by_whom(tmp_path):
+def test_second_process_is_rejected_with_the_owners_pid(tmp_path):
     with DirectoryLock(str(tmp_path)):
         second = python(TRY, tmp_path)
         told, _ = second.communicate(timeout=30)
@@ -68,7 +68,7 @@ def test_within_one_process_it_is_held_once_too(tmp_path):
         DirectoryLock(str(tmp_path))
 
 
-def test_after_a_release_anybody_may_have_it_and_the_file_names_the_new_owner(tmp_path):
+def test_released_lock_can_be_taken_and_records_the_new_owner(tmp_path):
     first = DirectoryLock(str(tmp_path))
     (tmp_path / "lock").write_text(json.dumps({"pid": 1, "host": "a longer name than ours, to be overwritten" * 3}))
     first.release()
@@ -79,7 +79,7 @@ def test_after_a_release_anybody_may_have_it_and_the_file_names_the_new_owner(tm
 
 
 @pytest.mark.parametrize("content", ["", "not JSON", "[]", "\0\0\0"])
-def test_an_owner_that_has_not_said_who_it_is_is_another_process(tmp_path, content):
+def test_empty_lock_file_is_reported_as_another_process(tmp_path, content):
     with DirectoryLock(str(tmp_path)):
         (tmp_path / "lock").write_text(content)
         with pytest.raises(DirectoryLockedError, match="another process"):

@@ -32,7 +32,7 @@ def test_a_file_is_opened_once_while_it_stays(filesystem):
     assert opened(filesystem) == ["/d/a"]
 
 
-def test_the_least_recently_used_file_goes_first(filesystem):
+def test_least_recently_used_file_is_evicted_first(filesystem):
     files = OpenFiles(filesystem, files_max=2)
     for name in "abac":
         files.get(f"/d/{name}")
@@ -63,7 +63,7 @@ def test_a_file_in_use_is_never_closed(tmp_path):
     assert open_descriptors(tmp_path) == before
 
 
-def test_a_file_is_used_by_many_threads_while_it_comes_and_goes(tmp_path):
+def test_eviction_is_safe_while_threads_use_a_file(tmp_path):
     paths = [str(tmp_path / f"{number}") for number in range(8)]
     for path in paths:
         Path(path).write_text(path)
@@ -80,7 +80,7 @@ def test_a_file_is_used_by_many_threads_while_it_comes_and_goes(tmp_path):
     assert len(files) == 2
 
 
-def test_a_missing_file_is_made_only_when_asked_for(filesystem):
+def test_get_creates_a_missing_file_only_with_create(filesystem):
     files = OpenFiles(filesystem, files_max=2)
     with pytest.raises(FileNotFoundError):
         files.get("/d/new")
@@ -91,7 +91,7 @@ def test_a_missing_file_is_made_only_when_asked_for(filesystem):
     assert filesystem.exists("/d/new")
 
 
-def test_a_forgotten_file_is_opened_anew(filesystem):
+def test_forgotten_file_is_reopened(filesystem):
     files = OpenFiles(filesystem, files_max=5)
     files.get("/d/a")
     files.forget("/d/a")

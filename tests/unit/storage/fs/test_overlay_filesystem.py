@@ -57,7 +57,7 @@ def carry_out(filesystem, operation, name, *arguments):
 
 
 @given(contents, operations)
-def test_it_is_what_it_would_be_if_the_changes_were_made(content, todo):
+def test_overlay_matches_a_file_system_with_the_same_changes(content, todo):
     below, expected = below_of(content), below_of(content)
     overlay = OverlayFilesystem(below)
 
@@ -78,7 +78,7 @@ def test_it_is_what_it_would_be_if_the_changes_were_made(content, todo):
 
 
 @given(contents, operations)
-def test_what_is_not_said_to_be_changed_is_as_it_was(content, todo):
+def test_paths_not_reported_as_changed_are_unchanged(content, todo):
     below = below_of(content)
     overlay = OverlayFilesystem(below)
     for operation in todo:
@@ -90,7 +90,7 @@ def test_what_is_not_said_to_be_changed_is_as_it_was(content, todo):
     assert set(changed) <= set(after)
 
 
-def test_what_is_written_as_it_is_there_is_no_change():
+def test_writing_identical_bytes_is_not_a_change():
     overlay = OverlayFilesystem(below_of({"a": b"content"}))
 
     overlay.open("/data/a").write_at((b"ten",), 3)
@@ -99,7 +99,7 @@ def test_what_is_written_as_it_is_there_is_no_change():
     assert overlay.changed_paths() == []
 
 
-def test_documents_get_their_names_in_it():
+def test_commit_files_can_be_published_in_the_overlay():
     below = below_of({"b": b"torn"})
     overlay = OverlayFilesystem(below)
 

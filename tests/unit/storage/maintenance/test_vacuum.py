@@ -83,7 +83,7 @@ def test_the_versions_to_keep_read_as_before_and_the_oldest_one_is_stated(reques
 
 
 @pytest.mark.parametrize(("keep", "oldest"), [(1, 28), (6, 28), (7, 24), (10, 24), (11, 20), (30, 4), (31, 0), (99, 0)])
-def test_what_stays_begins_with_a_checkpoint(filesystem, keep, oldest):
+def test_remaining_history_starts_with_a_checkpoint(filesystem, keep, oldest):
     """delta #7205: what a clean-up expires goes, all of it."""
     report = vacuumed(filesystem, keep)
 
@@ -93,7 +93,7 @@ def test_what_stays_begins_with_a_checkpoint(filesystem, keep, oldest):
 
 
 @pytest.mark.parametrize(("keep", "oldest"), [(1, 28), (14, 20), (15, 10), (22, 10), (23, 0), (30, 0)])
-def test_a_pack_goes_whole_or_stays_whole(packed, keep, oldest):
+def test_pack_is_removed_whole_or_kept_whole(packed, keep, oldest):
     filesystem = copy_of(packed[0])
 
     report = vacuumed(filesystem, keep)
@@ -103,7 +103,7 @@ def test_a_pack_goes_whole_or_stays_whole(packed, keep, oldest):
     assert checkpoints(filesystem) == [version for version in [4, 12, 20, 24, 28, 32] if version >= oldest]
 
 
-def test_the_report_says_what_has_gone(filesystem):
+def test_report_lists_the_removed_versions_and_files(filesystem):
     before = listing(filesystem)
 
     report = vacuumed(filesystem, 10)
@@ -117,7 +117,7 @@ def test_the_report_says_what_has_gone(filesystem):
 
 @pytest.mark.parametrize("fixture", ["written", "packed"])
 @pytest.mark.parametrize("keep", [1, 10, 25, 99])
-def test_a_dry_run_says_what_would_go_and_changes_nothing(request, fixture, keep):
+def test_dry_run_reports_the_plan_and_changes_nothing(request, fixture, keep):
     filesystem = copy_of(request.getfixturevalue(fixture)[0])
     before = listing(filesystem)
 
@@ -162,7 +162,7 @@ def test_commits_that_a_kept_version_is_rebuilt_from_stay():
     assert vacuumed(filesystem, 22 - 10 + 1).oldest_version == 10
 
 
-def test_to_keep_nothing_is_refused(filesystem):
+def test_keeping_zero_versions_is_rejected(filesystem):
     """delta #1470: a vacuum that keeps nothing."""
     before = listing(filesystem)
 
@@ -195,7 +195,7 @@ def test_the_versions_that_are_left_are_packed_later(filesystem, written):
     assert vacuumed(filesystem, 14).oldest_version == 20
 
 
-def test_a_packing_that_was_broken_off_is_no_hindrance(packed):
+def test_interrupted_packing_does_not_block_vacuum(packed):
     filesystem = copy_of(packed[0])
     unfinished, _ = write_table(versions=VERSIONS)
     for version in (3, 7, 15, 16):
@@ -232,7 +232,7 @@ def test_with_fewer_than_two_good_checkpoints_nothing_expires(filesystem):
 
 
 @pytest.mark.parametrize("missing", [28, 29, 31])
-def test_where_a_version_that_is_to_stay_is_missing_nothing_goes(filesystem, missing):
+def test_missing_kept_version_prevents_any_removal(filesystem, missing):
     filesystem.remove(commit_path(missing))
     before = listing(filesystem)
     if missing == 28:  # the checkpoint of that version stands in for it
@@ -246,7 +246,7 @@ def test_where_a_version_that_is_to_stay_is_missing_nothing_goes(filesystem, mis
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_checkpoint_whose_bytes_a_power_cut_took_is_none_that_a_start_begins_from(flush_mode):
+def test_checkpoint_without_its_bytes_is_not_counted_for_recovery(flush_mode):
     filesystem, _ = write_table(versions=VERSIONS, flush_mode=flush_mode)
     segment = TableReader(filesystem, DIRECTORY).snapshot().segments[-1]
     filesystem.remove(f"{DIRECTORY}/{segment.name}")  # what it holds was never synced
@@ -312,7 +312,7 @@ def check_left(filesystem, keep, state, finished):
 
 
 @pytest.mark.parametrize("fixture", ["written", "packed"])
-def test_after_a_crash_at_any_operation_what_is_left_is_whole(request, fixture):
+def test_vacuum_crash_at_any_operation_leaves_a_valid_table(request, fixture):
     content, state = request.getfixturevalue(fixture)
     finished = copy_of(content)
     vacuumed(finished, 10)
@@ -325,7 +325,7 @@ def test_after_a_crash_at_any_operation_what_is_left_is_whole(request, fixture):
 
 @pytest.mark.parametrize("luck", [None, 1, 2, 3])
 @pytest.mark.parametrize("fixture", ["written", "packed"])
-def test_after_a_power_cut_at_any_operation_what_is_left_is_whole(request, fixture, luck):
+def test_vacuum_power_cut_at_any_operation_leaves_a_valid_table(request, fixture, luck):
     content, state = request.getfixturevalue(fixture)
     finished = copy_of(content)
     vacuumed(finished, 10)
@@ -335,7 +335,7 @@ def test_after_a_power_cut_at_any_operation_what_is_left_is_whole(request, fixtu
         check_left(crashed_at(content, 10, step).after_power_cut(chance), 10, state, listing(finished))
 
 
-def test_a_file_that_cannot_be_removed_ends_it_and_the_next_one_goes_on(written):
+def test_failed_removal_stops_vacuum_and_the_next_run_continues(written):
     failing = FailingFilesystem(written[0])
     with failing.fail("remove", after=5), pytest.raises(OSError, match="Input/output error"):
         vacuumed(failing, 10)
@@ -345,14 +345,14 @@ def test_a_file_that_cannot_be_removed_ends_it_and_the_next_one_goes_on(written)
     check_versions(failing, oldest=24, newest=VERSIONS)
 
 
-def test_a_failed_sync_is_told_as_such(written):
+def test_failed_sync_raises_sync_failed(written):
     failing = FailingFilesystem(written[0])
 
     with failing.fail("sync_directory"), pytest.raises(SyncFailedError):
         vacuumed(failing, 10)
 
 
-def test_the_points_of_a_vacuum_are_passed_in_order(filesystem):
+def test_vacuum_reaches_its_fault_points_in_order(filesystem):
     passed = []
     for point in (VACUUM_BEFORE_UNLINK, VACUUM_AFTER_UNLINK):
         point.arm(lambda name=point.name: passed.append((name, loose(filesystem)[0])))
@@ -368,7 +368,7 @@ def test_the_points_of_a_vacuum_are_passed_in_order(filesystem):
 
 
 @pytest.mark.parametrize("fixture", ["written", "packed"])
-def test_a_reader_from_before_goes_on_with_what_is_left(request, fixture):
+def test_existing_reader_continues_after_vacuum(request, fixture):
     """delta-rs #3057: a handle that is older than a clean-up refers to commits that are gone."""
     filesystem = copy_of(request.getfixturevalue(fixture)[0])
     table = TableReader(filesystem, DIRECTORY)
@@ -384,7 +384,7 @@ def test_a_reader_from_before_goes_on_with_what_is_left(request, fixture):
     assert [found.delta_version for found in table.read_stored(20, 30)] == [None] * 7 + [28, 29, 30]
 
 
-def test_what_a_reader_is_asked_for_after_a_vacuum_is_a_typed_error():
+def test_read_of_a_vacuumed_version_raises_version_expired():
     """delta #1515: to read changes from an expired version on was a missing file."""
     filesystem, _ = write_table(versions=VERSIONS)
     table = TableReader(filesystem, DIRECTORY)
@@ -410,7 +410,7 @@ def test_a_search_by_time_that_meets_expired_versions_finds_those_that_are_left(
         TableReader(filesystem, DIRECTORY).version_at(parse_timestamp(times[10]))
 
 
-def test_a_reader_that_slept_over_everything_begins_again_from_the_newest_checkpoint():
+def test_reader_whose_version_expired_reloads_the_newest_checkpoint():
     with DataDirectory(checkpoint_interval=4) as disk:
         partition = disk.make()
         disk.commit(partition, *[batch_of(b"%d" % number) for number in range(5)])

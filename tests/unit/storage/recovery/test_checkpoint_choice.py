@@ -56,7 +56,7 @@ def bytes_read_of_segment(filesystem):
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize("batch", [0, 3, 5])
-def test_after_a_power_cut_a_checkpoint_with_torn_bytes_behind_it_is_passed_over(flush_mode, batch, caplog):
+def test_checkpoint_with_torn_bytes_is_skipped_after_a_power_cut(flush_mode, batch, caplog):
     disk = filled(flush_mode)
     sizes = sizes_of_batches(disk.filesystem)
     spoil(disk.filesystem, sum(sizes[:batch]) + 20, bytes(16))
@@ -93,7 +93,7 @@ def test_no_byte_that_a_power_cut_changed_is_ever_served(flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_once_a_killed_broker_is_started_again_nothing_is_read_that_a_checkpoint_counts(flush_mode):
+def test_restart_after_a_kill_does_not_read_checkpointed_bytes(flush_mode):
     read = {}
     for boot_epoch in (0, 1, None):
         filesystem = CountingFilesystem(MemoryFilesystem())
@@ -108,7 +108,7 @@ def test_once_a_killed_broker_is_started_again_nothing_is_read_that_a_checkpoint
     assert read[1] - read[0] >= size * 6 // 7
 
 
-def test_what_was_synced_is_not_read_either():
+def test_synced_checkpointed_bytes_are_not_read():
     read = {}
     for boot_epoch in (0, None):
         filesystem = CountingFilesystem(MemoryFilesystem())
@@ -122,7 +122,7 @@ def test_what_was_synced_is_not_read_either():
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_partition_that_nobody_opened_since_the_power_cut_is_checked_at_a_later_start_too(flush_mode, caplog):
+def test_partition_first_opened_at_a_later_startup_is_still_checked(flush_mode, caplog):
     """The machine has run on since the last start, and yet its bytes are those that the power cut left."""
     disk = filled(flush_mode)
     spoil(disk.filesystem, 20, bytes(16))
@@ -134,7 +134,7 @@ def test_a_partition_that_nobody_opened_since_the_power_cut_is_checked_at_a_late
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_checkpoint_of_this_run_of_the_machine_is_taken_as_it_is(flush_mode):
+def test_checkpoint_from_this_boot_is_trusted(flush_mode):
     """Whoever wrote it had looked at what was there before."""
     filesystem = CountingFilesystem(MemoryFilesystem())
     disk = filled(flush_mode, filesystem)
@@ -170,7 +170,7 @@ def test_the_bytes_of_a_large_segment_are_read_a_bounded_piece_at_a_time():
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_a_checkpoint_of_another_history_is_passed_over(flush_mode, caplog):
+def test_checkpoint_of_another_history_is_skipped(flush_mode, caplog):
     disk, other = filled(flush_mode), filled(flush_mode, node_id=2)
     before = state_of(disk.open())
     name = f"{DELTA_LOG}/{6:020d}.checkpoint.json"
@@ -181,7 +181,7 @@ def test_a_checkpoint_of_another_history_is_passed_over(flush_mode, caplog):
     assert "skipping checkpoint 6: it belongs to another history" in caplog.text
 
 
-def test_it_is_told_by_the_commit_behind_it_where_its_own_is_gone(caplog):
+def test_foreign_checkpoint_is_detected_by_the_next_commit(caplog):
     disk, other = filled(FlushMode.COMMIT), filled(FlushMode.COMMIT, node_id=2)
     name = f"{DELTA_LOG}/{6:020d}.checkpoint.json"
     replace_file(disk.filesystem, name, other.filesystem.read_file(name))
@@ -194,7 +194,7 @@ def test_it_is_told_by_the_commit_behind_it_where_its_own_is_gone(caplog):
     assert caught.value.hint
 
 
-def test_segments_that_were_removed_behind_a_checkpoint_need_not_be_there():
+def test_segments_removed_after_a_checkpoint_may_be_missing():
     config = TopicConfig(segment_bytes=100, file_delete_delay_ms=0)
     disk = DataDirectory(config=config, checkpoint_interval=3, flush_mode=FlushMode.NONE)
     partition = disk.make()

@@ -108,7 +108,7 @@ def test_opening_changes_nothing_on_disk(caplog):
     assert caplog.text == ""
 
 
-def test_a_producer_goes_on_where_it_was_and_its_resends_are_recognised():
+def test_producer_state_survives_recovery_and_detects_resends():
     disk, _ = filled(25)
     disk.restart()
     partition = disk.open()
@@ -121,7 +121,7 @@ def test_a_producer_goes_on_where_it_was_and_its_resends_are_recognised():
 # --- checkpoints -------------------------------------------------------------------------------------------------
 
 
-def test_a_damaged_checkpoint_is_passed_over_for_an_older_one_and_at_last_for_a_full_replay(caplog):
+def test_corrupt_checkpoint_falls_back_to_an_older_one_then_full_replay(caplog):
     disk, partition = filled(25)
     before = state_of(partition)
     for version in (20, 10):
@@ -134,7 +134,7 @@ def test_a_damaged_checkpoint_is_passed_over_for_an_older_one_and_at_last_for_a_
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"null\n", b"[]\n", b"\0" * 50])
-def test_whatever_a_damaged_checkpoint_holds_it_is_passed_over(content):
+def test_checkpoint_is_skipped_for_any_corrupt_content(content):
     disk, partition = filled(25)
     before = state_of(partition)
     replace_file(disk.filesystem, checkpoint_path(20), content)
@@ -143,7 +143,7 @@ def test_whatever_a_damaged_checkpoint_holds_it_is_passed_over(content):
     assert state_of(disk.open()) == before
 
 
-def test_a_checkpoint_of_another_version_under_the_name_is_passed_over(caplog):
+def test_checkpoint_with_a_mismatched_version_is_skipped(caplog):
     disk, partition = filled(25)
     before = state_of(partition)
     replace_file(disk.filesystem, checkpoint_path(20), disk.filesystem.read_file(checkpoint_path(10)))
@@ -153,7 +153,7 @@ def test_a_checkpoint_of_another_version_under_the_name_is_passed_over(caplog):
     assert "skipping checkpoint 20" in caplog.text
 
 
-def test_behind_a_checkpoint_the_older_commits_are_not_needed():
+def test_commits_before_the_checkpoint_are_not_needed():
     disk, partition = filled(25)
     before = state_of(partition)
     for version in range(20):
@@ -210,7 +210,7 @@ def test_a_commit_that_is_not_whole_is_damage_that_names_version_and_file(versio
     assert disk.filesystem.read_file(SEGMENT) == before.read_file(SEGMENT)
 
 
-def test_a_gap_behind_the_newest_checkpoint_names_the_version_that_is_missing():
+def test_gap_after_the_checkpoint_names_the_missing_version():
     disk, _ = filled(25)
     disk.filesystem.remove(commit_path(23))
     disk.restart()
@@ -256,7 +256,7 @@ def test_a_missing_segment_is_damage_that_names_it(checkpoints):
         disk.open()
 
 
-def test_a_changed_byte_behind_the_checkpoint_is_damage_that_names_the_version():
+def test_changed_byte_after_the_checkpoint_names_the_version():
     disk, partition = filled(25)
     disk.filesystem.open(SEGMENT).write_at((b"\xff",), partition.segments[0].size - 5)
     disk.restart()
@@ -265,7 +265,7 @@ def test_a_changed_byte_behind_the_checkpoint_is_damage_that_names_the_version()
         disk.open()
 
 
-def test_bytes_that_are_no_batches_are_damage_that_names_the_place():
+def test_invalid_batch_bytes_error_names_the_position():
     disk, partition = filled(25)
     size = partition.segments[0].size
     disk.filesystem.open(SEGMENT).write_at((bytes(size // 25),), size - size // 25)
@@ -311,7 +311,7 @@ def test_in_commit_mode_bytes_of_no_version_are_cut_off(surplus, caplog):
     assert values_of(reopened)[-1] == b"next"
 
 
-def test_a_round_that_never_got_its_version_is_not_there():
+def test_unpublished_group_commit_is_discarded():
     """A crash between the bytes and the delta commit."""
     disk, partition = filled(7)
     before = state_of(partition)
@@ -502,7 +502,7 @@ CHANGED = {
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize("damage", HALF_WRITTEN)
 @pytest.mark.parametrize("version", [3, 14])
-def test_half_a_document_is_what_a_power_cut_leaves(flush_mode, damage, version):
+def test_truncated_commit_file_is_treated_as_a_power_cut(flush_mode, damage, version):
     disk, _ = filled(14, flush_mode=flush_mode)
     remove_checkpoints(disk.filesystem)
     content = disk.filesystem.read_file(commit_path(version))
@@ -518,7 +518,7 @@ def test_half_a_document_is_what_a_power_cut_leaves(flush_mode, damage, version)
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize("damage", CHANGED)
 @pytest.mark.parametrize("version", [3, 14])
-def test_what_no_power_cut_leaves_is_damage_in_every_flush_mode(flush_mode, damage, version):
+def test_corruption_that_no_power_cut_explains_fails_in_every_flush_mode(flush_mode, damage, version):
     disk, _ = filled(14, flush_mode=flush_mode)
     remove_checkpoints(disk.filesystem)
     content = disk.filesystem.read_file(commit_path(version))
@@ -534,7 +534,7 @@ def test_what_no_power_cut_leaves_is_damage_in_every_flush_mode(flush_mode, dama
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize(("pack", "content"), [(1, None), (1, b""), (2, b"")])
-def test_what_is_packed_was_synced_and_so_was_all_before_it(flush_mode, pack, content):
+def test_packed_versions_are_never_dropped(flush_mode, pack, content):
     disk, _ = filled(22, flush_mode=flush_mode, checkpoint_interval=5, versions_keep=4, pack_versions=5)
     packs = sorted(name for name in names(disk) if "compacted" in name)
     assert [name[:20] for name in packs] == [f"{first:020d}" for first in (0, 5, 10)]
@@ -552,7 +552,7 @@ def test_what_is_packed_was_synced_and_so_was_all_before_it(flush_mode, pack, co
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_document_aside_that_does_not_follow_is_dropped_and_leaves_no_trace(flush_mode, caplog):
+def test_temporary_commit_that_does_not_follow_is_discarded(flush_mode, caplog):
     disk, partition = filled(7, flush_mode=flush_mode)
     before = state_of(partition)
     other, _ = filled(8, flush_mode=flush_mode, node_id=2)
@@ -603,7 +603,7 @@ def test_a_new_flush_mode_is_recorded_before_the_first_append_under_it(before, a
     assert len(recorded_modes(disk)) <= 2, "recorded once"
 
 
-def test_the_new_mode_is_durable_before_an_append_and_so_is_everything_when_it_promises_that():
+def test_flush_mode_change_is_durable_before_the_next_append():
     filesystem = CountingFilesystem(MemoryFilesystem())
     disk = DataDirectory(filesystem, flush_mode=FlushMode.NONE, config=TopicConfig(segment_bytes=200))
     partition = disk.make()
@@ -660,7 +660,7 @@ def test_a_valid_version_put_in_place_by_hand_is_served_after_reopening():
     assert state_of(disk.open()) == before
 
 
-def test_a_version_put_in_the_way_of_an_open_partition_stops_that_one_alone():
+def test_conflicting_version_stops_only_that_partition():
     disk, partition = filled(7)
     other = disk.make(TopicPartition("others", 0))
     put_version_in_place(disk.filesystem, DIRECTORY, b"by", b"hand", txn_id="by-hand:77")

@@ -58,12 +58,12 @@ def respell_checkpoint(filesystem, version, **changes):
     replace_file(filesystem, path, encode_checkpoint(msgspec.structs.replace(checkpoint, **changes)))
 
 
-def test_the_newest_one_is_taken():
+def test_newest_checkpoint_is_chosen():
     disk, _ = filled(25)
     assert chosen(disk.filesystem) == 20
 
 
-def test_without_any_everything_is_replayed():
+def test_full_replay_is_chosen_without_a_checkpoint():
     disk, _ = filled(3)
     assert chosen(disk.filesystem) is None
 
@@ -73,7 +73,7 @@ def test_without_any_everything_is_replayed():
 
 @pytest.mark.parametrize("key", [OTHER_PARTITION, OTHER_TOPIC])
 @pytest.mark.parametrize("versions", [20, 25])
-def test_that_of_another_partition_is_passed_over(versions, key, caplog):
+def test_checkpoint_of_another_partition_is_skipped(versions, key, caplog):
     """At the end of the log and with commits behind it; its segments are called and sized as ours are."""
     disk, partition = filled(versions)
     other, _ = filled(versions, key=key)
@@ -86,13 +86,13 @@ def test_that_of_another_partition_is_passed_over(versions, key, caplog):
     assert f"skipping checkpoint 20: it belongs to partition {key}" in caplog.text
 
 
-def test_where_its_commit_is_gone_it_stands_in_for_it():
+def test_checkpoint_substitutes_for_its_missing_commit():
     disk, _ = filled(20)
     disk.filesystem.remove(commit_path(20))
     assert chosen(disk.filesystem) == 20
 
 
-def test_when_a_commit_behind_it_is_of_another_history_that_one_is_told():
+def test_later_commit_of_another_history_is_named_in_the_error():
     disk, _ = filled(25)
     other, _ = filled(25, node_id=2)
     replace_file(disk.filesystem, commit_path(21), other.filesystem.read_file(commit_path(21)))
@@ -102,7 +102,7 @@ def test_when_a_commit_behind_it_is_of_another_history_that_one_is_told():
     assert "restore the file" in told.value.hint
 
 
-def test_a_flush_mode_that_does_not_exist_is_damage_and_no_defect(caplog):
+def test_unknown_flush_mode_raises_damage_error(caplog):
     disk, partition = filled(25)
     metadata = partition.table.metadata
     changed = msgspec.structs.replace(metadata, config={"flush.mode": "sometimes"})
@@ -123,7 +123,7 @@ def respell_commit(filesystem, version, **changes):
 
 
 @pytest.mark.parametrize("changes", [{"topic": "payments"}, {"partition": 1}])
-def test_a_version_0_of_another_partition_is_refused(changes):
+def test_version_0_of_another_partition_is_rejected(changes):
     disk, partition = filled(0)
     respell_commit(disk.filesystem, 0, metadata=msgspec.structs.replace(partition.table.metadata, **changes))
 
@@ -138,7 +138,7 @@ def test_a_topic_of_a_long_name_is_known_by_its_metadata():
     assert state_of(disk.open(key)) == state_of(partition)
 
 
-def test_another_topic_of_the_same_name_is_for_the_catalog_to_tell():
+def test_topic_id_mismatch_is_detected_by_the_catalog():
     disk, partition = filled(0)
     metadata = msgspec.structs.replace(partition.table.metadata, topic_id=UUID(int=7))
     respell_commit(disk.filesystem, 0, metadata=metadata)
@@ -152,7 +152,7 @@ def test_another_topic_of_the_same_name_is_for_the_catalog_to_tell():
 
 @pytest.mark.parametrize("segment", [0, 1, -1])
 @pytest.mark.parametrize("what", ["missing", "cut"])
-def test_in_commit_mode_bytes_that_it_counts_are_acknowledged(segment, what):
+def test_missing_checkpointed_bytes_fail_in_commit_mode(segment, what):
     disk, partition = filled(25)
     path = partition.segments[segment].path
     if what == "missing":
@@ -173,7 +173,7 @@ def test_in_commit_mode_bytes_that_it_counts_are_acknowledged(segment, what):
 # --- what lies below it --------------------------------------------------------------------------------------------
 
 
-def test_a_version_that_is_missing_below_it_is_told_and_nothing_depends_on_it(caplog):
+def test_missing_version_below_the_checkpoint_only_warns(caplog):
     """A gap that is only seen when somebody reads the past, if ever (delta #7052, https://github.com/delta-io/delta)."""
     disk, partition = filled(25)
     disk.filesystem.remove(commit_path(7))
@@ -193,7 +193,7 @@ def test_versions_that_have_expired_are_not_missed(caplog):
     assert caplog.text == ""
 
 
-def test_where_there_is_nothing_to_begin_from_the_newest_checkpoint_is_told_of():
+def test_error_without_a_starting_point_names_the_newest_checkpoint():
     disk, _ = filled(25)
     disk.filesystem.remove(commit_path(0))
     for version in (10, 20):

@@ -62,7 +62,7 @@ def grown(flush_mode, *, epochs=(0, 2, 3, 7), each=3):
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("keeps_checkpoints", [True, False])
-def test_after_a_start_from_a_checkpoint_and_after_a_full_replay(flush_mode, keeps_checkpoints):
+def test_leader_epochs_match_after_checkpoint_and_full_replay(flush_mode, keeps_checkpoints):
     disk, _ = grown(flush_mode)
     if not keeps_checkpoints:
         remove_checkpoints(disk.filesystem)
@@ -76,7 +76,7 @@ def test_after_a_start_from_a_checkpoint_and_after_a_full_replay(flush_mode, kee
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize("kept", range(1, 12))
-def test_after_trailing_versions_have_been_dropped_with_their_bytes(flush_mode, kept):
+def test_leader_epochs_are_right_after_dropping_trailing_versions(flush_mode, kept):
     disk, partition = grown(flush_mode)
     segment, position = next(
         (segment, position)
@@ -99,7 +99,7 @@ def test_after_trailing_versions_have_been_dropped_with_their_bytes(flush_mode, 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 @pytest.mark.parametrize("lost", [1, 3, 4, 5, 7, 8, 12])
-def test_what_several_leaders_wrote_and_is_adopted_as_one_version_counts_as_the_newest_ones(flush_mode, lost):
+def test_adopted_version_has_the_newest_batchs_epoch(flush_mode, lost):
     disk, _ = grown(flush_mode, epochs=(0, 2))
     append(disk, start(disk, 3), 6)
     remove_checkpoints(disk.filesystem)
@@ -134,7 +134,7 @@ def test_after_an_adoption_under_one_leader_the_batches_and_the_table_agree(flus
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("log_start", [1, 3, 4, 8, 9, 11])
 @pytest.mark.parametrize("keeps_checkpoints", [True, False])
-def test_after_records_have_been_removed(flush_mode, log_start, keeps_checkpoints):
+def test_leader_epochs_are_right_after_record_deletion(flush_mode, log_start, keeps_checkpoints):
     disk, partition = grown(flush_mode)
     disk.move_log_start(partition, log_start)
     before = epochs_of(partition)
@@ -159,7 +159,7 @@ def test_after_all_records_have_been_removed_the_newest_is_known():
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_what_an_older_leader_wrote_and_a_start_dropped_does_not_come_back(flush_mode):
+def test_dropped_batches_of_an_older_leader_do_not_reappear(flush_mode):
     """A power cut may undo the truncation that took it away."""
     disk, partition = grown(flush_mode, epochs=(0, 2))
     disk.commit(partition, batch_of(b"%040d" % 6))

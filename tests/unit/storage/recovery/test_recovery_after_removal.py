@@ -76,7 +76,7 @@ def recovered(filesystem):
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("log_start", [1, 2, 5, 8, 9])
 @pytest.mark.parametrize("after", [0, 1, 5, 14])
-def test_after_a_removal_every_start_gives_the_same(flush_mode, log_start, after):
+def test_every_recovery_path_agrees_after_record_deletion(flush_mode, log_start, after):
     disk, partition = trimmed(before=9, log_start=log_start, after=after, flush_mode=flush_mode)
     without_newest, without_any = copy_of(disk.filesystem), copy_of(disk.filesystem)
     checkpoints = sorted(name for name in disk.filesystem.list_names(DELTA_LOG) if "checkpoint" in name)
@@ -242,7 +242,7 @@ def test_removed_bytes_that_an_older_checkpoint_has_counted_already_are_not_miss
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_removed_bytes_that_would_have_to_be_replayed_are_a_refusal_that_asks_for_a_checkpoint(flush_mode):
+def test_replay_of_removed_bytes_fails_and_suggests_restoring_a_checkpoint(flush_mode):
     disk, _ = trimmed(before=13, log_start=8, after=10, flush_mode=flush_mode)
     for version in (10, 20):
         replace_file(disk.filesystem, checkpoint_path(version), b"")
@@ -272,7 +272,7 @@ def test_the_version_that_removed_a_file_which_is_gone_is_not_dropped(flush_mode
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_removal_that_is_dropped_with_what_was_lost_before_it_brings_the_records_back(flush_mode, caplog):
+def test_dropping_a_removal_version_restores_its_records(flush_mode, caplog):
     disk, _ = trimmed(before=13, log_start=8, after=3, flush_mode=flush_mode)
     replace_file(disk.filesystem, commit_path(12), b"")
     disk.restart()

@@ -24,17 +24,17 @@ def left_of(*names, filesystem=None, directory=DIRECTORY):
 
 
 @pytest.mark.parametrize("name", [".x", f".{0:020d}.log.tmp", f".{11:020d}.json.tmp"])
-def test_what_never_got_its_name_goes(name):
+def test_temporary_files_are_removed(name):
     assert left_of(name) == ([], [])
 
 
 @pytest.mark.parametrize("kind", ["log", "index", "timeindex", "txnindex"])
 @pytest.mark.parametrize("base", [f"{END:020d}", f"{END + 7:020d}", f"{END:020d}.g1"])
-def test_what_begins_behind_the_end_goes(base, kind):
+def test_segments_past_the_end_are_removed(base, kind):
     assert left_of(f"{base}.{kind}") == ([], [])
 
 
-def test_what_is_in_the_table_stays():
+def test_segments_of_the_table_are_kept():
     indexes = [f"{4:020d}.index", f"{4:020d}.timeindex", f"{4:020d}.txnindex", f"{8:020d}.g2.index"]
 
     assert left_of(*indexes) == (sorted(indexes), [])
@@ -52,7 +52,7 @@ def test_segments_that_were_removed_stay_with_their_indexes_and_are_named_in_ord
 
 @pytest.mark.parametrize("kind", ["index", "timeindex", "txnindex"])
 @pytest.mark.parametrize("base", [f"{0:020d}", f"{2:020d}.g1", f"{4:020d}.g1", f"{8:020d}"])
-def test_an_index_whose_segment_is_not_there_goes(base, kind):
+def test_index_without_a_segment_is_removed(base, kind):
     """A power cut between the removal of a segment's files."""
     assert left_of(f"{base}.{kind}") == ([], [])
 
@@ -60,11 +60,11 @@ def test_an_index_whose_segment_is_not_there_goes(base, kind):
 @pytest.mark.parametrize(
     "name", ["notes.txt", "12.log", f"{12:020d}.log.bak", f"{12:020d}.g0.log", f"{12:020d}.snapshot"]
 )
-def test_foreign_names_are_not_ours_to_judge(name):
+def test_unknown_files_are_kept(name):
     assert left_of(name) == ([name], [])
 
 
-def test_a_directory_is_not_ours_whatever_it_is_called(tmp_path, caplog):
+def test_directory_with_a_temporary_name_is_kept(tmp_path, caplog):
     """Snapshots of a network file system are seen as a directory that begins with a dot."""
     (tmp_path / ".snapshot").mkdir()
 
@@ -72,6 +72,6 @@ def test_a_directory_is_not_ours_whatever_it_is_called(tmp_path, caplog):
     assert ".snapshot" in caplog.text
 
 
-def test_a_temporary_file_that_has_gone_meanwhile_is_no_surprise_to_be_hidden(tmp_path):
+def test_removing_a_missing_temporary_file_raises(tmp_path):
     with pytest.raises(FileNotFoundError):
         remove_temporary(OsFilesystem(), str(tmp_path / ".gone"))

@@ -94,7 +94,7 @@ def damage(disk, name, how):
 # --- while the partition is open --------------------------------------------------------------------------------
 
 
-def test_all_are_found_whichever_segment_has_their_markers(disk):
+def test_aborted_transactions_are_found_in_every_segment(disk):
     partition = write_some(disk)
 
     assert found(partition) == aborted()
@@ -152,7 +152,7 @@ def test_a_segment_without_aborted_transactions_has_no_file(disk):
 
 
 @pytest.mark.parametrize("how", ["empty", "cut"])
-def test_a_file_that_is_damaged_meanwhile_is_made_anew(disk, how):
+def test_index_corrupted_at_run_time_is_rebuilt(disk, how):
     partition = write_some(disk)
     damage(disk, FIRST, how)
 
@@ -177,7 +177,7 @@ def test_removed_segments_take_their_rows_along(disk):
 # --- after a start --------------------------------------------------------------------------------------------------
 
 
-def test_a_start_finds_all_of_them(disk):
+def test_recovery_finds_all_aborted_transactions(disk):
     before = write_some(disk)
 
     after = reopen(disk)
@@ -187,7 +187,7 @@ def test_a_start_finds_all_of_them(disk):
     assert [entry.producer_id for entry in after.open_transactions()] == [4]
 
 
-def test_a_start_without_a_checkpoint_finds_all_of_them(disk):
+def test_full_replay_finds_all_aborted_transactions(disk):
     write_some(disk)
     remove_checkpoints(disk.filesystem)
 
@@ -196,7 +196,7 @@ def test_a_start_without_a_checkpoint_finds_all_of_them(disk):
 
 @pytest.mark.parametrize("how", ["removed", "empty", "cut", "another producer", "zeros"])
 @pytest.mark.parametrize("name", [FIRST, SECOND])
-def test_a_start_makes_a_damaged_one_anew(how, name, caplog):
+def test_recovery_rebuilds_a_corrupt_aborted_index(how, name, caplog):
     with DataDirectory(config=SMALL, checkpoint_interval=1) as disk:
         write_some(disk)
         before = rows_of(disk, name)
@@ -211,7 +211,7 @@ def test_a_start_makes_a_damaged_one_anew(how, name, caplog):
         assert caplog.text == ""
 
 
-def test_rows_that_no_version_counts_are_cut_off_at_the_start():
+def test_recovery_truncates_uncounted_rows():
     with DataDirectory(config=SMALL, checkpoint_interval=1) as disk:
         write_some(disk)
         counted = rows_of(disk, SECOND)
@@ -221,7 +221,7 @@ def test_rows_that_no_version_counts_are_cut_off_at_the_start():
         assert rows_of(disk, SECOND) == counted
 
 
-def test_where_the_beginning_was_removed_a_row_that_is_made_anew_begins_with_what_is_left():
+def test_rebuilt_row_starts_at_the_first_remaining_offset():
     with DataDirectory(config=SMALL, checkpoint_interval=1) as disk:
         writer = TransactionalWriter(disk, disk.make())
         for name, *args in (
@@ -277,7 +277,7 @@ def test_rows_that_a_checkpoint_counts_survive_a_power_cut(flush_mode, caplog):
 
 
 @pytest.mark.parametrize("name", [FIRST, SECOND])
-def test_repair_makes_a_damaged_one_anew(name):
+def test_repair_rebuilds_a_corrupt_aborted_index(name):
     with DataDirectory(config=SMALL, checkpoint_interval=1) as disk:
         write_some(disk)
         before = rows_of(disk, name)
@@ -292,7 +292,7 @@ def test_repair_makes_a_damaged_one_anew(name):
         assert rows_of(disk, name) == before
 
 
-def test_the_checkpoint_counts_them_and_lists_what_is_open():
+def test_checkpoint_counts_aborted_rows_and_lists_open_transactions():
     with DataDirectory(config=SMALL, checkpoint_interval=1) as disk:
         write_some(disk)
         document = disk.filesystem.read_file(f"{DELTA_LOG}/{10:020d}.checkpoint.json")
@@ -301,7 +301,7 @@ def test_the_checkpoint_counts_them_and_lists_what_is_open():
         assert b'"open_transactions":[{"producer_id":4,"producer_epoch":0,"first_offset":9}]' in document
 
 
-def test_behind_a_long_transaction_many_rows_are_read_with_few_reads():
+def test_long_transaction_lookup_batches_its_row_reads():
     """While it is open the last stable offset stands, so no row ends the search before that of its own marker."""
     config = TopicConfig(segment_bytes=100_000)
     filesystem = CountingFilesystem(MemoryFilesystem())

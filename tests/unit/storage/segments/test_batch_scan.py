@@ -51,7 +51,7 @@ def walked(file, start, end):
 
 
 @pytest.mark.parametrize("sizes", [[10], [10, 20, 30], [600_000] * 5, [3_000_000, 10, 3_000_000], [1_048_515, 10]])
-def test_every_batch_comes_with_its_place_and_its_bytes(sizes):
+def test_scan_yields_each_batch_with_its_position_and_bytes(sizes):
     batches = placed(*(batch_of(bytes(size)) for size in sizes))
     file = file_of(b"".join(batches))
 
@@ -85,14 +85,14 @@ def test_a_batch_that_is_not_whole_ends_the_walk(missing):
     assert [offset for _, offset, _ in walked(file_of(content[:-missing]), 0, len(content) - missing)] == [0]
 
 
-def test_something_else_than_a_batch_is_no_end():
+def test_scan_raises_on_bytes_that_are_not_a_batch():
     content = placed(batch_of(b"whole"))[0] + bytes(BATCH_OVERHEAD)
 
     with pytest.raises(DecodeError):
         walked(file_of(content), 0, len(content))
 
 
-def test_a_file_that_is_shorter_than_was_said_is_no_end():
+def test_scan_raises_if_the_file_is_shorter_than_expected():
     content = placed(batch_of(b"whole"))[0]
 
     with pytest.raises(DecodeError, match="could be read"):
@@ -191,7 +191,7 @@ def changed(content, position):
     ],
     ids=["cut", "empty", "offset", "offset of the second", "CRC", "magic", "length", "zeros", "records"],
 )
-def test_other_bytes_than_were_committed_are_told_with_their_file(content, reason):
+def test_mismatched_bytes_error_names_the_file(content, reason):
     size = max(len(content), len(CONTENT))
     add = add_of(bytes(size) if reason == "offset 2, expected 1" else CONTENT, records=2)
 
@@ -203,7 +203,7 @@ def test_other_bytes_than_were_committed_are_told_with_their_file(content, reaso
     assert caught.value.missing_segment is None
 
 
-def test_a_missing_segment_is_told_by_its_name():
+def test_missing_segment_error_names_the_segment():
     with pytest.raises(UnusableBytesError, match=f"{PATH} is missing") as caught:
         check(commit_of(add_of(CONTENT, records=2), content=CONTENT))
 
@@ -211,7 +211,7 @@ def test_a_missing_segment_is_told_by_its_name():
 
 
 @pytest.mark.parametrize(("position", "size"), [(0, 2**63 - 1), (2**63 - 1, 2**63 - 1), (2**40, 61)])
-def test_a_size_that_nobody_has_room_for_is_only_compared(position, size):
+def test_huge_declared_size_is_not_allocated(position, size):
     add = Operation(
         type="add",
         origin_id=1,
@@ -251,11 +251,11 @@ def test_the_tail_ends_where_something_else_begins(rest):
     assert adopted(CONTENT + rest) == [0, 1]
 
 
-def test_a_tail_of_other_offsets_is_none():
+def test_tail_with_wrong_offsets_is_not_valid():
     assert adopted(CONTENT, next_offset=1) == []
 
 
-def test_a_tail_of_an_earlier_leader_was_cut_off_before_and_has_come_back():
+def test_tail_of_an_earlier_leader_epoch_is_not_valid():
     """A power cut may undo a truncation; what an older start dropped is not to be had again."""
     assert adopted(CONTENT, leader_epoch=1) == []
     older, newer = placed(batch_of(b"older"), leader_epoch=1), placed(batch_of(b"newer"), offset=1, leader_epoch=2)
@@ -303,7 +303,7 @@ def test_whole_batches_are_not_torn():
     ],
     ids=["CRC", "zeros", "length", "offset", "leader epoch"],
 )
-def test_a_torn_batch_is_told_with_its_place(content, told):
+def test_torn_batch_is_reported_with_its_position(content, told):
     assert told in torn_of(content)
 
 

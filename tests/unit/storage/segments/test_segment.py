@@ -121,7 +121,7 @@ def test_every_look_up_is_right_when_some_rows_are_in_files_and_some_in_memory(d
     assert "rebuilt" not in caplog.text
 
 
-def test_a_time_is_found_below_the_end_it_is_told_only(disk):
+def test_timestamp_lookup_respects_the_end_offset(disk):
     partition = disk.open()
     latest = partition.committed.find_latest_in_time(end_offset=partition.high_watermark)
 
@@ -154,7 +154,7 @@ def test_records_without_a_time_are_never_the_latest():
         assert partition.committed.find_latest_in_time(end_offset=1) is None
 
 
-def test_bytes_that_are_no_batches_are_damage_that_names_the_place(disk):
+def test_invalid_batch_bytes_error_names_the_position(disk):
     partition = disk.open()
     segment = partition.segments[1]
     disk.filesystem.open(segment.path).write_at((bytes(500),), 0)
@@ -287,7 +287,7 @@ DAMAGES = {
 
 @pytest.mark.parametrize("kinds", [("index",), ("timeindex",), ("index", "timeindex")], ids=" and ".join)
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_index_never_gives_a_wrong_answer(disk, damage, kinds):
+def test_corrupt_index_never_causes_a_wrong_result(disk, damage, kinds):
     for name in disk.filesystem.list_names(DIRECTORY):
         path = f"{DIRECTORY}/{name}"
         if name.rpartition(".")[2] in kinds:
@@ -398,7 +398,7 @@ def check_times(partition):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_times_are_those_of_records_whatever_the_markers_say(seed, caplog):
+def test_timestamp_lookups_ignore_markers(seed, caplog):
     with DataDirectory(config=MARKED) as disk:
         partition = filled_with_transactions(disk, random.Random(seed))
         assert len(partition.segments) > 3
@@ -423,7 +423,7 @@ def test_times_are_found_from_any_log_start_on(seed):
             check_times(partition)
 
 
-def test_records_that_come_after_a_restart_are_found_by_time_behind_the_markers_before_it():
+def test_records_appended_after_a_restart_and_a_marker_are_found_by_time():
     with DataDirectory(config=MARKED) as disk:
         filled_with_transactions(disk, random.Random(5))
         disk.restart()
@@ -434,7 +434,7 @@ def test_records_that_come_after_a_restart_are_found_by_time_behind_the_markers_
         check_times(partition)
 
 
-def test_a_record_that_comes_after_a_restart_does_not_pass_for_the_youngest_one():
+def test_record_appended_after_a_restart_is_not_mistaken_for_the_newest():
     """What was in the segment before is not walked through; no row of times may claim what was not looked at."""
     with DataDirectory(config=MARKED, checkpoint_interval=1) as disk:
         partition = disk.make()
@@ -459,7 +459,7 @@ def test_a_marker_keeps_its_segment_as_long_as_a_record_would():
 
 
 @pytest.mark.parametrize("bytes_max", [1, 300, 700, 100_000])
-def test_the_end_of_what_was_read_is_where_its_last_batch_ends(disk, bytes_max):
+def test_end_of_batches_is_the_last_batchs_end_offset(disk, bytes_max):
     partition = disk.open()
     end = partition.high_watermark
     for offset in range(end):

@@ -73,7 +73,7 @@ def found(filesystem):
     ]
 
 
-def test_a_journal_whose_rounds_are_all_in_place_is_not_mentioned():
+def test_fully_applied_commit_journal_has_no_findings():
     assert found(left_behind()) == []
 
 
@@ -84,7 +84,7 @@ def test_an_empty_journal_is_not_mentioned():
     assert found(filesystem) == []
 
 
-def test_a_document_that_the_journal_has_is_noted_and_no_damage():
+def test_journaled_commit_file_is_a_note():
     for content in (None, b"", b'{"version":'):
         filesystem = left_behind()
         filesystem.remove(f"{DIRECTORY}/{commit_file(2)}")
@@ -98,7 +98,7 @@ def test_a_document_that_the_journal_has_is_noted_and_no_damage():
         assert (orders.version, orders.end_offset, orders.records) == (3, 3, 3)
 
 
-def test_the_finding_says_what_the_next_start_does():
+def test_journaled_finding_needs_no_action():
     filesystem = left_behind()
     filesystem.remove(f"{DIRECTORY}/{commit_file(2)}")
 
@@ -139,7 +139,7 @@ def test_a_committed_segment_without_a_version_is_noted_as_such():
     assert found(filesystem) == [("journaled", f"{DIRECTORY}/{3:020d}.log")]
 
 
-def test_bytes_that_the_journal_does_not_have_are_what_they_are_without_one():
+def test_bytes_outside_the_commit_journal_keep_their_usual_finding():
     filesystem = left_behind()
     filesystem.open(SEGMENT).write_at((b"torn",), filesystem.file_size(SEGMENT))
 
@@ -161,7 +161,7 @@ def test_damage_that_the_journal_cannot_put_right_is_damage():
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_after_a_power_cut_there_is_no_damage_and_what_is_noted_is_what_a_start_puts_back(seed):
+def test_notes_after_a_power_cut_match_the_replayed_files(seed):
     """The indexes alone may be torn: they are not synced."""
     filesystem = FailingFilesystem(sector_bytes=64)
     left_behind(filesystem, unpublished=seed % 3, config=TopicConfig(segment_bytes=300))
@@ -212,7 +212,7 @@ def test_a_journal_that_cannot_be_read_is_damage():
     assert found(filesystem) == [("file-unreadable", "journal")]
 
 
-def test_a_document_that_is_not_that_of_the_journal_is_damage_of_its_partition():
+def test_commit_file_that_differs_from_the_commit_journal_is_damage():
     filesystem, later = left_behind(), DataDirectory(**SETTINGS)
     later.clock.time_ms += 5
     stranger = later.make()
@@ -227,7 +227,7 @@ def test_a_document_that_is_not_that_of_the_journal_is_damage_of_its_partition()
     assert not any(OTHER_DIRECTORY in path for _, path in kinds)
 
 
-def test_long_runs_that_are_not_those_of_the_journal_are_damage_of_their_partition(monkeypatch):
+def test_large_writes_that_differ_from_the_commit_journal_are_damage(monkeypatch):
     monkeypatch.setattr(journal_engine, "DIRECT_BYTES_MIN", 1)
     filesystem = FailingFilesystem(left_behind(unpublished=1))
     filesystem.flip_bit(SEGMENT, filesystem.file_size(SEGMENT) - 1, 0)
@@ -245,7 +245,7 @@ def test_foreign_names_beside_the_journal_are_noted():
 # --- beside a broker, and of one partition -----------------------------------------------------------------------
 
 
-def test_a_file_of_the_journal_that_goes_while_it_is_read_is_no_damage():
+def test_commit_journal_file_removed_during_verification_is_not_damage():
     filesystem = CountingFilesystem(left_behind())
 
     def let_go(operation):
@@ -260,7 +260,7 @@ def test_a_file_of_the_journal_that_goes_while_it_is_read_is_no_damage():
     assert report.damage == 0
 
 
-def test_what_a_broker_has_put_in_place_meanwhile_is_not_noted():
+def test_data_applied_by_a_running_broker_is_not_noted():
     filesystem = left_behind()
     document = filesystem.read_file(f"{DELTA_LOG}/{3:020d}.json")
     filesystem.remove(f"{DELTA_LOG}/{3:020d}.json")
@@ -278,7 +278,7 @@ def test_what_a_broker_has_put_in_place_meanwhile_is_not_noted():
     assert [str(finding.kind) for table in report.tables for finding in table.findings] == []
 
 
-def test_one_partition_is_verified_with_what_the_journal_has_of_it():
+def test_single_partition_is_verified_with_its_commit_journal_data():
     filesystem = left_behind(unpublished=1)
     filesystem.remove(f"{DIRECTORY}/{commit_file(1)}")
     filesystem.remove(f"{OTHER_DIRECTORY}/{commit_file(1)}")
@@ -293,7 +293,7 @@ def test_one_partition_is_verified_with_what_the_journal_has_of_it():
     assert (report.damage, report.notes) == (0, 2)
 
 
-def test_of_one_partition_a_damaged_journal_is_told_too():
+def test_single_partition_report_includes_a_corrupt_commit_journal():
     filesystem = left_behind()
     replace_file(filesystem, journal_path(), bytes(1_000))
 
@@ -303,7 +303,7 @@ def test_of_one_partition_a_damaged_journal_is_told_too():
     assert report.damage == 1
 
 
-def test_no_more_than_a_part_of_the_journal_or_of_what_it_puts_back_is_in_memory(tmp_path, monkeypatch):
+def test_commit_journal_verification_uses_bounded_memory(tmp_path, monkeypatch):
     """A journal of 24 MB, none of whose bytes are in their places, as after a power cut."""
     root = str(tmp_path)
     settings = SETTINGS | {"config": TopicConfig(segment_bytes=2**30)}

@@ -55,7 +55,7 @@ def put_catalog(filesystem, folder, *topics):
     replace_file(filesystem, f"{ROOT}/catalog.db", catalog_of(folder, *topics))
 
 
-def test_a_data_directory_that_is_well_has_a_report_for_each_partition(files):
+def test_healthy_data_directory_has_a_report_per_partition(files):
     report = audit_data_directory(files, ROOT)
 
     assert [(table.topic, table.partition, table.end_offset) for table in report.tables] == [
@@ -75,7 +75,7 @@ def test_damage_in_a_partition_counts_for_the_whole(files):
     assert (report.damage, report.harmless, report.notes) == (2, 1, 1)
 
 
-def test_a_missing_catalog_is_noted_since_without_a_broker_there_is_none(files):
+def test_missing_catalog_is_a_note(files):
     files.remove(f"{ROOT}/catalog.db")
 
     assert found(files) == [("catalog-missing", "catalog.db")]
@@ -103,7 +103,7 @@ def test_a_catalog_cut_short_is_damage(files):
     assert found(files) == [("catalog-damaged", "catalog.db")]
 
 
-def test_a_transaction_of_the_catalog_under_way_is_a_note_and_the_catalog_is_believed_if_it_can_be(files):
+def test_catalog_transaction_in_progress_is_a_note(files):
     replace_file(files, f"{ROOT}/catalog.db-journal", b"journal")
     assert found(files) == [("catalog-unfinished", "catalog.db")]
 
@@ -134,7 +134,7 @@ def test_a_topic_that_is_deleted_meanwhile_is_not_missed(files, tmp_path):
 
 
 @pytest.mark.parametrize("state", [TopicState.CREATING, TopicState.DELETING])
-def test_partitions_of_a_topic_in_between_may_be_missing(files, tmp_path, state):
+def test_partitions_of_an_unfinished_topic_may_be_missing(files, tmp_path, state):
     put_catalog(files, tmp_path, topic_of(partitions=3, state=state))
 
     assert found(files) == [("partition-unfinished", "catalog.db")]
@@ -186,7 +186,7 @@ def test_a_catalog_is_decoded_without_a_file(tmp_path):
         "DROP TABLE topics",
     ],
 )
-def test_a_catalog_with_rows_that_cannot_be_is_damaged(tmp_path, change):
+def test_catalog_with_invalid_rows_is_damage(tmp_path, change):
     path = tmp_path / "catalog.db"
     path.write_bytes(catalog_of(tmp_path, topic_of()))
     connection = sqlite3.connect(path)

@@ -65,14 +65,14 @@ def test_a_row_that_fits_no_batch_is_damage_though_its_file_is_whole(files):
     assert ("index-damaged", INDEXES[0]) in damage(files)
 
 
-def test_a_row_behind_the_segment_is_damage(files):
+def test_row_past_the_segment_end_is_damage(files):
     content = content_of(files, INDEXES[4])
     put(files, INDEXES[4], content[:-8] + struct.pack(">II", 99, 9999))
 
     assert damage(files) == [("index-damaged", INDEXES[4])]
 
 
-def test_nothing_is_said_of_index_rows_of_bytes_that_cannot_be_walked(files):
+def test_index_rows_of_unscannable_bytes_are_not_reported(files):
     flip(files, SEGMENTS[0], 10)
 
     assert {kind for kind, _ in found(files)} == {"batch-damaged"}

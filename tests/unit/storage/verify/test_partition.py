@@ -83,7 +83,7 @@ def respell_checkpoint(filesystem, version, respell):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_what_was_written_and_left_alone_is_found_well_and_counted(flush_mode):
+def test_healthy_partition_passes_and_is_counted(flush_mode):
     report = audit(written(flush_mode), is_deep=True)
 
     assert report.findings == ()
@@ -102,7 +102,7 @@ def test_an_empty_partition_is_well():
     assert (report.version, report.end_offset, report.batches, report.findings) == (0, 0, 0, ())
 
 
-def test_appends_on_terms_and_removals_are_well():
+def test_conditional_appends_and_deletions_pass():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         for number in range(40):
@@ -160,7 +160,7 @@ def test_packed_versions_are_verified_like_others(files):
     assert (report.findings, report.oldest_version, report.version) == ((), 0, BATCHES)
 
 
-def test_what_vacuum_left_is_well(files):
+def test_vacuumed_partition_passes(files):
     remove(files, *map(commit_name, range(20)), checkpoint_name(10))
 
     report = audit(files)
@@ -168,7 +168,7 @@ def test_what_vacuum_left_is_well(files):
     assert (report.findings, report.oldest_version, report.batches) == ((), 20, BATCHES)
 
 
-def test_what_a_broken_off_vacuum_left_is_well(files):
+def test_partition_with_an_interrupted_vacuum_passes(files):
     remove(files, *map(commit_name, range(15)), checkpoint_name(10))
 
     report = audit(files)
@@ -227,7 +227,7 @@ def test_a_pack_that_lost_the_end_of_a_line_loses_two_versions(files):
     assert finding(files, Kind.VERSIONS_MISSING).version == 5
 
 
-def test_a_pack_cut_short_says_from_where_on(files):
+def test_truncated_pack_names_the_first_missing_version(files):
     packed(files)
     lines = content_of(files, pack_name(0, 9)).splitlines(keepends=True)
     put(files, pack_name(0, 9), b"".join(lines[:6]))
@@ -283,7 +283,7 @@ def test_a_second_document_of_a_version_that_says_something_else_is_damage(files
     assert ("commits-differ", commit_name(4)) in damage(files)
 
 
-def test_a_packing_that_was_broken_off_is_a_note(files):
+def test_interrupted_packing_is_a_note(files):
     copy = copy_of(files)
     packed(files)
     for version in range(3, 10):
@@ -348,7 +348,7 @@ def add_transaction(checkpoint):
     "respell",
     [change_origin, change_epochs, change_timestamp, change_producer, add_producer, add_transaction],
 )
-def test_a_checkpoint_that_is_not_what_replay_gives_is_damage(files, respell):
+def test_checkpoint_that_differs_from_the_replay_is_damage(files, respell):
     respell_checkpoint(files, 20, respell)
 
     assert damage(files) == [("checkpoint-differs", checkpoint_name(20))]
@@ -404,14 +404,14 @@ def test_when_no_checkpoint_knows_the_removed_producers_that_is_damage():
 # --- the segments ----------------------------------------------------------------------------------------------
 
 
-def test_a_missing_segment_is_damage_told_once(files):
+def test_missing_segment_is_reported_once(files):
     remove(files, SEGMENTS[1])
 
     assert damage(files) == [("segment-missing", SEGMENTS[1])]
     assert finding(files, Kind.SEGMENT_MISSING).version == 13
 
 
-def test_missing_bytes_are_damage_told_once(files):
+def test_missing_bytes_are_reported_once(files):
     put(files, SEGMENTS[1], content_of(files, SEGMENTS[1])[:300])
 
     assert damage(files) == [("bytes-missing", SEGMENTS[1])]
@@ -457,7 +457,7 @@ def test_bytes_whose_versions_have_expired_are_verified_by_their_batches(files):
     assert finding(files, Kind.BATCH_DAMAGED).version is None
 
 
-def test_records_that_cannot_be_decoded_are_found_when_asked_for(files):
+def test_undecodable_records_are_found_by_deep_verification(files):
     batch = bytearray(batch_of(b"value"))
     batch[61] ^= 0x40
     struct.pack_into(">I", batch, CRC_POSITION, checksum(batch, 0, len(batch)))
@@ -475,7 +475,7 @@ def test_a_file_that_cannot_be_read_is_damage(files):
     assert [kind for kind, _ in damage(failing)] == ["commit-damaged", "file-unreadable"]
 
 
-def test_bytes_behind_the_last_version_are_a_note(files):
+def test_bytes_after_the_last_version_are_a_note(files):
     put(files, SEGMENTS[2], content_of(files, SEGMENTS[2]) + b"torn")
 
     assert found(files) == [("bytes-behind", SEGMENTS[2])]
@@ -505,7 +505,7 @@ def test_temporary_and_foreign_files_are_notes(files):
 # --- what was not synced ---------------------------------------------------------------------------------------
 
 
-def test_versions_that_a_power_cut_took_without_promise_are_notes(unsynced_files):
+def test_unsynced_versions_lost_in_a_power_cut_are_notes(unsynced_files):
     put(unsynced_files, commit_name(32), content_of(unsynced_files, commit_name(32))[:-5])
     put(unsynced_files, commit_name(25), b"")
     put(unsynced_files, commit_name(22), bytes(100))
@@ -520,7 +520,7 @@ def test_versions_that_a_power_cut_took_without_promise_are_notes(unsynced_files
     ]
 
 
-def test_bytes_that_a_power_cut_took_without_promise_are_notes(unsynced_files):
+def test_unsynced_bytes_lost_in_a_power_cut_are_notes(unsynced_files):
     put(unsynced_files, SEGMENTS[2], content_of(unsynced_files, SEGMENTS[2])[:-5])
     assert found(unsynced_files) == [("bytes-lost", SEGMENTS[2])]
 
@@ -528,7 +528,7 @@ def test_bytes_that_a_power_cut_took_without_promise_are_notes(unsynced_files):
     assert found(unsynced_files) == [("bytes-lost", SEGMENTS[2])]
 
 
-def test_what_was_changed_is_damage_in_every_flush_mode(unsynced_files):
+def test_changed_bytes_are_damage_in_every_flush_mode(unsynced_files):
     flip(unsynced_files, commit_name(32), 40)
     flip(unsynced_files, SEGMENTS[2], 70)
 
@@ -552,13 +552,13 @@ class Interfering(CountingFilesystem):
         self.before = before
 
 
-def test_what_a_packing_takes_away_meanwhile_is_found_in_the_pack(files):
+def test_commits_packed_during_verification_are_found(files):
     interfering = Interfering(files, "read_file", path_of(commit_name(5)), lambda: packed(files))
 
     assert audit(interfering).findings == ()
 
 
-def test_what_is_removed_meanwhile_is_not_missed():
+def test_files_removed_during_verification_are_not_damage():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *(sequenced(7, number, b"%06d" % number) for number in range(30)))
@@ -577,7 +577,7 @@ def test_what_is_removed_meanwhile_is_not_missed():
     assert report.log_start_offset == 25
 
 
-def test_a_directory_that_never_stands_still_is_given_up(files):
+def test_constantly_changing_directory_raises_unavailable(files):
     class Vanishing(CountingFilesystem):
         def read_file(self, path):
             if path.endswith(commit_name(5)):
@@ -588,7 +588,7 @@ def test_a_directory_that_never_stands_still_is_given_up(files):
         audit(Vanishing(files))
 
 
-def test_an_audit_changes_nothing(files):
+def test_verification_changes_nothing(files):
     flip(files, SEGMENTS[1], 70)
     put(files, SEGMENTS[2], content_of(files, SEGMENTS[2]) + b"torn")
     before = {path: file.read_at(file.size(), 0) for path, file in files._files.items()}
@@ -617,7 +617,7 @@ def operations_of_an_audit(versions):
     return counting.operations
 
 
-def test_an_audit_of_twice_as_much_takes_twice_as_many_operations():
+def test_verification_cost_is_linear():
     operations, twice = operations_of_an_audit(200), operations_of_an_audit(400)
 
     assert len(twice) < 2.1 * len(operations)
@@ -636,7 +636,7 @@ def test_a_large_batch_is_read_in_pieces_and_is_well():
     assert damage(disk.filesystem) == [("batch-damaged", SEGMENTS[0])]
 
 
-def test_more_findings_than_anybody_reads_are_counted(files):
+def test_findings_over_the_limit_are_counted(files):
     for number in range(FINDINGS_PER_TABLE_MAX + 5):
         put(files, f"foreign-{number}", b"")
     flip(files, SEGMENTS[2], 70)
@@ -670,7 +670,7 @@ def test_every_kind_of_finding_and_of_step_has_its_row_in_the_documentation():
         assert sum(row.startswith(f"| `{step}` | ") for row in rows) == 1, step
 
 
-def test_a_finding_says_what_why_and_what_next(files):
+def test_finding_has_a_message_consequence_and_next_step(files):
     flip(files, SEGMENTS[0], 70)
 
     found = finding(files, Kind.BATCH_DAMAGED)

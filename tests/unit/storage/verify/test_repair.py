@@ -140,7 +140,7 @@ REPAIRABLE = {
 }
 
 
-def test_there_is_nothing_to_do_where_all_is_well(files):
+def test_healthy_partition_needs_no_repair(files):
     before = files_below(files)
 
     table = repaired(files)
@@ -150,7 +150,7 @@ def test_there_is_nothing_to_do_where_all_is_well(files):
 
 
 @pytest.mark.parametrize("break_it", REPAIRABLE, ids=lambda action: action.__name__)
-def test_what_can_be_put_right_is_and_the_state_is_what_it_was(files, break_it):
+def test_repair_fixes_the_finding_and_preserves_the_state(files, break_it):
     state = opened(files)
     break_it(files)
 
@@ -171,7 +171,7 @@ def test_a_dry_run_plans_the_same_and_changes_no_byte(files, break_it):
 
 
 @given(broken=st.lists(st.sampled_from(list(REPAIRABLE)), min_size=1, max_size=4, unique=True))
-def test_several_things_at_once_are_put_right_together(broken):
+def test_several_findings_are_repaired_together(broken):
     packings = {break_packing_off, damage_pack, damage_packed_commit}
     broken = [action for action in broken if action not in packings] + [
         action for action in broken if action in packings
@@ -189,7 +189,7 @@ def test_several_things_at_once_are_put_right_together(broken):
 @pytest.mark.parametrize(
     ("break_it", "name"), [(damage_index, INDEX), (damage_time_index, TIME_INDEX), (damage_active_index, ACTIVE_INDEX)]
 )
-def test_a_rebuilt_index_is_the_one_there_was(files, break_it, name):
+def test_rebuilt_index_equals_the_original(files, break_it, name):
     before = content_of(files, name)
     break_it(files)
     repaired(files)
@@ -279,7 +279,7 @@ def test_damage_beside_the_partitions_remains(files):
 # --- crashes ---------------------------------------------------------------------------------------------------
 
 
-def test_a_repair_may_be_broken_off_anywhere_and_begun_again():
+def test_interrupted_repair_can_be_rerun():
     files = written()
     state = opened(files)
     for break_it in (damage_checkpoint, damage_index, damage_time_index, leave_torn_bytes, leave_segment, damage_pack):

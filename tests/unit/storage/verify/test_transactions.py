@@ -101,7 +101,7 @@ def test_open_transactions_are_reported(files):
 
 
 @pytest.mark.parametrize(("stable_offset", "is_wrong"), [(OPEN_SINCE, False), (OPEN_SINCE + 1, True), (18, True)])
-def test_a_stable_offset_behind_the_beginning_of_an_open_transaction_is_damage(files, stable_offset, is_wrong):
+def test_stable_offset_past_an_open_transaction_is_damage(files, stable_offset, is_wrong):
     version = put_version(files, batch_of(b"j"), segment=f"{SECOND}.log", last_stable_offset=stable_offset)
 
     assert damage(files) == ([("stable-offset-wrong", commit_name(version))] if is_wrong else [])
@@ -116,7 +116,7 @@ def test_a_stable_offset_before_records_that_are_all_decided_is_damage(files):
     assert "is 18, not 19" in message
 
 
-def test_of_producers_that_are_not_known_nothing_is_said(files):
+def test_unknown_producer_state_causes_no_finding(files):
     """The first versions are gone, and there is no checkpoint: nobody can say what was open."""
     remove(files, checkpoint_name(17), *(commit_name(version) for version in range(3)))
 
@@ -154,7 +154,7 @@ def put_row(files, name, row, aborted):
 
 @pytest.mark.parametrize("field", ["producer_id", "first_offset", "last_offset", "last_stable_offset"])
 @pytest.mark.parametrize("name", [FIRST, SECOND])
-def test_a_row_that_says_otherwise_than_the_log_is_harmless_damage(files, name, field):
+def test_aborted_row_that_differs_from_the_log_is_harmless(files, name, field):
     row = rows_of(files, name)[0]
     put_row(files, name, 0, replace(row, **{field: getattr(row, field) + 1}))
 
@@ -232,13 +232,13 @@ def decided_producers(checkpoint):
 @pytest.mark.parametrize(
     "change", [fewer_rows, no_rows, other_crc, no_open_transactions, another_beginning, decided_producers]
 )
-def test_a_checkpoint_that_tells_transactions_otherwise_than_the_log_is_damage(files, change):
+def test_checkpoint_with_wrong_transaction_state_is_damage(files, change):
     respell_checkpoint(files, **change(checkpoint_of(files)))
 
     assert ("checkpoint-differs", checkpoint_name(17)) in damage(files)
 
 
-def test_a_version_that_tells_too_much_is_told_once(files):
+def test_wrong_stable_offset_is_reported_once(files):
     """What comes behind it cannot be lower: the stable offset never goes back."""
     respell_commit(files, 17, last_stable_offset=17)
     remove(files, checkpoint_name(17))
