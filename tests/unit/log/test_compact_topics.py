@@ -1,4 +1,4 @@
-"""Compacting topics by a function: what it does, refuses, and leaves alone."""
+"""`compact_topics`: results, rejected arguments and locking."""
 
 import os
 

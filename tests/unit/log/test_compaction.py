@@ -1,4 +1,4 @@
-"""Partitions with all that a log can hold, compacted without a broker: what readers, audits and producers see then."""
+"""Offline compaction, as seen by readers, verification and producers."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""A table that is open while its process forks: the child has no part in it."""
+"""Table handles in a forked child process."""
 
 import gc
 import os

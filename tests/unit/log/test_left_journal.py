@@ -1,4 +1,4 @@
-"""A table without a broker where one has left a commit journal: what that holds is put back before anybody writes."""
+"""The library replays a commit journal that a broker left behind before it writes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""One owner for each data directory, handles that share it, readers beside it, and what happens when the disk fails."""
+"""`open_partition`: directory ownership, shared handles, readers and disk failures."""
 
 import errno
 import os

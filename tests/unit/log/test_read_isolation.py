@@ -1,4 +1,4 @@
-"""What `open_partition(...).read` shows of transactions that clients of a broker wrote: beside it, stopped, as of N."""
+"""The isolation levels of `Partition.read` for transactions written through a broker."""
 
 import pytest
 

@@ -1,7 +1,4 @@
-"""Seed 000 §7, the strategy of tests, a test a sentence, on the table without a broker; and the seed's own tests.
-
-The sentences about HTTP (§7.4) and replication (the second of §7.3) are tested where these are served.
-"""
+"""The guarantees of a table without a broker: commits, conflicts, checkpoints, recovery and locking."""
 
 import json
 import signal
@@ -57,11 +54,10 @@ def checkpoints(path):
     return [name for name in documents(path) if name.endswith(".checkpoint.json")]
 
 
-# --- §7.1 deltalog -----------------------------------------------------------------------------------------------
+# --- the delta log -------------------------------------------------------------------------------------------------
 
 
 def test_a_commit_is_created(orders, path):
-    """Unitários: criação de commit. The seed's own test: commit 0, then 1, and the files exist."""
     assert orders.current_version() == 0
     assert orders.append([b"a"]) == Committed(1, 0, 0)
     assert orders.append([b"b"]) == Committed(2, 1, 1)
@@ -70,7 +66,6 @@ def test_a_commit_is_created(orders, path):
 
 
 def test_a_conflict_is_detected(orders, path):
-    """Detecção de conflito. The seed's own test: a stale expected version conflicts, and nothing is written."""
     orders.append([b"a"], expected_version=0)
     before = documents(path)
 
@@ -79,7 +74,6 @@ def test_a_conflict_is_detected(orders, path):
 
 
 def test_a_checkpoint_and_a_reload_give_the_same_state(orders, path):
-    """Checkpoint + reload. The seed's own test: a checkpoint, then one commit more; replay = checkpoint + that one."""
     for number in range(11):
         orders.append([b"%d" % number], origin_id=7, txn_id=f"t{number}")
     before = orders.load_state()
@@ -93,7 +87,6 @@ def test_a_checkpoint_and_a_reload_give_the_same_state(orders, path):
 
 
 def test_what_a_checkpoint_covers_is_not_read_from_the_commits_and_what_follows_it_is(orders, path):
-    """Aplicar commits pendentes (§5.3): the last checkpoint, then the commits behind it, in order."""
     for number in range(12):
         orders.append([b"%d" % number])
     before = orders.load_state()
@@ -109,7 +102,6 @@ def test_what_a_checkpoint_covers_is_not_read_from_the_commits_and_what_follows_
 
 
 def test_with_an_interval_of_one_every_commit_has_a_checkpoint():
-    """The seed's own test: with an interval of 1 the first commit makes one, whose next offset is 1."""
     with DataDirectory(checkpoint_interval=1) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(1))
@@ -121,7 +113,6 @@ def test_with_an_interval_of_one_every_commit_has_a_checkpoint():
 
 
 def test_maybe_checkpoint_writes_one_when_one_is_due_and_only_then(orders, path):
-    """§3.2 MaybeCheckpoint, §2.3 "a cada 10 commits"; its own test: a checkpoint of the newest version, once."""
     for number in range(20):  # at 20 the one at 10 is too young for another, unless somebody asks
         orders.append([b"%d" % number])
     assert checkpoints(path) == [checkpoint_name(10)]
@@ -134,7 +125,7 @@ def test_maybe_checkpoint_writes_one_when_one_is_due_and_only_then(orders, path)
     assert len(checkpoints(path)) == 2
 
 
-# --- §7.2 logstore -----------------------------------------------------------------------------------------------
+# --- segments ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", ["rubbish", "zeros", "a whole batch", "half a batch"])
@@ -159,7 +150,6 @@ def test_recovery_truncates_extra_bytes_and_offsets_continue(orders, path, kind)
 
 
 def test_recovery_ignores_uncommitted_index_rows(orders, path):
-    """Truncar bytes não confirmados em `.log`/`.index` comparando com o snapshot (§4.1)."""
     written = [b"%05d" % number * 1_000 for number in range(12)]
     for value in written:
         orders.append([value])
@@ -175,7 +165,6 @@ def test_recovery_ignores_uncommitted_index_rows(orders, path):
 
 
 def test_aborted_bytes_are_not_visible(orders, path):
-    """Commit abort → bytes não visíveis. The seed's own test: a commit after an abort is an error, nothing moves."""
     orders.append([b"a"])
     transaction = orders.append_transactional([b"never"])
     transaction.abort()
@@ -192,7 +181,7 @@ def test_aborted_bytes_are_not_visible(orders, path):
     assert b"never" not in b"".join(log.read_bytes() for log in path.glob("*.log"))
 
 
-# --- §7.3 broker -------------------------------------------------------------------------------------------------
+# --- concurrent writers --------------------------------------------------------------------------------------------
 
 
 def test_two_producers_that_expect_versions_lose_nothing(path):
@@ -222,7 +211,7 @@ def test_two_producers_that_expect_versions_lose_nothing(path):
         assert [value for value in found if value.startswith(name)] == [b"%s %d" % (name, n) for n in range(25)]
 
 
-# --- §7.5 chaos and durability -----------------------------------------------------------------------------------
+# --- crashes -------------------------------------------------------------------------------------------------------
 
 KILLED = """
 import os, signal, sys
@@ -274,11 +263,10 @@ def test_without_the_newest_checkpoint_the_commits_rebuild_the_state(orders, pat
         assert again.append([b"3"], txn_id="t3") == Committed(4, 3, 3), "an old id is still known"
 
 
-# --- the seed's own tests, and what its code gets wrong ----------------------------------------------------------
+# --- edge cases ----------------------------------------------------------------------------------------------------
 
 
 def test_an_empty_commit_is_an_error(orders):
-    """The seed's own test."""
     with pytest.raises(InvalidArgumentError):
         orders.append([])
     with pytest.raises(InvalidArgumentError):
@@ -287,7 +275,6 @@ def test_an_empty_commit_is_an_error(orders):
 
 
 def test_a_payload_that_is_changed_after_the_append_keeps_its_old_bytes(orders):
-    """The seed's own test."""
     payload = bytearray(b"old")
     transaction = orders.append_transactional([NewRecord(payload)])
     payload[:] = b"new"
@@ -297,7 +284,6 @@ def test_a_payload_that_is_changed_after_the_append_keeps_its_old_bytes(orders):
 
 
 def test_delta_store_exposes_the_partition_operations(orders):
-    """§3.2: CurrentVersion, BeginTransaction, Commit, Abort, LoadState, MaybeCheckpoint."""
     store = DeltaStore(orders)
     first, second = store.begin_transaction([b"a"]), store.begin_transaction()
     second.append([b"b"])
@@ -320,7 +306,7 @@ def test_delta_store_exposes_the_partition_operations(orders):
 
 
 def test_commit_of_another_writer_is_never_overwritten(orders, path):
-    """The seed's own code renames over it; delta-io #7567, #1410, #683: both writers believe they won."""
+    """Publishing by rename would let both writers believe that they won (delta-io #7567, #1410, #683)."""
     orders.append([b"a"])
     put_version_in_place(OsFilesystem(), str(path), b"of a stranger", txn_id="stranger:1")
     theirs = (path / "_delta_log" / commit_name(2)).read_bytes()
@@ -332,7 +318,6 @@ def test_commit_of_another_writer_is_never_overwritten(orders, path):
 
 
 def test_every_append_is_a_delta_commit_and_survives_a_restart(orders, path):
-    """The seed's own code acknowledges a plain append, shows it, and cuts it off at the next start."""
     orders.append([b"plain"])
     orders.close()
 
@@ -341,7 +326,6 @@ def test_every_append_is_a_delta_commit_and_survives_a_restart(orders, path):
 
 
 def test_commit_without_its_bytes_raises_and_is_not_read_as_empty(orders, path):
-    """The seed's own code takes over a commit of another node without its bytes, and cannot be opened again."""
     orders.append([b"a"])
     whole = orders.load_state().segments[0].size
     orders.append([b"b"])
@@ -359,7 +343,6 @@ def test_commit_without_its_bytes_raises_and_is_not_read_as_empty(orders, path):
 
 
 def test_version_zero_is_a_version(orders):
-    """The seed's own code takes 0 for "no version"."""
     orders.append([b"a"])
 
     assert values(orders, as_of_version=0) == []
@@ -367,7 +350,6 @@ def test_version_zero_is_a_version(orders):
 
 
 def test_an_empty_read_is_empty(orders):
-    """The seed's own code cannot tell an empty read from one that ends where it was asked to begin."""
     orders.append([b"a"])
 
     assert list(orders.read(1)) == []
@@ -375,7 +357,6 @@ def test_an_empty_read_is_empty(orders):
 
 
 def test_binary_values_round_trip(orders):
-    """The seed's own code mangles them unless asked for raw ones."""
     payload = bytes(range(256))
     orders.append([payload, ("key", b"\xff")])
 
@@ -384,7 +365,7 @@ def test_binary_values_round_trip(orders):
 
 
 def test_a_retry_with_its_id_gets_the_first_result(orders, path):
-    """The seed's own code plans txn_id and does not use it; delta-rs #268, delta #7345, delta-rs #2580: duplicates."""
+    """Ignoring the id would duplicate the records (delta-rs #268, #2580, delta #7345)."""
     first = orders.append([b"a"], txn_id="app/1")
     orders.close()
     with open_partition(path) as again:
@@ -410,7 +391,6 @@ sys.stdin.read()
 
 
 def test_second_process_cannot_write_but_can_read(path):
-    """The seed's own code lets both write, and the second silently overwrites the first."""
     process = subprocess.Popen(
         [sys.executable, "-c", WAITING, str(path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )

@@ -1,4 +1,4 @@
-"""One connection over a transport that the test plays: writes are counted, and every order of events is possible."""
+"""One connection on a fake transport, which counts writes and allows any order of events."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""Few writes, few copies."""
+"""Writing responses with few system calls and copies."""
 
 from hypothesis import given
 from hypothesis import strategies as st

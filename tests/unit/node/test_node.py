@@ -1,4 +1,4 @@
-"""A node keeps the data directory it was created with, and lets go of all it has when it cannot start."""
+"""A node keeps its node id, and releases its resources if it cannot start."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Under which leader epoch a node was first started since its machine was."""
+"""The leader epoch of the first startup after a reboot."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The catalog outlives its process, gives nothing twice, and says when it cannot be read."""
+"""The catalog: durability, unique ids, errors and old SQLite versions."""
 
 import sqlite3
 from contextlib import closing

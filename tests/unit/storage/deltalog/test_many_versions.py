@@ -1,4 +1,4 @@
-"""What a hundred thousand versions cost, in operations on files and bytes read: what grows, grows as it should."""
+"""How file operations and bytes read scale with the number of versions."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""Old delta commits become packs: nothing is lost, whatever breaks off, and nobody who reads notices."""
+"""Packing loses nothing in a crash and is invisible to readers."""
 
 import errno
 import json

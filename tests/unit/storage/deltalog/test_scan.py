@@ -1,4 +1,4 @@
-"""Every document of a delta log, in order of version, wherever it is."""
+"""Scanning every loose and packed commit in version order."""
 
 import pytest
 from hypothesis import given

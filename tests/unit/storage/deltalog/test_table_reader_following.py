@@ -1,4 +1,4 @@
-"""A reader that stays open beside a writer: it goes on when told to, and is never told less than there is."""
+"""A reader that refreshes while a writer appends, packs and deletes."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""What readers of a table see of transactions, as of any version."""
+"""Transaction visibility for table readers, as of any version."""
 
 import random
 from itertools import pairwise

@@ -1,4 +1,4 @@
-"""Work that nobody waits for: in order within a lane, given up when it fails, final when a sync did."""
+"""Background tasks: ordering within a lane, failed tasks and failed syncs."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""The bounded set of open files: the oldest one goes, but never from under somebody who uses it."""
+"""The LRU cache of open files never closes a file that is in use."""
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

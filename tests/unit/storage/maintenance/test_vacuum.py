@@ -1,4 +1,4 @@
-"""Vacuum lets old versions expire, and nothing that anything that stays is made of."""
+"""Vacuum expires old versions and keeps every file that the remaining ones need."""
 
 from random import Random
 

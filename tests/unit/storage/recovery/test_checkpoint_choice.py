@@ -1,4 +1,4 @@
-"""Which checkpoint a partition is opened from, and when the bytes behind it are looked at first."""
+"""The choice of the checkpoint for recovery, and when its bytes are checked."""
 
 import pytest
 

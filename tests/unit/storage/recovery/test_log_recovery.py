@@ -1,4 +1,4 @@
-"""Opening a partition after whatever became of its files."""
+"""Recovery of a partition with missing, torn or corrupt files."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Checkpoints and delta commits that are not of this partition, of its history, or for this exactlog."""
+"""Recovery with checkpoints and commits of another partition, history or format."""
 
 from uuid import UUID
 

@@ -1,4 +1,4 @@
-"""What a crash leaves beside a table."""
+"""Removal of the files that a crash leaves in a partition's directory."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which transactions were aborted: kept in memory and in `.txnindex`, found by a start, made anew when damaged."""
+"""The index of aborted transactions: lookups, recovery and rebuilds."""
 
 import pytest
 

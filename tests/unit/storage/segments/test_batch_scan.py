@@ -1,4 +1,4 @@
-"""Bytes of segments, batch by batch: what is committed must be there, what is behind it may be adopted."""
+"""Scanning a segment's committed batches and its uncommitted tail."""
 
 import pytest
 from crc32c import crc32c

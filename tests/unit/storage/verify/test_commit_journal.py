@@ -1,4 +1,4 @@
-"""What an audit says of a data directory in which a commit journal was left."""
+"""Verification of a data directory that has a commit journal."""
 
 import tracemalloc
 from random import Random

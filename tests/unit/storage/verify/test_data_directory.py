@@ -1,4 +1,4 @@
-"""What an audit of a whole data directory finds beside its partitions."""
+"""Verification of the catalog and the top level of a data directory."""
 
 import sqlite3
 from uuid import UUID

@@ -1,4 +1,4 @@
-"""What an audit finds in the indexes of a partition."""
+"""Verification of a partition's indexes."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""What an audit of one partition finds, kind by kind; docs/operations.md explains each."""
+"""Verification of one partition, by kind of finding."""
 
 import struct
 

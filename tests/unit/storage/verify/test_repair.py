@@ -1,4 +1,4 @@
-"""What a repair does, what it leaves alone, and that no record is lost by it."""
+"""Repair fixes findings without losing a record."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What an audit finds of transactions: in markers, stable offsets, checkpoints and the indexes of aborted ones."""
+"""Verification of markers, stable offsets and aborted-transaction indexes."""
 
 import pytest
 from msgspec import UNSET
