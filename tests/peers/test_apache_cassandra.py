@@ -2,8 +2,10 @@
 
 import asyncio
 import itertools
+import time
 from contextlib import asynccontextmanager
 from datetime import date
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -21,15 +23,16 @@ from exactlog.client.ports import LATEST  # noqa: E402
 from exactlog.core.journal.batch_optimizer import optimize_actions  # noqa: E402
 from exactlog.core.journal.errors import Retriable  # noqa: E402
 from exactlog.core.journal.expiry import ExpireAfter, Expiry  # noqa: E402
-from exactlog.core.journal.keys import JournalKey, SeqRange  # noqa: E402
+from exactlog.core.journal.keys import JournalKey, Place, SeqRange  # noqa: E402
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload  # noqa: E402
-from exactlog.core.journal.rows import DeleteRows, PutHead  # noqa: E402
+from exactlog.core.journal.rows import DeleteRows, PutHead, SnapshotRow  # noqa: E402
 from exactlog.core.model.ids import TopicPartition  # noqa: E402
+from exactlog.journal.stores import cassandra_store  # noqa: E402
 from exactlog.journal.stores.cassandra_location import CassandraLocation  # noqa: E402
 from exactlog.journal.stores.cassandra_schema import OURS, TRACKS, AddColumn, CassandraSchema  # noqa: E402
-from exactlog.journal.stores.cassandra_session import CassandraSession, DriverException  # noqa: E402
+from exactlog.journal.stores.cassandra_session import CassandraSession  # noqa: E402
 from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: E402
-from exactlog.journal.stores.errors import NewerSchemaError  # noqa: E402
+from exactlog.journal.stores.errors import NewerSchemaError, StoreRejectedError  # noqa: E402
 from exactlog.journal.stores.store_url import journal_store  # noqa: E402
 from exactlog.testing import Broker  # noqa: E402
 from exactlog.testing.journal_store_contract import JournalStoreContract  # noqa: E402
@@ -224,7 +227,7 @@ async def test_what_kafka_journal_asks_for_is_in_its_columns(apache_cassandra):
 
 async def versions(store):
     rows = await store._session.execute_once(f"SELECT key, value FROM {store._place.keyspace}.setting")
-    return dict(rows)
+    return {key: value for key, value in rows if key.endswith("schema-version")}
 
 
 async def test_a_fresh_keyspace_has_the_newest_version_and_a_free_lock(apache_cassandra):
@@ -358,7 +361,7 @@ async def test_a_newer_schema_is_refused_and_left_as_it_is(apache_cassandra, key
 async def test_a_step_that_fails_is_not_counted(apache_cassandra, session):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         broken = replace(OURS, steps=(*OURS.steps, AddColumn("journal", "more", "NO_SUCH_TYPE"), *OURS.steps))
-        with pytest.raises(DriverException):
+        with pytest.raises(StoreRejectedError):
             await CassandraSchema(store._session, tracks=(TRACKS[0], broken)).set_up()
 
         assert await versions(store) == {"schema-version": "8", "exactlog-schema-version": "1"}
@@ -426,6 +429,50 @@ async def test_large_events_go_into_batches_of_their_own(open_store):
         )
 
         assert await seq_nrs(opened.store, script.key) == list(range(1, 400))
+
+
+async def test_writer_with_earlier_clock_overwrites_appends_purges_and_snapshots(open_store, monkeypatch):
+    script, real_ns = ActionScript(JournalKey("skewed", "a")), time.time_ns
+    snapshot = SnapshotRow(seq_nr=1, record_id=None, place=Place(0, 0), timestamp_ms=1, payload=TextPayload("state"))
+
+    @asynccontextmanager
+    async def store_with_clock(ahead_s):
+        monkeypatch.setattr(cassandra_store, "time", SimpleNamespace(time_ns=lambda: real_ns() + ahead_s * 10**9))
+        async with open_store(10) as opened:
+            yield opened.store
+
+    async with store_with_clock(600) as store:
+        await apply(store, script.append(1))
+        await store.save_snapshot(script.key, snapshot)
+    async with store_with_clock(0) as store:
+        await apply(store, script.append(2, 3))
+        assert await seq_nrs(store, script.key) == [1, 2, 3]
+        await store.delete_snapshots(script.key, to_seq_nr=1)
+        assert await store.latest_snapshot(script.key, record_id=None) is None
+    async with store_with_clock(1_200) as store:
+        await apply(store, script.purge())
+    async with store_with_clock(0) as store:
+        await apply(store, script.append(1))
+        await store.save_snapshot(script.key, snapshot)
+        assert await seq_nrs(store, script.key) == [1]
+        assert await store.latest_snapshot(script.key, record_id=None) == snapshot
+
+
+async def test_large_metadata_is_included_in_the_batch_size(open_store):
+    async with open_store(10_000) as opened:
+        script = ActionScript(JournalKey("metadata", "a"))
+        record = script.append(*range(1, 101))
+        await apply(opened.store, replace(record, action=replace(record.action, header_data=f'"{"m" * 200_000}"')))
+
+        assert await seq_nrs(opened.store, script.key, 99) == [99, 100]
+
+
+async def test_store_id_and_settings_are_shared_and_single_replica_is_logged(open_store, caplog):
+    async with open_store(10) as one, open_store(10) as two:
+        assert await one.store.store_id() == await two.store.store_id()
+        assert (await one.store.put_setting("key", "a"), await two.store.put_setting("key", "b")) == ("a", "a")
+        assert await two.store.put_setting("key", "c", replace=True) == await one.store.setting("key") == "c"
+    assert "replication factor 1" in caplog.text
 
 
 async def test_a_written_journal_remembers_its_head_row_until_something_fails(open_store):

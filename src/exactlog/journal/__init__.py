@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from exactlog.core.journal.append_outcome import Appended
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
+        EventIdReused,
         Fenced,
         ForkedJournalError,
         HeadLost,
@@ -24,8 +25,12 @@ if TYPE_CHECKING:
         NotYetReplicated,
         Repartitioned,
         Retriable,
+        SnapshotMissing,
+        StoreMismatch,
+        UnreplicatedRecordsLost,
     )
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
+    from exactlog.core.journal.keys import LogPosition
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
@@ -42,6 +47,7 @@ __all__ = [
     "Conflict",
     "Envelope",
     "EventCodec",
+    "EventIdReused",
     "EventRecord",
     "Expectation",
     "Fenced",
@@ -53,6 +59,7 @@ __all__ = [
     "JournalInputError",
     "JournalSettings",
     "Journals",
+    "LogPosition",
     "NotYetReplicated",
     "ReadBarrier",
     "Repartitioned",
@@ -60,8 +67,11 @@ __all__ = [
     "ReplicatorSettings",
     "Retriable",
     "Snapshot",
+    "SnapshotMissing",
+    "StoreMismatch",
     "SubscribedEvent",
     "TypedEvents",
+    "UnreplicatedRecordsLost",
 ]
 
 _HOMES = {
@@ -76,9 +86,14 @@ _HOMES = {
         "NotYetReplicated",
         "Repartitioned",
         "Retriable",
+        "UnreplicatedRecordsLost",
+        "SnapshotMissing",
+        "StoreMismatch",
+        "EventIdReused",
     ),
     "exactlog.core.journal.expectation": ("ANY", "EXISTS", "NO_STREAM", "Expectation"),
     "exactlog.core.journal.append_outcome": ("Appended",),
+    "exactlog.core.journal.keys": ("LogPosition",),
     "exactlog.journal.event_record": ("Envelope", "EventRecord", "Snapshot"),
     "exactlog.journal.journal": ("Journal",),
     "exactlog.journal.journals": ("Journals",),

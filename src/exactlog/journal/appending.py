@@ -13,28 +13,32 @@ from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import TypedDict
+from uuid import UUID
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError, Retriable
+from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
-from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.core.model.errors import ExactlogError
+from exactlog.journal.event_ids import EventIds, check_same_events
 from exactlog.journal.event_record import event_record_of
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.closing import closing
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import StateAtOffset, ViewLoader, is_near
+from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader, is_near
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.typed_events import EventCodec
 
@@ -42,7 +46,7 @@ from exactlog.journal.typed_events import EventCodec
 class AppendOptions(TypedDict, total=False):
     """What `Journal.append` takes beside events and expectation."""
 
-    event_ids: Sequence[str]
+    event_ids: Sequence[str | UUID]
     metadata: object
     headers: Mapping[str, str]
     expire_after: ExpireAfter | timedelta | str | int | None
@@ -67,6 +71,11 @@ class Draft(Struct, frozen=True, kw_only=True):
     def is_numbered(self) -> bool:
         """Whether the caller has said where it begins."""
         return self.events[0].seq_nr is not None
+
+    @property
+    def has_ids(self) -> bool:
+        """Whether the events have ids. Either all of them do or none does."""
+        return self.events[0].event_id is not None
 
 
 class _CacheEntry(Struct, frozen=True):
@@ -128,6 +137,7 @@ class Appender:
         self._metrics = metrics
         self._writer = writer
         self._codec = codec
+        self._event_ids = EventIds(reader)
         self.states = StateCache(settings.journals_remembered_max)
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
@@ -141,9 +151,17 @@ class Appender:
             UnavailableError: whether it counts is not known.
             ExactlogError: the log refuses it.
         """
+        await self._views.topics.prepare_write(key.topic)
         async with self.states.lock(key):
             known = await self._known_before(key, draft)
             for _ in range(self._settings.append_attempts_max):
+                # The append takes effect only if the journal is still in the state whose ids are checked here. After
+                # a concurrent write it fails its expectation, and the next attempt checks again.
+                if draft.has_ids and not self._has_new_ids(key, draft, known):
+                    view = await self._views.load(key)
+                    if (original := await self.find_original(key, draft, view)) is not None:
+                        return original
+                    known = self.remember(key, view)
                 append, known = await self._number_after(key, draft, known)
                 record = await self._log.write(key, known.topic_partition, append)
                 self._metrics.appends.inc()
@@ -153,6 +171,8 @@ class Appender:
                     raise outcome_unknown(record, error) from error
                 result = await self._result(key, draft, record, before)
                 if result is not None:
+                    if draft.has_ids and result.offset == record.offset and known.state is not None:
+                        self._event_ids.add_own(key, rows_of(record), before=before, after=known.state)
                     return result
                 self._metrics.renumbered.inc()
         raise Retriable(
@@ -161,6 +181,15 @@ class Appender:
         )
 
     # --- before -------------------------------------------------------------------------------------------------------
+
+    async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
+        """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
+        return await self._event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
+
+    def _has_new_ids(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> bool:
+        """Return True if the ids are new in the one state in which the append can take effect."""
+        is_pinned = draft.expect.holds(known.state) and (_is_exact(draft.expect) or not draft.is_numbered)
+        return is_pinned and self._event_ids.are_new(key, draft.events, known.state)
 
     async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
         """A state from which the append can be judged; one of now, where the numbers depend on it.
@@ -186,7 +215,10 @@ class Appender:
 
     async def load(self, key: JournalKey) -> StateAtOffset:
         """Where a journal stands now; remembered. Raises as `ViewLoader.load`."""
-        view = await self._views.load(key)
+        return self.remember(key, await self._views.load(key))
+
+    def remember(self, key: JournalKey, view: JournalView) -> StateAtOffset:
+        """Cache and return the state that a view shows."""
         known = StateAtOffset(view.topic_partition, max(view.summary.end - 1, view.stored.offset), view.state)
         self.states.put(key, known)
         return known
@@ -219,6 +251,8 @@ class Appender:
         """The state before the append, and what is known behind it."""
         append, end, after = record.action, record.offset, None
         assert isinstance(append, Append)
+        if end <= known.offset:
+            raise self._views.topics.rewound(known.topic_partition, known.offset, end + 1)
         if await self._views.is_untouched(key, known, end=end):
             before = known.state
         else:
@@ -246,7 +280,7 @@ class Appender:
                 return outcome
             case Overtaken(actual=actual, taken=taken):
                 self._metrics.forks.inc()
-                first = await self._original_result(key, append, append.range.first)
+                first = await self._original_result(key, draft, append, append.range.first)
                 if first is not None:
                     return first
                 lost = f"up to {min(actual, append.range.last)}" if taken else f"to {append.range.last}"
@@ -258,7 +292,7 @@ class Appender:
             case ExpectationFailed():
                 if draft.expect.holds(before) and append.expect != draft.expect:
                     return None
-                first = await self._original_result(key, append, _first_after(draft.expect))
+                first = await self._original_result(key, draft, append, _first_after(draft.expect))
                 if first is not None:
                     return first
                 raise await self.conflict(key, draft, before)
@@ -270,10 +304,16 @@ class Appender:
         newer_events = [event_record_of(row, self._codec) for row in await self._rows(key, _first_after(draft.expect))]
         return Conflict(key, expected=draft.expect, actual=actual, events=newer_events)
 
-    async def _original_result(self, key: JournalKey, append: Append, first_seq_nr: int) -> Appended | None:
+    async def _original_result(
+        self, key: JournalKey, draft: Draft, append: Append, first_seq_nr: int
+    ) -> Appended | None:
         if not append.event_ids:
             return None
-        return original_result(append, await self._rows(key, first_seq_nr, count=len(append.event_ids)))
+        rows = await self._rows(key, first_seq_nr, count=len(append.event_ids))
+        original = original_result(append, rows)
+        if original is not None:
+            check_same_events(key, draft.events, rows)
+        return original
 
     async def _rows(self, key: JournalKey, first_seq_nr: int, *, count: int | None = None) -> Sequence[EventRow]:
         count = self._settings.conflict_events_max if count is None else count
@@ -302,15 +342,13 @@ def _first_after(expect: Expectation) -> int:
     return SEQ_NR_MIN if expect.seq_nr is None else expect.seq_nr + 1
 
 
-def outcome_unknown(record: ActionRecord, error: ExactlogError) -> UnavailableError:
-    """What to tell a writer whose action is in the log, where what came before it cannot be read."""
-    unknown = UnavailableError(
-        f"journal {record.key}: the action at offset {record.offset} is written, but whether it counts is not known: "
-        f"{error}",
-        hint="read the journal; to append the same event ids with the same expectation again is safe",
+def outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknownError:
+    """Build the error for an action that is in the log but could not be validated against the actions before it."""
+    return OutcomeUnknownError(
+        f"journal {record.key}: the action was written at offset {record.offset}, but whether it took effect is "
+        f"unknown: {error}",
+        hint="read the journal, or retry the append with the same event_ids",
     )
-    unknown.retryable = False
-    return unknown
 
 
 def _numbering(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:

@@ -4,7 +4,7 @@ An event loop runs in a thread of its own, and does the work.
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
 from typing import TypeVar, Unpack
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, Twin, waited
@@ -47,10 +47,10 @@ class BlockingJournal(Twin[Journal]):
 
     @contextmanager
     def for_writing(
-        self, initial: Callable[[], State], evolve: Callable[[State, object], State]
+        self, initial: Callable[[], State], evolve: Callable[[State, object], State], *, allow_deleted: bool = False
     ) -> Iterator[Entity[State]]:
         """See `Journal.for_writing`."""
-        with self.loop.within(self.original.for_writing(initial, evolve)) as entity:
+        with self.loop.within(self.original.for_writing(initial, evolve, allow_deleted=allow_deleted)) as entity:
             yield entity
 
 
@@ -76,6 +76,7 @@ class BlockingJournals(Twin[OpenJournals]):
     """A `Journals` whose methods return when they are done."""
 
     purge_expired = waited(OpenJournals.purge_expired)
+    accept_log = waited(OpenJournals.accept_log)
 
     def __init__(self, journals: OpenJournals, loop: BlockingLoop) -> None:
         super().__init__(journals, loop)
@@ -96,12 +97,13 @@ class BlockingJournals(Twin[OpenJournals]):
         topic: str,
         from_position: int = 0,
         *,
+        after: str | None = None,
         types: Collection[type] = (),
         tags: Collection[str] = (),
         follow: bool = True,
     ) -> Iterator[SubscribedEvent]:
         """See `Journals.subscribe`."""
-        events = self.original.subscribe(topic, from_position, types=types, tags=tags, follow=follow)
+        events = self.original.subscribe(topic, from_position, after=after, types=types, tags=tags, follow=follow)
         return self.loop.iterate(events, items_at_a_time=1 if follow else ITEMS_AT_A_TIME)
 
 
@@ -113,11 +115,13 @@ WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJ
 def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[BlockingJournals]:
     """Journals for code that waits, and the thread that does the work, for as long as the context lasts."""
     loop = BlockingLoop("exactlog-journals", closed=_closed)
-    try:
-        with loop.within(opening) as journals:
-            yield BlockingJournals(journals, loop)
-    finally:
-        loop.close()
+    with ExitStack() as opened:
+        opened.callback(loop.close)
+        try:
+            yield BlockingJournals(opened.enter_context(loop.within(opening)), loop)
+        finally:
+            if loop.is_inherited:  # a forked child leaves the block; the connections belong to the parent
+                opened.pop_all()
 
 
 def _closed() -> JournalError:

@@ -8,11 +8,13 @@ from typing import Self
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.new_actions import Writer
+from exactlog.core.journal.validation import check_text
 from exactlog.core.model.clock import Clock
 from exactlog.journal.appending import Appender
 from exactlog.journal.blocking import BlockingJournals, open_blocking
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect, open_brokers
+from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.open_journals import OpenJournals
 from exactlog.journal.parts import Parts
@@ -67,6 +69,8 @@ class Journals(OpenJournals):
             StoreUrlError: likewise.
             Retriable: the store cannot be reached.
         """
+        for text in (writer.origin, writer.version):
+            check_text("" if text is None else text, what="the writer's origin and version")
         codec = TypedEvents(events) if isinstance(events, Iterable) else events
         settings, clock, metrics = settings or JournalSettings(), clock or SystemClock(), JournalMetrics()
         async with (
@@ -78,7 +82,8 @@ class Journals(OpenJournals):
         ):
             waits_ms, written = settings.no_progress_ms, None if cache is None else cache.written
             actions = ActionLog(client, clock, no_progress_ms=waits_ms, metrics=metrics, written=written)
-            views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache)
+            topics = TopicGuard(client, actions, opened, replication_factor=settings.replication_factor)
+            views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)
             parts = Parts(
                 brokers=brokers,

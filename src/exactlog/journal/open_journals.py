@@ -6,12 +6,13 @@ from datetime import date
 from typing import Unpack
 
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.validation import check_key
 from exactlog.journal.appending import AppendOptions
 from exactlog.journal.journal import Journal
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
 from exactlog.journal.purge_expired import purge_expired
+from exactlog.journal.store_binding import LostOffsets, accept_log
 from exactlog.journal.subscription import SubscribedEvent, Subscription
 from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
 
@@ -51,8 +52,7 @@ class OpenJournals:
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
         """The journal of a topic and an id."""
-        topic, key_id = key
-        return Journal(JournalKey(topic, key_id), self.parts)
+        return Journal(check_key(key), self.parts)
 
     @asynccontextmanager
     async def transaction(self, transactional_id: str | None = None) -> AsyncIterator[JournalTransaction]:
@@ -77,6 +77,7 @@ class OpenJournals:
         topic: str,
         from_position: int = 0,
         *,
+        after: str | None = None,
         types: Collection[type] = (),
         tags: Collection[str] = (),
         follow: bool = True,
@@ -96,10 +97,24 @@ class OpenJournals:
             JournalInputError: the topic has several partitions.
             HeadLost: the beginning of the topic is gone.
         """
-        subscription = Subscription(self.parts, topic, from_position=from_position, types=types, tags=tags)
+        subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)
         async for event in subscription.events(is_followed=follow):
             yield event
 
     async def purge_expired(self, topics: Iterable[str] | None = None, *, today: date | None = None) -> int:
         """Ask for the purge of every journal whose time is over; how many these are. See `purge_expired`."""
         return await purge_expired(self.parts, topics=topics, today=today)
+
+    async def accept_log(self, topic: str) -> list[LostOffsets]:
+        """Declare that the store continues with this topic as it is now, and return the offsets that are given up.
+
+        This clears `HeadLost` by moving the pointers past the records that the log has deleted. The events in those
+        records are lost for good, and so are later appends that expected them. It also clears a `StoreMismatch` that
+        is caused only by another topic id, which is correct only if the topic is a copy with identical offsets.
+
+        Raises:
+            NotFoundError: the topic does not exist.
+            StoreMismatch: the store has replicated past the end of the topic. Only a new store resolves that.
+        """
+        parts = self.parts
+        return await accept_log(parts.client, parts.store, topic, now_ms=parts.clock.now_ms())

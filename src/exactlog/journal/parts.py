@@ -1,9 +1,13 @@
 """What journals are made of, once they are open."""
 
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
 import msgspec
 from msgspec import Struct
 
 from exactlog.client.ports import Client
+from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.model.clock import Clock
@@ -16,6 +20,13 @@ from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.typed_events import EventCodec
+
+
+class Fold(NamedTuple):
+    """How an application computes an entity's state from its events."""
+
+    initial: Callable[[], Any]
+    evolve: Callable[[Any, object], Any]
 
 
 class Parts(Struct, frozen=True, kw_only=True):
@@ -32,6 +43,19 @@ class Parts(Struct, frozen=True, kw_only=True):
     clock: Clock
     writer: Writer
     settings: JournalSettings
+    folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
+
+    @property
+    def row_bytes_max(self) -> int | None:
+        """The store's size limit for one event or snapshot, if it has one."""
+        return getattr(self.store, "row_bytes_max", None)
+
+    def remember_fold(self, key: JournalKey, fold: Fold) -> None:
+        """Remember how an entity was loaded, for a later `Journal.snapshot` without a number."""
+        self.folds.pop(key, None)
+        self.folds[key] = fold
+        if len(self.folds) > self.settings.journals_remembered_max:
+            del self.folds[next(iter(self.folds))]
 
     def snapshot_of(self, row: SnapshotRow) -> Snapshot:
         """A snapshot for its reader. Raises `DecodeError`."""

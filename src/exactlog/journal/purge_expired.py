@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from datetime import UTC, date, datetime
 
 from exactlog.core.journal.new_actions import new_purge_of_due
+from exactlog.core.journal.validation import names_of
 from exactlog.journal.parts import Parts
 
 _log = logging.getLogger(__name__)
@@ -29,8 +30,9 @@ async def purge_expired(parts: Parts, *, topics: Iterable[str] | None = None, to
     """
     through = today or datetime.fromtimestamp(parts.clock.now_ms() / 1000, UTC).date()
     count = 0
-    for topic in sorted(await parts.store.topics() if topics is None else topics):
+    for topic in sorted(await parts.store.topics() if topics is None else names_of(topics, what="topics")):
         async for due in parts.store.due(topic, through=through):
+            await parts.views.topics.prepare_write(topic)
             topic_partition = await parts.log.partition_of(due.key)
             await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer))
             _log.info("journal %s was due on %s: its purge is asked for", due.key, due.expire_on)

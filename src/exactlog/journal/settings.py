@@ -54,6 +54,8 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
     conflict_events_max: int = 100
     journals_remembered_max: int = 10_000
     remembered_ms: int = 5_000
+    replication_factor: int | None = None
+    transaction_timeout_ms: int = 60_000
 
 
 THIS_WRITER: Final = Writer(origin=socket.gethostname(), version=__version__)

@@ -35,7 +35,7 @@ is then unknown, and every call here may be made again. Two rows of one life wit
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import date
-from typing import Protocol, Self
+from typing import Protocol, Self, runtime_checkable
 from uuid import UUID
 
 from exactlog.core.journal.batches import Batch
@@ -196,6 +196,24 @@ class SnapshotStore(Protocol):
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
         """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
+
+
+@runtime_checkable
+class IdentifiedStore(Protocol):
+    """Optional part of a store: an id, and named settings that record which topics the store was filled from.
+
+    All built-in stores implement it. A store without it is only checked by its pointers, and needs its own
+    `ReplicatorSettings.group_prefix` if another store replicates the same topics.
+    """
+
+    async def store_id(self) -> UUID:
+        """Return an id that is the same for all users of this store and differs from that of any other store."""
+
+    async def setting(self, key: str) -> str | None:
+        """Return the value of a setting, or None if it is not set."""
+
+    async def put_setting(self, key: str, value: str, *, replace: bool = False) -> str:
+        """Set a setting atomically and return its value. An existing value is kept unless `replace` is true."""
 
 
 class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):

@@ -7,6 +7,7 @@ other, and what is judged is what every reader will find.
 """
 
 import asyncio
+import logging
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -22,13 +23,17 @@ from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Ov
 from exactlog.core.journal.errors import Fenced, ForkedJournalError, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey, Place
+from exactlog.core.journal.new_actions import check_event_ids
 from exactlog.core.journal.state import JournalState
+from exactlog.core.journal.validation import check_offsets, check_text
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Appender, Draft
-from exactlog.journal.read.view import StateAtOffset, ViewLoader
+from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader
 from exactlog.journal.settings import JournalSettings
+
+_log = logging.getLogger(__name__)
 
 _STABLE_PAUSE_S: Final = 0.005
 _END_ATTEMPTS_MAX: Final = 5
@@ -58,9 +63,9 @@ class Transaction:
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Let a group of consumers have come so far, if the transaction is committed: the next offsets to read."""
-        self.offsets.setdefault(group, {}).update(
-            {topic_partition: Offset(offset) for topic_partition, offset in offsets.items()}
-        )
+        check_text(group, what="a consumer group")
+        checked = check_offsets(offsets)
+        self.offsets.setdefault(group, {}).update(checked)
 
 
 class _Numbered(Struct, frozen=True):
@@ -122,7 +127,9 @@ class Transactor:
         """
         if not transaction.appends and not transaction.offsets:
             return
-        name = transactional_id or self._own_id
+        name = check_text(transactional_id or self._own_id, what="a transactional id")
+        for topic in sorted({pending.key.topic for pending in transaction.appends}):
+            await self._views.topics.prepare_write(topic)
         async with AsyncExitStack() as locks:
             await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
             for key in sorted({pending.key for pending in transaction.appends}):
@@ -133,7 +140,8 @@ class Transactor:
                 except _OvertakenError:
                     await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
                 except ProducerFencedError as error:
-                    self._producers.pop(name, None)
+                    if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
+                        continue
                     raise Fenced(f"transactional id {name}: {error}", hint=error.hint) from error
                 else:
                     return
@@ -145,18 +153,40 @@ class Transactor:
     # --- one attempt --------------------------------------------------------------------------------------------------
 
     async def _attempt(self, transaction: Transaction, name: str) -> None:
-        numbered = [await self._numbered(key, pending) for key, pending in _by_key(transaction.appends).items()]
+        numbered: list[_Numbered] = []
+        repeated: list[tuple[PendingAppend, Appended]] = []
+        for key, pending in _by_key(transaction.appends).items():
+            check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
+            view, new = await self._views.load(key), []
+            for one in pending:
+                if (original := await self._appender.find_original(key, one.draft, view)) is None:
+                    new.append(one)
+                else:
+                    repeated.append((one, original))
+            if new:
+                numbered.append(self._numbered(key, new, view))
+        if numbered or transaction.offsets:
+            await self._commit(transaction, numbered, name)
+        for one, original in repeated:
+            one.appended = original
+
+    async def _commit(self, transaction: Transaction, numbered: Sequence[_Numbered], name: str) -> None:
         producer = await self._producer(name)
+        # Wait for earlier transactions before writing too. Records that sit behind a dead writer's transaction would
+        # block the readers of their journals until that transaction times out.
+        ends = {one.known.topic_partition: one.known.offset + 1 for one in numbered}
+        for topic_partition, end in ends.items():
+            await self._wait_until_stable(topic_partition, end)
         await producer.begin()
         try:
             validated = await self._write_and_validate(producer, numbered)
             for group, offsets in transaction.offsets.items():
                 await producer.send_offsets(group, offsets)
         except _ConflictFoundError as found:
-            await self._end(name, is_committed=False)
+            await self._abort(name)
             raise await self._appender.conflict(found.key, found.draft, found.before) from None
         except BaseException:
-            await self._end(name, is_committed=False)
+            await self._abort(name)
             raise
         await self._end(name, is_committed=True)
         for one in validated:
@@ -167,30 +197,54 @@ class Transactor:
     async def _producer(self, name: str) -> TransactionalProducer:
         producer = self._producers.get(name)
         if producer is None:
-            producer = self._client.transactional_producer(name)
+            producer = self._client.transactional_producer(name, timeout_ms=self._settings.transaction_timeout_ms)
             await producer.init()
             self._producers[name] = producer
         return producer
 
+    async def _recover(self, name: str) -> bool:
+        """Handle a fenced producer. Return True if its id expired or timed out, and False if another one has the id."""
+        producer = self._producers.pop(name, None)
+        if name == self._own_id:  # no other process knows this id
+            return True
+        if producer is None or not await producer.recover():
+            return False
+        self._producers[name] = producer
+        return True
+
+    async def _abort(self, name: str) -> None:
+        """Abort without hiding the error that caused it. If the abort fails, the transaction stays uncommitted."""
+        try:
+            await self._end(name, is_committed=False)
+        except ProducerFencedError:
+            _log.debug("transactional id %s: the coordinator has already aborted the transaction", name)
+        except ExactlogError as error:
+            _log.warning("transactional id %s: the abort failed, and the broker will finish it: %s", name, error)
+
     async def _end(self, name: str, *, is_committed: bool) -> None:
-        """End the transaction, asking again where the answer was lost. A producer that cannot is used no more."""
+        """Commit or abort, and repeat the request while its outcome is unknown.
+
+        A producer that fails is discarded, except a fenced one, which `_recover` needs.
+        """
         producer = self._producers[name]
         for attempt in range(_END_ATTEMPTS_MAX):
             try:
                 await (producer.commit() if is_committed else producer.abort())
-            except OutcomeUnknownError:
-                if attempt == _END_ATTEMPTS_MAX - 1:
+            except ProducerFencedError:
+                raise
+            except OutcomeUnknownError as error:
+                if error.is_final or attempt == _END_ATTEMPTS_MAX - 1:
                     del self._producers[name]
                     raise
-            except ExactlogError:
+            except BaseException:
                 del self._producers[name]
                 raise
             else:
                 return
 
-    async def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend]) -> _Numbered:
-        """Behind a journal as it is now, one behind the other. Raises `Conflict` where one cannot be."""
-        known = await self._appender.load(key)
+    def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend], view: JournalView) -> _Numbered:
+        """Number the appends consecutively after the journal's last event. Raises `Conflict`."""
+        known = self._appender.remember(key, view)
         state, appends = known.state, []
         for one in pending:
             append = self._appender.numbered(key, one.draft, state)
@@ -211,7 +265,7 @@ class Transactor:
             records = [encode_action(key, append, timestamp_ms=now_ms) for key, append in actions]
             produced = await producer.produce(topic_partition.topic, records, partition=topic_partition.partition)
             offsets = [one.offset for one in produced if one.offset is not None]
-            first = offsets[0]
+            first = offsets[0] if offsets else 0
             if offsets != list(range(first, first + len(records))):
                 raise _OvertakenError  # others have written in between: who came first there cannot be told yet
             await self._wait_until_stable(topic_partition, first)

@@ -81,7 +81,10 @@ class TypedEvents:
             case None:
                 return None
             case JsonPayload():
-                return self._typed(payload.value())
+                try:
+                    return self._typed(payload.value())
+                except msgspec.DecodeError as error:
+                    raise DecodeError(f"a JSON payload cannot be decoded: {error}") from error
             case _:
                 return payload.content
 

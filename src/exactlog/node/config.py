@@ -34,6 +34,7 @@ ENVIRONMENT_OTHERS: Final = frozenset(
         "EXACTLOG_KILL_AT",
         # read by exactlog.journal.eventsourcing
         "EXACTLOG_REPLICATE",
+        "EXACTLOG_REPLICATION_FACTOR",
         "EXACTLOG_STORE_URL",
         "EXACTLOG_TOPIC",
         "EXACTLOG_TRANSACTIONAL_ID",

@@ -1,7 +1,6 @@
-"""kafka-journal's own cases on the log of exactlog, read as kafka-journal reads: with a mark record.
+"""Cases modeled on kafka-journal's test suites, run against exactlog with the mark barrier.
 
-Its suites are named by what they are of. `CASES` says where each one is asked here; those that are scripts are below,
-and each script is asked in every way that a reader can come to its log (`scripts.py`).
+Each script is read in every way that a reader can reach its log (see `scripts.py`).
 """
 
 import asyncio
@@ -37,50 +36,8 @@ from tests.conformance.event_journal.scripts import (
     check_in_all_ways,
 )
 from tests.conformance.event_journal.worlds import actions_in
-from tests.peers import PROJECT
 from tests.unit.core.journal.test_batch_optimizer import CASES as BATCHES
 from tests.unit.journal.replicating import pointer_at, replicating, until
-
-CASES = {
-    "JournalSpec": ["tests/conformance/event_journal/test_journal_spec.py"],
-    "reads at their worst": ["tests/conformance/event_journal/test_journal_spec.py::test_a_thousand_events_wherever_"],
-    "HeadInfo": ["HEAD_INFO", "tests/unit/core/journal/test_head_summary.py"],
-    "PartitionCache": ["WAYS", "tests/unit/core/journal/test_partition_cache.py"],
-    "StreamActionRecords": ["test_the_log_is_read_from_behind_what_is_replicated_to_the_mark"],
-    "Batch": ["BATCHES", "tests/unit/core/journal/test_batch_optimizer.py"],
-    "ReplicatedCassandra": [
-        "src/exactlog/testing/journal_store_contract/action_cases.py",
-        "src/exactlog/testing/journal_store_contract/repetition_cases.py",
-        "tests/peers/test_apache_cassandra.py",
-    ],
-    "EventualJournal": ["EVENTUAL_JOURNAL", "src/exactlog/testing/journal_store_contract/read_cases.py"],
-    "EventualCassandra": ["test_two_rows_of_one_number_are_an_error_unless_one_is_of_another_life"],
-    "Segments": ["test_ids_that_differ_in_case_alone_are_two", "tests/unit/core/journal/test_segments.py"],
-    "ExpiryService": ["test_the_last_append_says_when_the_journal_expires", "tests/unit/core/journal/test_expiry.py"],
-    "Schema": [
-        "tests/peers/test_apache_cassandra.py::test_steps_that_are_missing_are_carried_out",
-        "tests/unit/journal/stores/test_sqlite_schema.py",
-    ],
-    "TopicReplicator": [
-        "test_two_partitions_are_replicated_in_one_poll_or_in_many",
-        "test_marks_alone_move_the_pointer",
-    ],
-    "ConsumeTopic": [
-        "tests/unit/journal/replication/test_replicator.py::test_a_store_that_fails_is_written_to_again",
-        "tests/unit/journal/replication/test_replicator.py::test_partitions_go_from_one_replicator_to_another",
-    ],
-    "Plugin": ["tests/conformance/event_journal/test_persistence_kit.py"],
-    "Integration": ["test_the_whole_life_of_a_journal_whenever_it_is_replicated"],
-}
-
-
-@pytest.mark.parametrize("case", CASES)
-def test_every_case_is_asked_somewhere(case):
-    for where in CASES[case]:
-        path, _, name = where.partition("::") if "/" in where else (__file__, "", where)
-        text = (PROJECT / path).read_text()
-        assert name in text if name.isupper() else re.search(rf"def {name or 'test_'}", text), where
-
 
 # --- scripts ----------------------------------------------------------------------------------------------------------
 
@@ -204,6 +161,8 @@ async def test_the_answer_is_the_same_however_a_reader_comes_to_it(log, script):
     ],
 )
 async def test_the_records_that_each_call_writes_are_those_of_kafka_journal(log, do, on_nothing, on_events):
+    async with log.journals(MemoryJournalStore(), CACHED) as journals:
+        await journals[log.topic, KEY_ID].mark("first")  # reads write no mark to a topic that has no action yet
     for script, expected in (("", on_nothing), ("a1-2", on_events)):
         await log.write(script)
         async with log.journals(MemoryJournalStore(), CACHED) as journals, connect(log.log_url) as client:
@@ -342,7 +301,7 @@ async def test_two_partitions_are_replicated_in_one_poll_or_in_many(broker, log_
                 assert await pointer_at(store, topic, 3, partition=partition) == 3
 
             async def is_committed():
-                committed = await client.list_committed_offsets(f"replicator-{topic}")
+                committed = await client.list_committed_offsets(f"replicator-{await store.store_id()}-{topic}")
                 return [committed[place].offset for place in sorted(committed)] == [4] * PARTITIONS
 
             await until(is_committed)

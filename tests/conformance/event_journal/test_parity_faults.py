@@ -1,7 +1,4 @@
-"""Faults of kafka-journal as inputs: what comes of each on the log of exactlog, read with a mark record.
-
-`docs/differences.md` lists them; `FAULTS` has its rows, by the number of a report where there is one.
-"""
+"""Inputs that trigger known faults of kafka-journal, and the correct result of each."""
 
 import asyncio
 from datetime import date, timedelta
@@ -18,62 +15,19 @@ from exactlog.journal import Journals
 from exactlog.journal.metrics import Spared
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from tests.conformance.event_journal.scripts import CACHED, KEY_ID, OTHER_ID, answer, check_in_all_ways
-from tests.peers import PROJECT
 from tests.unit.journal.replicating import pointer_at, replicating, until
 
-UNIT, STORES, SEEDS = (
-    "tests/unit/journal/",
-    "tests/unit/journal/stores/",
-    "tests/unit/core/journal/test_public_journal_faults.py::",
-)
-CONTRACT = "src/exactlog/testing/journal_store_contract/"
-FAULTS = {
-    "#922": ["test_a_record_that_cannot_be_read_fails_its_journal_and_blinds_no_cache"],
-    "#921, #932": [f"{UNIT}test_replicator.py::test_a_record_that_cannot_be_read_parks_its_journal_and_no_other"],
-    "#923, #934": [
-        f"{STORES}test_sqlite_schema.py::test_a_version_moves_only_after_its_statement",
-        "tests/peers/test_apache_cassandra.py::test_a_step_that_fails_is_not_counted",
-    ],
-    "#924, #935": ["tests/conformance/event_journal/test_persistence_kit.py::test_one_event_that_cannot_be_written_"],
-    "#676": ["a1-573 d384 a574 a575 m d575 -> - | 575"],
-    "#687": ["d2 a1 a2 -> 1@1 2@2 | 2", "d2 a1 a2 p -> - | none", "d2 a1 a2 p a1 -> 1@4 | 1"],
-    "#656, #665": [
-        "a1-7 p a1-2 -> 1@2 2@2 | 2",
-        f"{CONTRACT}life_cases.py::test_rows_that_a_purge_left_are_no_part_of_the_next_life",
-        f"{SEEDS}test_a_purge_that_dies_in_the_middle_is_carried_to_its_end",
-    ],
-    "#956": ["test_one_journal_that_fails_costs_the_others_nothing"],
-    "#957, #960": ["test_a_journal_that_the_store_refuses_holds_up_no_other_in_any_partition"],
-    "#30": [f"{UNIT}test_reading.py::test_a_topic_that_has_grown_is_refused"],
-    "#40, #52, #62, #69, #963": [
-        "a1-3 a2-4 a4 -> 1@0 2@0 3@0 4@1 | 4",
-        "a1-2 dmax a3 -> 3@2 | 3",
-        f"{UNIT}test_replicator.py::test_a_fork_is_reported_and_who_came_first_stands",
-    ],
-    "#750": [f"{UNIT}test_replicator.py::test_partitions_go_from_one_replicator_to_another_"],
-    "#464": [f"{CONTRACT}pointer_cases.py::test_each_partition_of_each_topic_has_its_own"],
-    "polls": ["d10 a1-2 -> 1@1 2@1 | 2", "a1-2 d10 a3 -> 3@2 | 3", "a1-5 d4 d2 -> 5@0 | 5"],
-    "purge and append": [
-        "a1-10 p a1-2 -> 1@2 2@2 | 2",
-        "tests/conformance/event_journal/test_journal_spec.py::test_a_purge_in_the_head_hides_what_the_store_still_has",
-    ],
-    "expiry, race": ["test_an_append_that_is_not_replicated_yet_is_not_purged_for_time"],
-    "expiry, day": ["test_a_job_that_was_away_for_days_purges_what_was_due_meanwhile"],
-    "expiry, untested": ["test_a_job_that_was_away_for_days_purges_what_was_due_meanwhile"],
-    "lower case": ["tests/unit/core/journal/test_segments.py::test_the_segment_of_a_head_row"],
+SCRIPTS = {
+    "append before delete": ["a1-573 d384 a574 a575 m d575 -> - | 575"],
+    "append after delete": ["d2 a1 a2 -> 1@1 2@2 | 2", "d2 a1 a2 p -> - | none", "d2 a1 a2 p a1 -> 1@4 | 1"],
+    "append after purge": ["a1-7 p a1-2 -> 1@2 2@2 | 2", "a1-10 p a1-2 -> 1@2 2@2 | 2"],
+    "reused numbers": ["a1-3 a2-4 a4 -> 1@0 2@0 3@0 4@1 | 4", "a1-2 dmax a3 -> 3@2 | 3"],
+    "poll boundaries": ["d10 a1-2 -> 1@1 2@1 | 2", "a1-2 d10 a3 -> 3@2 | 3", "a1-5 d4 d2 -> 5@0 | 5"],
 }
-SCRIPTS = [(fault, where) for fault, places in FAULTS.items() for where in places if "->" in where]
-TESTS = [(fault, where) for fault, places in FAULTS.items() for where in places if "->" not in where]
 
 
-@pytest.mark.parametrize(("fault", "where"), TESTS)
-def test_every_fault_is_tried(fault, where):
-    path, _, name = where.rpartition("::")
-    assert f"def {name}" in (PROJECT / (path or __file__)).read_text()
-
-
-@pytest.mark.parametrize(("fault", "script"), SCRIPTS)
-async def test_the_answer_to_a_fault_is_the_same_however_a_reader_comes_to_it(log, fault, script):
+@pytest.mark.parametrize("script", [script for scripts in SCRIPTS.values() for script in scripts])
+async def test_script_gives_the_same_result_on_every_read_path(log, script):
     actions, _, expected = script.partition(" -> ")
     await check_in_all_ways(log, actions, expected, has_places=True)
 

@@ -329,5 +329,5 @@ async def test_what_has_no_form_is_no_snapshot(kit):
 
 async def test_the_store_keeps_snapshots_under_the_journal(snapshots):
     key = JournalKey(snapshots.topic.name, "persistence-1")
-    record_id = (await snapshots.journals.parts.views.look(key)).state.record_id
+    record_id = (await snapshots.journals.parts.views.load(key)).state.record_id
     assert (await snapshots.topic.store.latest_snapshot(key, record_id=record_id)).seq_nr == SIZE

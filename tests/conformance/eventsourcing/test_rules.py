@@ -485,7 +485,7 @@ def test_the_environment_of_an_application_does_not_disturb_a_broker():
     from exactlog.node.config import load_config
 
     named = {name: "x" for name in vars(Factory) if name.startswith("EXACTLOG_")}
-    assert len(named) == 5
+    assert len(named) == 6
     load_config(environment={**os.environ, **named})
 
 

@@ -219,8 +219,8 @@ async def test_journals_that_were_written_to_once_leave_nothing_behind(journals,
     gc.collect()
     assert not list(memory._locks)
 
-    async with memory.turn(("t", "e")):
-        assert memory.turn(("t", "e")).locked()
+    async with memory.lock(("t", "e")):
+        assert memory.lock(("t", "e")).locked()
 
 
 async def test_the_last_number_that_there_is_is_no_end_where_somebody_has_purged_the_journal(log_url, store, topic):

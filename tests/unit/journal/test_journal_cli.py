@@ -1,5 +1,6 @@
 """`exactlog journal`, against a real broker and a store in a file."""
 
+import asyncio
 import io
 import json
 import os
@@ -11,6 +12,8 @@ import time
 import pytest
 
 from exactlog.cli.main import main
+from exactlog.client.adapters import connect
+from exactlog.core.model.ids import TopicPartition
 
 
 @pytest.fixture
@@ -116,3 +119,34 @@ def test_a_replicator_runs_until_it_is_ended(run, topic, tmp_path):
 
 def test_what_cannot_be_skipped_is_refused(run):
     assert run("replicate", "--skip", "topic")[0] == 2
+
+
+@pytest.mark.slow
+def test_replicate_purges_expired_journals_periodically(run, topic):
+    value(run("append", topic, "a", "--expire-after", "1 ms", stdin=b"1\n"))
+    value(run("append", topic, "b", stdin=b"1\n"))
+    command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
+    replicator = subprocess.Popen([*command, "--purge-expired-every", "0.1"], env=dict(os.environ))
+    try:
+        while value(run("pointer", topic, "a"))["seq_nr"] is not None:
+            assert replicator.poll() is None
+            time.sleep(0.2)
+    finally:
+        replicator.send_signal(signal.SIGTERM)
+        assert replicator.wait(30) == 130
+    assert value(run("pointer", topic, "b"))["seq_nr"] == 1
+
+
+def test_accept_log_clears_head_lost_only_with_yes(run, topic, log_url):
+    lost = value(run("append", topic, "a", stdin=b"1\n"))["offset"]
+    value(run("append", topic, "b", stdin=b"2\n"))
+
+    async def trim():
+        async with connect(log_url) as client:
+            await client.delete_records({TopicPartition(topic, 0): lost + 1})
+
+    asyncio.run(trim())
+    assert run("accept-log", topic)[0] == 2
+    assert run("read", topic, "b")[0] == 7
+    assert value(run("accept-log", topic, "--yes")) == [{"partition": 0, "first": 0, "last": lost}]
+    assert [row["event"] for row in rows(run("read", topic, "b"))] == [2]

@@ -79,10 +79,10 @@ async def test_a_subscription_tells_all_events_that_count_in_their_order(journal
     second = await journals[topic, "b"].append([Envelope(Added(2), frozenset({"big"}))])
     with pytest.raises(Conflict):
         await journals[topic, "b"].append([Added(3)], 7)
-    await journals[topic, "a"].purge()
+    await journals[topic, "a"].delete(1)
     await journals[topic, "a"].append([Added(4)])
 
-    everything = [("a", 1, Added(1)), ("a", 2, "text"), ("b", 1, Added(2)), ("a", 1, Added(4))]
+    everything = [("a", 1, Added(1)), ("a", 2, "text"), ("b", 1, Added(2)), ("a", 3, Added(4))]
     assert await taken(journals, topic) == everything
     assert await taken(journals, topic, second.offset) == everything[2:]
     assert await taken(journals, topic, types=[str]) == everything[1:2]

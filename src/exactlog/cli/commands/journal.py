@@ -1,7 +1,10 @@
 """`exactlog journal`: the journals of entities: append, read, delete, and the jobs that keep their store."""
 
+import asyncio
+import logging
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from typing import Final, TypeVar
 
 import click
@@ -14,9 +17,11 @@ from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, wri
 from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings, split_assignment
 from exactlog.client.ports import LATEST, Client, ClientSettings
-from exactlog.core.journal.errors import JournalInputError
+from exactlog.client.tasks import stop_task
+from exactlog.core.journal.errors import EventIdReused, JournalInputError
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.keys import Place
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
@@ -24,8 +29,12 @@ from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
+from exactlog.journal.store_binding import checked_topic
+from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.node.clock import SystemClock
+
+_log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 
@@ -70,6 +79,12 @@ def journal() -> None:
 @click.option("--metadata", metavar="JSON", help="Of the append.")
 @click.option("-H", "--header", "headers", multiple=True, metavar="KEY=VALUE", help="Of its record.")
 @click.option("--expire-after", metavar="TIME", help='As "30 days": the journal may be purged then.')
+@click.option(
+    "--replication-factor",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Replicas of the topic, if it has to be created. Default: the cluster's default.",
+)
 @click.option("--text", "is_text", is_flag=True, help="Lines are text, not JSON.")
 @click.pass_obj
 def append(
@@ -85,6 +100,7 @@ def append(
     metadata: str | None,
     headers: tuple[str, ...],
     expire_after: str | None,
+    replication_factor: int | None,
     is_text: bool,
 ) -> None:
     """Append the lines of standard input to a journal, each an event, all of them together."""
@@ -93,7 +109,7 @@ def append(
 
     async def work(journals: Journals) -> Row:
         lines = [line async for chunk in read_line_chunks(sys.stdin.buffer) for line in chunk if line.strip()]
-        events = [line.decode() if is_text else _json(line, "a line of the input") for line in lines]
+        events = [_text(line) if is_text else _json(line, "a line of the input") for line in lines]
         appended = await journals[topic, key_id].append(
             [Envelope(event, frozenset(tags)) for event in events],
             expected,
@@ -104,7 +120,7 @@ def append(
         )
         return {"seq_nr": appended.seq_nr, "partition": appended.partition, "offset": appended.offset}
 
-    write_object(_run(settings, store, work), output=settings.output_of_list())
+    write_object(_run(settings, store, work, replication_factor=replication_factor), output=settings.output_of_list())
 
 
 @journal.command()
@@ -192,8 +208,23 @@ def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_t
 @click.option(
     "--skip", "skipped", multiple=True, metavar="TOPIC:PARTITION:OFFSET", help="Pass over a record that is parked."
 )
+@click.option(
+    "--purge-expired-every",
+    "purge_interval_s",
+    type=click.FloatRange(min=0, min_open=True),
+    metavar="SECONDS",
+    help="Also purge the expired journals of these topics at this interval.",
+)
 @click.pass_obj
-def replicate(settings: Settings, /, *, store: str, prefixes: tuple[str, ...], skipped: tuple[str, ...]) -> None:
+def replicate(
+    settings: Settings,
+    /,
+    *,
+    store: str,
+    prefixes: tuple[str, ...],
+    skipped: tuple[str, ...],
+    purge_interval_s: float | None,
+) -> None:
     """Replicate topics into the store, until interrupted. Several may: they share the partitions.
 
     A record that cannot be replicated is parked: its journal waits, all others go on, and the log says which it is.
@@ -201,12 +232,49 @@ def replicate(settings: Settings, /, *, store: str, prefixes: tuple[str, ...], s
     to_skip = tuple(map(parse_skipped, skipped))
 
     async def work(_: Client) -> None:
-        async with open_brokers(f"kafka://{settings.bootstrap}") as brokers, journal_store(store) as opened:
-            replicator = Replicator(brokers, opened, SystemClock(), topic_prefixes=prefixes or ("",), skipped=to_skip)
-            settings.say(f"replicating into {store}; Ctrl-C ends it")
+        url, topic_prefixes = f"kafka://{settings.bootstrap}", prefixes or ("",)
+        async with open_brokers(url) as brokers, journal_store(store) as opened, AsyncExitStack() as background:
+            replicator = Replicator(brokers, opened, SystemClock(), topic_prefixes=topic_prefixes, skipped=to_skip)
+            if purge_interval_s is not None:
+                purging = asyncio.create_task(_purge_periodically(url, opened, topic_prefixes, purge_interval_s))
+                background.push_async_callback(stop_task, purging)
+            settings.say(f"replicating into {store.partition('?')[0]}; press Ctrl-C to stop")
             await replicator.run()
 
     run_with_client(settings, work)
+
+
+async def _purge_periodically(url: str, store: JournalStore, prefixes: tuple[str, ...], interval_s: float) -> None:
+    async with Journals.open(url, store=store, settings=JournalSettings(head_cache=False)) as journals:
+        while True:
+            await asyncio.sleep(interval_s)
+            try:
+                topics = sorted(topic for topic in await store.topics() if topic.startswith(prefixes))
+            except ExactlogError as error:
+                _log.warning("cannot list the store's topics to purge expired journals: %s", error)
+                continue
+            for topic in topics:
+                try:
+                    await journals.purge_expired([topic])
+                except ExactlogError as error:
+                    _log.warning("cannot purge the expired journals of topic %s: %s", topic, error)
+
+
+@journal.command("accept-log")
+@_topic
+@store_option
+@_yes
+@click.pass_obj
+def accept_log(settings: Settings, /, *, topic: str, store: str, yes: bool) -> None:
+    """Make the store continue with the topic as it is now.
+
+    Use it after a head-lost error to give up the records that were deleted before they were replicated, or after a
+    store-mismatch error if the topic is a copy with identical offsets. Prints the offsets that were given up.
+    """
+    _check_yes(yes=yes, what=f"this gives up all records of topic {topic} that are in neither the log nor the store")
+    lost = _run(settings, store, lambda journals: journals.accept_log(topic))
+    rows: list[Row] = [{"partition": one.partition, "first": one.first, "last": one.last} for one in lost]
+    write_rows(rows, columns=("partition", "first", "last"), output=settings.output_of_list())
 
 
 @journal.command()
@@ -224,6 +292,7 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
                 is_wanted = topic.name.startswith(prefixes) if prefixes else topic.name in replicated
                 if not is_wanted:
                     continue
+                await checked_topic(client, opened, topic.name)
                 pointers = await opened.pointers(topic.name)
                 places = [TopicPartition(topic.name, partition) for partition in range(topic.partition_count)]
                 ends = await client.list_offsets(dict.fromkeys(places, LATEST))
@@ -270,6 +339,13 @@ def _json(text: bytes, what: str) -> object:
         return msgspec.json.decode(text)
     except msgspec.DecodeError as error:
         raise InvalidUsageError(f"{what} is not JSON: {error}", hint="--text takes lines as they are") from None
+
+
+def _text(line: bytes) -> str:
+    try:
+        return line.decode()
+    except UnicodeDecodeError as error:
+        raise InvalidUsageError(f"a line of the input is not UTF-8: {error}") from None
 
 
 def _check_yes(*, yes: bool, what: str) -> None:
@@ -321,19 +397,27 @@ def _lag_row(place: TopicPartition, pointer_offset: int | None, end: int) -> Row
     }
 
 
-def _run(settings: Settings, store: str, work: Callable[[Journals], Awaitable[Result]]) -> Result:
+def _run(
+    settings: Settings,
+    store: str,
+    work: Callable[[Journals], Awaitable[Result]],
+    *,
+    replication_factor: int | None = None,
+) -> Result:
     """What `work` returns, given the journals of the broker that the settings name."""
 
     async def run(_: Client) -> Result:
         async with Journals.open(
             f"kafka://{settings.bootstrap}",
             store=store,
-            settings=JournalSettings(head_cache=False),
+            settings=JournalSettings(head_cache=False, replication_factor=replication_factor),
             client_settings=ClientSettings(deadline_ms=DEADLINE_MS),
         ) as journals:
             return await work(journals)
 
     try:
         return run_with_client(settings, run)
+    except EventIdReused:
+        raise
     except JournalInputError as error:
         raise InvalidUsageError(str(error), hint=error.hint) from error

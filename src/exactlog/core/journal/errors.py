@@ -46,6 +46,9 @@ class HeadLost(JournalError):  # noqa: N818  its name in the interface
     kafka_error = ErrorCode.OFFSET_OUT_OF_RANGE
 
 
+UnreplicatedRecordsLost = HeadLost
+
+
 class Repartitioned(JournalError):  # noqa: N818  its name in the interface
     """The topic has another number of partitions now: the key hashes to another one than its events are in."""
 
@@ -63,3 +66,21 @@ class ForkedJournalError(JournalError):
     """Two events of one life have the same number: two writers without expectations, and one store of both."""
 
     code = "journal-forked"
+
+
+class StoreMismatch(JournalError):  # noqa: N818  named like the other errors of this API
+    """The store was filled from another log, or the log has lost records that the store already holds."""
+
+    code = "store-mismatch"
+
+
+class SnapshotMissing(JournalError):  # noqa: N818  named like the other errors of this API
+    """An entity cannot be loaded, because its early events are deleted and no usable snapshot replaces them."""
+
+    code = "snapshot-missing"
+
+
+class EventIdReused(JournalInputError):  # noqa: N818  named like the other errors of this API
+    """An append has event ids that the journal already holds for other events. Nothing was appended."""
+
+    code = "event-id-reused"

@@ -67,7 +67,11 @@ def expectation_of(expect: Expectation | int) -> Expectation:
         JournalInputError: the number is below 1 or above 2^63-1.
     """
     if isinstance(expect, Expectation):
-        return expect
+        if not all(map(isinstance, (expect.exists, expect.record_id), (bool | None, UUID | None))):
+            raise JournalInputError(f"invalid {expect!r}: exists must be a bool and record_id a UUID")
+        if expect.seq_nr is None:
+            return expect
+        return Expectation(expect.exists, check_seq_nr(expect.seq_nr, what="the expected last event"), expect.record_id)
     if expect == 0:
         raise JournalInputError("the last event of a journal cannot be 0", hint="expect NO_STREAM for a new journal")
     return Expectation(seq_nr=check_seq_nr(expect, what="the expected last event"))

@@ -40,6 +40,10 @@ class Place(NamedTuple):
     offset: Offset
 
 
+LogPosition = Place
+"""The public name of `Place`."""
+
+
 class SeqRange(Struct, frozen=True, order=True):
     """Sequence numbers from `first` to `last`, both inclusive."""
 
@@ -56,12 +60,14 @@ def check_seq_nr(number: int, *, what: str = "a sequence number") -> SeqNr:
     Raises:
         JournalInputError: it is below 1 or above 2^63-1.
     """
+    if isinstance(number, bool) or not hasattr(number, "__index__"):
+        raise JournalInputError(f"{what} must be an integer, not {type(number).__name__}")
     if not SEQ_NR_MIN <= number <= SEQ_NR_MAX:
         raise JournalInputError(
             f"{what} is from {SEQ_NR_MIN} to {SEQ_NR_MAX}, not {number}",
             hint="the first event of a journal has number 1",
         )
-    return SeqNr(number)
+    return SeqNr(int(number))
 
 
 def check_range(first: int, last: int) -> SeqRange:

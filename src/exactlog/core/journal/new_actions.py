@@ -69,7 +69,7 @@ def new_append(
         version=writer.version,
         header_data=metadata.header_data,
         headers=headers,
-        event_ids=_ids(events),
+        event_ids=check_event_ids(events),
         expect=expect,
     )
 
@@ -110,7 +110,8 @@ def _numbered(events: Sequence[NewEvent], last_seq_nr: int) -> tuple[Event, ...]
     return tuple(numbered)
 
 
-def _ids(events: Sequence[NewEvent]) -> tuple[str, ...]:
+def check_event_ids(events: Sequence[NewEvent]) -> tuple[str, ...]:
+    """Return the ids of the events. Raises `JournalInputError` unless all have distinct ids or none has an id."""
     ids = tuple(event.event_id for event in events if event.event_id is not None)
     if len(ids) not in {0, len(events)}:
         raise JournalInputError(f"{len(ids)} of {len(events)} events have an id", hint="give all of them one, or none")

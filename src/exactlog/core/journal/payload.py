@@ -1,5 +1,6 @@
 """What an event carries: nothing, bytes, text or JSON."""
 
+import json
 from typing import TypeAlias
 
 import msgspec
@@ -33,13 +34,20 @@ class JsonPayload(Struct, frozen=True):
             JournalInputError: the value has no JSON form.
         """
         try:
-            return cls(msgspec.json.encode(value).decode())
-        except (TypeError, ValueError, OverflowError) as error:
+            text = msgspec.json.encode(value).decode()
+            if "null" in text:  # msgspec writes NaN and infinity as null
+                json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=_skip_raw), allow_nan=False)
+            return cls(text)
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise JournalInputError(f"this event has no JSON form: {error}", hint="pass text or bytes") from error
 
     def value(self) -> object:
         """What the text says."""
         return msgspec.json.decode(self.content)
+
+
+def _skip_raw(_: object) -> None:
+    """Ignore `msgspec.Raw`, the only type that `json.encode` accepts and `to_builtins` does not."""
 
 
 Payload: TypeAlias = BinaryPayload | TextPayload | JsonPayload

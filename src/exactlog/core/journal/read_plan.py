@@ -118,11 +118,18 @@ def unreplicated_range(
     if end <= start:
         return None
     if log_start > start:
-        raise HeadLost(
-            f"{topic_partition}: offsets {start} to {log_start - 1} are neither replicated nor in the log any more",
-            hint="look for their events in a copy; then move the pointer of the store to go on without them",
-        )
+        raise head_lost(topic_partition, start, log_start)
     return OffsetRange(start, end)
+
+
+def head_lost(topic_partition: TopicPartition, first_missing: int, log_start: int) -> HeadLost:
+    """Build the error for offsets that were deleted from the log before the store received them."""
+    return HeadLost(
+        f"{topic_partition}: offsets {first_missing} to {log_start - 1} were deleted from the log, and the store does "
+        "not have them",
+        hint="use a store that has them, or restore the log from a backup; to continue without these records, run "
+        f"`exactlog journal accept-log {topic_partition.topic} --store URL --yes`",
+    )
 
 
 def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head: HeadRow | None) -> int:

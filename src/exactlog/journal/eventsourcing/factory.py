@@ -46,6 +46,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
     EXACTLOG_TOPIC = "EXACTLOG_TOPIC"
     EXACTLOG_REPLICATE = "EXACTLOG_REPLICATE"
     EXACTLOG_TRANSACTIONAL_ID = "EXACTLOG_TRANSACTIONAL_ID"
+    EXACTLOG_REPLICATION_FACTOR = "EXACTLOG_REPLICATION_FACTOR"
     CREATE_TABLE = "CREATE_TABLE"
 
     def __init__(self, env: Environment | EnvType | None) -> None:
@@ -104,8 +105,16 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
             is_created=strtobool(self.env.get(self.CREATE_TABLE, "yes")),
             is_replicated=strtobool(self.env.get(self.EXACTLOG_REPLICATE, "yes")),
             transactional_id=transactional_id,
+            replication_factor=self._replication_factor(),
         )
         return RecordedTopic(self._log_reference, topic, use)
+
+    def _replication_factor(self) -> int | None:
+        text = self.env.get(self.EXACTLOG_REPLICATION_FACTOR)
+        try:
+            return int(text) if text else None
+        except ValueError:
+            raise OSError(f"{self.EXACTLOG_REPLICATION_FACTOR} must be an integer, not {text!r}") from None
 
 
 def _checked(given: type[T], wanted: type[T]) -> type[T]:

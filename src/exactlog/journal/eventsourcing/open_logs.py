@@ -8,24 +8,23 @@ import asyncio
 import atexit
 import concurrent.futures.thread  # noqa: F401  what it registers for the end is to come behind what stands here
 import logging
+import os
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from pathlib import Path
-from socket import gethostname
 from typing import Final
-from uuid import NAMESPACE_URL, uuid4, uuid5
 
 from eventsourcing.persistence import InterfaceError
 from msgspec import Struct
 
 from exactlog.client.blocking_loop import BlockingLoop
-from exactlog.client.ports import LATEST, Client
+from exactlog.client.ports import LATEST
+from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT
 from exactlog.client.wire.partitioner import partition_of_key
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.journal.blocking import BlockingJournals
@@ -33,8 +32,10 @@ from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.closing import closing
-from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
+from exactlog.journal.log.topic_guard import create_topic
+from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings, ReadBarrier
+from exactlog.journal.store_binding import checked_topic, describe
 from exactlog.node.log_url import InDirectory, InMemory, log_place
 
 _log = logging.getLogger(__name__)
@@ -45,8 +46,6 @@ _THREAD_NAME: Final = "exactlog-recorders"
 _RETRY_PAUSE_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 3.0
 """For a replicator that leaves its group: where the brokers are gone it would try for the deadline of its client."""
-
-_KEPT_FOR_EVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 
 class TopicUse(Struct, frozen=True, kw_only=True):
@@ -61,6 +60,7 @@ class TopicUse(Struct, frozen=True, kw_only=True):
     is_created: bool = True
     is_replicated: bool = True
     transactional_id: str | None = None
+    replication_factor: int | None = None
 
 
 class OpenLog:
@@ -72,8 +72,7 @@ class OpenLog:
         group_prefix: of the groups in which replicators of this store share the topics of the log.
     """
 
-    def __init__(self, url: str, store_url: str, *, group_prefix: str) -> None:
-        self._group_prefix = group_prefix
+    def __init__(self, url: str, store_url: str) -> None:
         self._lock = threading.Lock()
         self._topics: dict[str, TopicUse] = {}
         self._background = _Background()
@@ -119,13 +118,13 @@ class OpenLog:
 
     async def _prepare_topic(self, topic: str, use: TopicUse, before: TopicUse | None) -> None:
         parts = self._parts
-        if use.is_created:
-            await _create(parts.client, topic)
+        replication_factor = check_replication_factor(use.replication_factor)
+        if await checked_topic(parts.client, parts.store, topic) is None and use.is_created:
+            await create_topic(parts.client, topic, partition_count=1, replication_factor=replication_factor)
         if use.transactional_id is not None:
             await parts.client.fence_producers(use.transactional_id, timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT)
         if use.is_replicated and not (before is not None and before.is_replicated):
-            settings = ReplicatorSettings(group_prefix=self._group_prefix)
-            replicator = Replicator(parts.brokers, parts.store, parts.clock, topic_prefixes=(topic,), settings=settings)
+            replicator = Replicator(parts.brokers, parts.store, parts.clock, topic_prefixes=(topic,))
             _ = await self._background.start(replicator.run())
 
 
@@ -157,22 +156,11 @@ class _Background:
             _log.error("what runs beside the recorders has ended: %s", error, exc_info=error)
 
 
-async def _create(client: Client, topic: str) -> None:
-    try:
-        await client.describe_topic(topic)
-    except NotFoundError:
-        try:
-            await client.create_topic(topic, partition_count=1, configs=_KEPT_FOR_EVER)
-        except KafkaError as error:
-            if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-                raise
-
-
 async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Callable[[], None]) -> None:
     while True:
         try:
             async with brokers() as client:  # of its own: it waits for records all the time
-                count = await client.partition_count(topic)
+                count = (await describe(client, topic)).partition_count
                 topic_partition = TopicPartition(topic, partition_of_key(key_id.encode(), partition_count=count))
                 listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
                 start = listed[topic_partition].offset
@@ -199,11 +187,12 @@ class _Shared:
         self._lock = threading.Lock()  # whoever opens a directory again waits until it is closed
         self._log: OpenLog | None = None
         self._references = 0
+        self.pid = os.getpid()
 
     def acquire(self) -> OpenLog:
         with self._lock:
             if self._log is None:
-                self._log = OpenLog(self._url, self._store_url, group_prefix=_group_prefix(self._store_url))
+                self._log = OpenLog(self._url, self._store_url)
                 _open_logs.add(self)
             self._references += 1
             return self._log
@@ -235,6 +224,17 @@ _shared: dict[tuple[str, str], _Shared] = {}
 _open_logs: set[_Shared] = set()
 
 
+def _forget_parents_logs() -> None:
+    """Make a forked child open its own logs. The parent's are neither usable nor closed here."""
+    global _lock  # noqa: PLW0603  another thread of the parent may have held it
+    _lock = threading.Lock()
+    _shared.clear()
+    _open_logs.clear()
+
+
+os.register_at_fork(after_in_child=_forget_parents_logs)
+
+
 class LogReference:
     """The share that a factory and its recorders have in an open log: it stays open as long as this is not closed.
 
@@ -263,11 +263,13 @@ class LogReference:
         """The log. Raises `InterfaceError` when the share was given back."""
         if not self._finalizer.alive:
             raise closed_error()
+        with persistence_errors():
+            self._log.journals.loop.check_process()
         return self._log
 
     def close(self) -> None:
         """Give the share back. The last one closes the log."""
-        if self._finalizer.detach() is None:
+        if self._finalizer.detach() is None or self._shared.pid != os.getpid():
             return
         if threading.current_thread().name == _THREAD_NAME:  # an application that is forgotten closes itself anywhere
             _release_in_thread(self._shared, self._log)
@@ -293,17 +295,6 @@ getattr(threading, "_register_atexit", atexit.register)(close_open_logs)
 
 def _release_in_thread(shared: _Shared, log: OpenLog) -> None:
     """Nobody knows in which thread a thing is forgotten: it may be the one that would have to do the closing."""
+    if shared.pid != os.getpid():
+        return
     threading.Thread(target=shared.release, args=(log,), name="exactlog-recorders-close", daemon=True).start()
-
-
-def _group_prefix(store_url: str) -> str:
-    """Replicators of one store share topics, those of different stores must not: each would get a part only."""
-    scheme, _, rest = store_url.partition(":")
-    match scheme:
-        case "memory":
-            return f"replicator-{uuid4()}-"
-        case "sqlite":
-            path = Path("/" + rest.removeprefix("///")) if rest.startswith("////") else Path(rest.removeprefix("///"))
-            return f"replicator-{uuid5(NAMESPACE_URL, f'{gethostname()}:{path.resolve()}')}-"
-        case _:
-            return f"replicator-{uuid5(NAMESPACE_URL, store_url.partition('?')[0])}-"

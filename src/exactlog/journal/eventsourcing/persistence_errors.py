@@ -11,6 +11,7 @@ from eventsourcing.persistence import (
     OperationalError,
 )
 
+from exactlog.client.blocking_loop import ForkedError
 from exactlog.client.transactions import TOO_LARGE, TransactionFailedError
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import Fenced, ForkedJournalError, JournalInputError
@@ -34,7 +35,7 @@ def persistence_errors() -> Iterator[None]:
         raise IntegrityError(str(error)) from error
     except JournalInputError as error:
         raise DataError(_message(error)) from error
-    except DirectoryLockedError as error:
+    except (DirectoryLockedError, ForkedError) as error:
         raise InterfaceError(_message(error)) from error
     except (UnavailableError, TransactionFailedError, Fenced) as error:
         raise OperationalError(_message(error)) from error

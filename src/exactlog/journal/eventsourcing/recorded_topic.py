@@ -41,6 +41,10 @@ class RecordedTopic:
         with persistence_errors():
             share.log.use_topic(name, use)
 
+    def check_open(self) -> None:
+        """Raise `InterfaceError` if the log is closed, or was opened by the parent of this forked process."""
+        _ = self._log_reference.log
+
     def journal(self, key_id: str) -> BlockingJournal:
         """A journal of the topic. What it raises are errors of `exactlog.journal`.
 

@@ -112,7 +112,9 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
         """
         firsts: dict[str, int] = {}
         lasts: dict[str, int] = {}
+        self.recorded.check_open()  # before the lock, which a fork may have copied while it was held
         for event in stored_events:
+            _check_stored_event(event)
             key_id, number = self._key_id(event.originator_id), event.originator_version + 1
             firsts[key_id] = min(number, firsts.get(key_id, number))
             lasts[key_id] = max(number, lasts.get(key_id, number))
@@ -312,6 +314,17 @@ class JournalProcessRecorder(JournalTrackingRecorder, JournalApplicationRecorder
         tracking: Tracking | None = kwargs.get("tracking")
         if tracking is not None:
             self._track(transaction, tracking)
+
+
+def _check_stored_event(event: StoredEvent) -> None:
+    """Raise `DataError` for an event that could be written but not read back."""
+    for field, kinds in (("state", (bytes, bytearray, memoryview)), ("topic", (str,)), ("originator_version", (int,))):
+        value = getattr(event, field)
+        if not isinstance(value, kinds) or isinstance(value, bool):
+            raise DataError(
+                f"the {field} of an event of {event.originator_id} must be {kinds[0].__name__}, not "
+                f"{type(value).__name__}"
+            )
 
 
 def _chunks(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:

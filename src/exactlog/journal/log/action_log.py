@@ -7,12 +7,13 @@ from contextlib import AsyncExitStack, suppress
 from typing import Final, TypeAlias
 
 from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.actions import Action, ActionRecord
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, Place
-from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -21,14 +22,18 @@ from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.watchdog import Watchdog
 from exactlog.journal.metrics import JournalMetrics, Spared
+from exactlog.journal.store_binding import store_ahead
 
 Written: TypeAlias = Callable[[TopicPartition, ActionRecord], None]
 """Who is told of every action that was written here, and where it stands."""
 
-_PARTITIONS_LOOKED_AT: Final = 8
-_RECORDS_LOOKED_AT: Final = 256
+_STALL_MS: Final = 1_000
+"""After this long without a record, a scan checks whether an open transaction is what blocks it."""
+
+_SAMPLED_PARTITIONS: Final = 8
+_SAMPLED_RECORDS: Final = 256
 """Of each partition; one fetch, mostly."""
-_KEYS_LOOKED_AT: Final = 32
+_SAMPLED_KEYS: Final = 32
 """After so many that are where they should be, a topic that has doubled is missed once in four billion times."""
 
 
@@ -58,7 +63,7 @@ class ActionLog:
         self._metrics = metrics
         self._partition_counts: dict[str, int] = {}
         self._written = written
-        self._looking: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def partition_of(self, key: JournalKey) -> TopicPartition:
         """The partition of a journal, as every client of Kafka chooses it.
@@ -71,17 +76,13 @@ class ActionLog:
         topic = key.topic
         count = await self._client.partition_count(topic)
         if topic not in self._partition_counts:
-            async with self._looking[topic]:
-                await self._look_for_growth(topic, count)
+            async with self._locks[topic]:
+                await self._check_partition_count(topic, count)
         if self._partition_counts[topic] != count:
-            raise _grown(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
+            raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 
     place_of = partition_of
-
-    def other_partition_count(self, topic: str) -> int:
-        """How many other partitions a topic has that was asked for before."""
-        return self._partition_counts[topic] - 1
 
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action and say where it stands.
@@ -94,9 +95,9 @@ class ActionLog:
         record = encode_action(key, action, timestamp_ms=now_ms)
         (produced,) = await self._client.produce(key.topic, [record], partition=topic_partition.partition)
         if produced.offset is None:
-            raise UnavailableError(
-                f"{topic_partition}: the broker has forgotten where a record that came twice lies",
-                hint="read the journal to see whether the action counts",
+            raise OutcomeUnknownError(
+                f"{topic_partition}: the broker acknowledged a duplicate record but returned no offset",
+                hint="read the journal, or retry the append with the same event_ids",
             )
         written = ActionRecord(key, Place(topic_partition.partition, produced.offset), now_ms, action)
         if self._written is not None:
@@ -106,6 +107,18 @@ class ActionLog:
     async def end(self, topic_partition: TopicPartition) -> int:
         """The offset behind the last record, of open transactions too."""
         return int((await self._client.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0)
+
+    async def stable_end(self, topic_partition: TopicPartition) -> int:
+        """Return the last stable offset: every transaction that started before it has ended."""
+        listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
+        return int(listed[topic_partition].offset or 0)
+
+    async def holds_actions(self, topic: str, partition_count: int) -> bool | None:
+        """Return whether a topic's first records are all actions, or None if no record was found."""
+        for partition in range(min(partition_count, _SAMPLED_PARTITIONS)):
+            if records := await self._first_records(TopicPartition(topic, partition)):
+                return all(map(_has_action_header, records))
+        return None
 
     async def start(self, topic_partition: TopicPartition) -> int:
         """The first offset that is left."""
@@ -122,12 +135,12 @@ class ActionLog:
             Retriable: nothing came for too long, as when a transaction stays open.
         """
         key = key_id.encode()
-        self._metrics.spared[Spared.PARTITIONS].inc(self.other_partition_count(topic_partition.topic))
-        passed_over, decoded = self._metrics.spared[Spared.DECODING], self._metrics.decoded
-        async with closing(self.records(topic_partition, offsets)) as records:
+        self._metrics.spared[Spared.PARTITIONS].inc(self._partition_counts.get(topic_partition.topic, 1) - 1)
+        skipped, decoded = self._metrics.spared[Spared.DECODING], self._metrics.decoded
+        async with closing(self._records_for_key(topic_partition, offsets, key)) as records:
             async for record in records:
                 if record.key != key:
-                    passed_over.value += 1
+                    skipped.value += 1
                     continue
                 decoded.value += 1
                 action = decode_action(topic_partition, record)
@@ -135,19 +148,59 @@ class ActionLog:
                     yield action
 
     async def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
-        """The committed records of a stretch that is there, or will be at once. Raises `HeadLost`, `Retriable`."""
-        if offsets.start >= offsets.end:
-            return
-        found = self._client.consume(
-            {topic_partition: Offset(offsets.start)},
-            ends={topic_partition: Offset(offsets.end)},
-            isolation=IsolationLevel.READ_COMMITTED,
-        )
-        async with closing(self._watched(topic_partition, offsets, found)) as watched:
-            async for one in watched:
-                yield one.record
+        """Yield the committed records of an offset range that ends at or before the high watermark.
 
-    async def _look_for_growth(self, topic: str, partition_count: int) -> None:
+        Raises:
+            HeadLost: the start of the range was deleted from the log.
+            Retriable: no record arrived for `no_progress_ms`.
+        """
+        async with closing(self._consume(topic_partition, offsets, wait_ms=self._no_progress_ms)) as consumed:
+            async for found in consumed:
+                yield found.record
+
+    async def _records_for_key(
+        self, topic_partition: TopicPartition, offsets: OffsetRange, key: bytes
+    ) -> AsyncIterator[Record]:
+        """Yield committed records of a range, including all that have this key.
+
+        An open transaction blocks a read_committed fetch until it ends, which takes the whole transaction timeout if
+        its writer was killed. Its outcome only matters if it wrote this key. So when the fetch stalls, the records past
+        the last stable offset are read uncommitted, and the scan waits only if one with this key is transactional.
+        """
+        position = offsets.start
+        if self._no_progress_ms > _STALL_MS:
+            with suppress(_StalledError):
+                async with closing(self._consume(topic_partition, offsets, wait_ms=_STALL_MS)) as consumed:
+                    async for found in consumed:
+                        position = found.record.offset + 1
+                        yield found.record
+                return
+        undecided = OffsetRange(max(position, await self.stable_end(topic_partition)), offsets.end)
+        tail = await self._untransacted(topic_partition, undecided, key)
+        end = offsets.end if tail is None else min(offsets.end, undecided.start)
+        async with closing(self.records(topic_partition, OffsetRange(position, end))) as records:
+            async for record in records:
+                yield record
+        for record in tail or ():
+            yield record
+
+    async def _untransacted(
+        self, topic_partition: TopicPartition, offsets: OffsetRange, key: bytes
+    ) -> list[Record] | None:
+        """Return the records of a range that have this key, or None if one of them is part of a transaction."""
+        records = []
+        uncommitted = self._consume(
+            topic_partition, offsets, wait_ms=self._no_progress_ms, isolation=IsolationLevel.READ_UNCOMMITTED
+        )
+        async with closing(uncommitted):
+            async for found in uncommitted:
+                if found.record.key == key:
+                    if found.batch.is_transactional:
+                        return None
+                    records.append(found.record)
+        return records
+
+    async def _check_partition_count(self, topic: str, partition_count: int) -> None:
         """Remember the number of partitions, unless the first records say that it was another one.
 
         Partitions are only ever added, and what was written before stays in the first ones, whatever the keys say now.
@@ -156,35 +209,43 @@ class ActionLog:
         if topic in self._partition_counts:
             return
         keys: set[bytes] = set()
-        for partition in range(min(partition_count - 1, _PARTITIONS_LOOKED_AT)):
-            here = await self._first_keys(TopicPartition(topic, partition))
-            for key in here:
+        for partition in range(min(partition_count - 1, _SAMPLED_PARTITIONS)):
+            records = await self._first_records(TopicPartition(topic, partition))
+            sampled = {record.key for record in records if record.key is not None and _has_action_header(record)}
+            for key in sampled:
                 wanted = partition_of_key(key, partition_count=partition_count)
                 if wanted != partition:
                     name = key.decode(errors="replace")
-                    told = f"has {partition_count} partitions, and journal {name} of {wanted} in {partition}"
-                    raise _grown(topic, told)
-            keys |= here
-            if len(keys) >= _KEYS_LOOKED_AT:
+                    evidence = f"has {partition_count} partitions, and journal {name} of {wanted} in {partition}"
+                    raise _repartitioned(topic, evidence)
+            keys |= sampled
+            if len(keys) >= _SAMPLED_KEYS:
                 break
         self._partition_counts[topic] = partition_count
 
-    async def _first_keys(self, topic_partition: TopicPartition) -> set[bytes]:
-        """Those of the first actions of a partition."""
-        listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
-        start, end = await self.start(topic_partition), int(listed[topic_partition].offset or 0)
-        keys: set[bytes] = set()
-        with suppress(HeadLost):  # they went just now
-            async for record in self.records(topic_partition, OffsetRange(start, min(end, start + _RECORDS_LOOKED_AT))):
-                if record.key is not None and any(name == ACTION_HEADER for name, _ in record.headers):
-                    keys.add(record.key)
-        return keys
+    async def _first_records(self, topic_partition: TopicPartition) -> list[Record]:
+        end, start = await self.stable_end(topic_partition), await self.start(topic_partition)
+        try:
+            offsets = OffsetRange(start, min(end, start + _SAMPLED_RECORDS))
+            return [record async for record in self.records(topic_partition, offsets)]
+        except HeadLost:  # retention has just deleted them
+            return []
 
-    async def _watched(
-        self, topic_partition: TopicPartition, offsets: OffsetRange, records: AsyncIterator[ConsumedRecord]
+    async def _consume(
+        self,
+        topic_partition: TopicPartition,
+        offsets: OffsetRange,
+        *,
+        wait_ms: int,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
     ) -> AsyncIterator[ConsumedRecord]:
-        """The records, as long as they keep coming."""
-        watchdog = Watchdog(self._no_progress_ms)
+        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`."""
+        if offsets.start >= offsets.end:
+            return
+        records = self._client.consume(
+            {topic_partition: Offset(offsets.start)}, ends={topic_partition: Offset(offsets.end)}, isolation=isolation
+        )
+        watchdog = Watchdog(wait_ms)
         async with closing(records), AsyncExitStack() as stack:
             stack.callback(watchdog.close)
             while True:
@@ -194,25 +255,29 @@ class ActionLog:
                 except StopAsyncIteration:
                     return
                 except TimeoutError:
-                    raise Retriable(
-                        f"{topic_partition}: nothing came for {self._no_progress_ms} ms of offsets {offsets.start} to "
-                        f"{offsets.end - 1}",
-                        hint="an open transaction holds readers back (`exactlog txn list`), or the broker is busy",
+                    raise _StalledError(
+                        f"{topic_partition}: no record of offsets {offsets.start} to {offsets.end - 1} arrived for "
+                        f"{wait_ms} ms",
+                        hint="an open transaction may block the read (see `exactlog txn list`), or the broker is busy",
                     ) from None
                 except OffsetOutOfRangeError as error:
-                    raise HeadLost(
-                        f"{topic_partition}: offsets {offsets.start} to {error.oldest - 1} "
-                        "are neither replicated nor in the log "
-                        "any more",
-                        hint="look for their events in a copy; then move the pointer of the store to go on without "
-                        "them",
-                    ) from error
+                    if error.oldest > offsets.start:
+                        raise head_lost(topic_partition, offsets.start, error.oldest) from error
+                    raise store_ahead(topic_partition, offsets.start - 1, await self.end(topic_partition)) from error
                 except UnavailableError as error:
-                    raise Retriable(f"{topic_partition}: the log cannot be read: {error}", hint=error.hint) from error
+                    raise Retriable(f"cannot read {topic_partition}: {error}", hint=error.hint) from error
                 yield found
 
 
-def _grown(topic: str, what: str) -> Repartitioned:
+class _StalledError(Retriable):
+    """A fetch returned no record in time."""
+
+
+def _has_action_header(record: Record) -> bool:
+    return any(name == ACTION_HEADER for name, _ in record.headers)
+
+
+def _repartitioned(topic: str, what: str) -> Repartitioned:
     return Repartitioned(
         f"topic {topic} {what}",
         hint="its journals would be looked for where they are not: copy the topic into one of the new number",

@@ -117,6 +117,7 @@ class _Follower:
         self._requested = asyncio.Event()
         self._requested_at = asyncio.get_running_loop().time()
         self._wanted = 0  # somebody has asked for all before this offset
+        self._stalled_at: int | None = None  # a wait made no progress here, so later readers do not wait again
         self._own: dict[int, ActionRecord] = {}  # written here, ahead of what is known
         self._task = asyncio.create_task(self._run(), name=f"exactlog head of {topic_partition}")
 
@@ -135,12 +136,18 @@ class _Follower:
         if self.cache is None or self.cache.end < end:
             self._wanted = max(self._wanted, end)
             self._requested.set()
-        with suppress(TimeoutError):
+            if self.cache is not None and self.cache.end == self._stalled_at:
+                return None
+        before = self.end
+        try:
             async with asyncio.timeout(self._settings.cache_wait_ms / 1000):
                 while not self.is_stopped:
                     if self.cache is not None and self.cache.end >= end:
                         return self.cache
                     await self._moved.wait()
+        except TimeoutError:
+            if self.end == before:
+                self._stalled_at = before
         return None
 
     def add_own(self, record: ActionRecord) -> None:

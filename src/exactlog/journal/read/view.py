@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.tasks import all_of
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.actions import ActionRecord, Append, Mark
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
@@ -22,6 +23,7 @@ from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.settings import JournalSettings, ReadBarrier
 from exactlog.journal.store_ports import EventualJournal
@@ -106,7 +108,9 @@ class ViewLoader:
         *,
         writer: Writer,
         cache: HeadSummaries | None,
+        topics: TopicGuard,
     ) -> None:
+        self.topics = topics
         self._log = log
         self._store = store
         self._settings = settings
@@ -126,6 +130,8 @@ class ViewLoader:
             Repartitioned: it holds it in another partition.
             Retriable: the store cannot be asked.
         """
+        if not await self.topics.exists(key.topic):
+            return _empty_view(key).stored
         return await self._stored(key, await self._log.partition_of(key))
 
     async def load(self, key: JournalKey) -> JournalView:
@@ -137,6 +143,8 @@ class ViewLoader:
             DecodeError: an action of the journal cannot be read.
             Retriable: the log or the store cannot be asked, or what they say cannot be told apart yet.
         """
+        if not await self.topics.exists(key.topic):
+            return _empty_view(key)
         deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
         while True:
             view = await self._load_once(key)
@@ -195,9 +203,12 @@ class ViewLoader:
 
     async def barrier(self, key: JournalKey, topic_partition: TopicPartition) -> int:
         """The offset before which a read that begins now is to see everything."""
-        if self._settings.barrier is ReadBarrier.END_OFFSET:
+        if self._settings.barrier is ReadBarrier.END_OFFSET or not self.topics.allows_marks(key.topic):
             return await self._log.end(topic_partition)
-        return (await self.write_mark(key, topic_partition, str(uuid4()))).offset
+        try:
+            return (await self.write_mark(key, topic_partition, str(uuid4()))).offset
+        except OutcomeUnknownError:  # a mark changes nothing, so the caller need not hear that one may be written
+            return await self._log.end(topic_partition)
 
     async def write_mark(self, key: JournalKey, topic_partition: TopicPartition, mark_id: str) -> ActionRecord:
         """Write a mark."""
@@ -223,6 +234,9 @@ class ViewLoader:
         marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
         await all_of((marking, reading_store))
         end, stored = marking.result(), reading_store.result()
+        # The store can be past the barrier because the replicator was fast, but never past the end of the log.
+        if stored.offset >= end and stored.offset >= (log_end := await self._log.end(topic_partition)):
+            raise self.topics.rewound(topic_partition, stored.offset, log_end)
         view = await self._without_scan(stored, key, end=end)
         if view is None and self._cache is not None and not is_near(stored.offset, end):
             stored = await self._stored(
@@ -288,6 +302,12 @@ class ViewLoader:
 def is_near(offset: int, end: int) -> bool:
     """Whether what is behind an offset is read from the log as soon as anybody else is asked."""
     return end - offset <= _SHORT_SCAN_RECORDS
+
+
+def _empty_view(key: JournalKey) -> JournalView:
+    """Return the view of a journal whose topic does not exist. Its partition number means nothing."""
+    topic_partition = TopicPartition(key.topic, 0)
+    return JournalView(StoredState(topic_partition, -1, None, None), 0, empty_summary(topic_partition, 0), ())
 
 
 def _state(head: HeadRow | None) -> JournalState | None:

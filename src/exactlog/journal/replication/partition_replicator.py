@@ -16,7 +16,7 @@ from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.purge_cuts import cut_at_purges, is_conditional_purge
-from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.core.model.ids import TopicPartition
@@ -259,9 +259,9 @@ class PartitionReplicator:
             Retriable, HeadLost: as `apply`.
         """
         pointer = await self._applier.read_pointer()
-        position = await self._log.start(self.topic_partition) if pointer is None else pointer + 1
-        if pointer is None and position > 0:
-            _log.warning("%s: the first %d offsets are gone, and were never replicated", self.topic_partition, position)
+        position = 0 if pointer is None else pointer + 1
+        if position < before and position < (log_start := await self._log.start(self.topic_partition)):
+            raise head_lost(self.topic_partition, position, log_start)
         self._applier.seek(position)
         self._is_open = True
         if position >= before:

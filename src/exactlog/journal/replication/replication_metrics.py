@@ -22,7 +22,13 @@ class ReplicationMetrics:
         latency: seconds from the time of a record to when it was replicated.
     """
 
-    def __init__(self, registry: Registry | None = None, *, count_quarantined: Callable[[], float] = lambda: 0) -> None:
+    def __init__(
+        self,
+        registry: Registry | None = None,
+        *,
+        count_quarantined: Callable[[], float] = lambda: 0,
+        count_failures: Callable[[], float] = lambda: 0,
+    ) -> None:
         self.registry = registry or Registry()
         counter = self.registry.counter
         self.records = counter("exactlog_replicator_records_total", "Records that were seen to.")
@@ -35,6 +41,9 @@ class ReplicationMetrics:
             "exactlog_replicator_latency_seconds", "From the time of a record to the store.", _LATENCY_BOUNDS_S
         )
         self.registry.gauge("exactlog_replicator_parked", "Records that cannot be replicated.", read=count_quarantined)
+        self.registry.gauge(
+            "exactlog_replicator_failing", "Topics and partitions whose replication is failing.", read=count_failures
+        )
 
     def snapshot(self) -> dict[str, float]:
         """Every series by its name."""

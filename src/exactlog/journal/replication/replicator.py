@@ -9,7 +9,7 @@ import asyncio
 import logging
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -17,6 +17,9 @@ from msgspec import Struct
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import Client, ConsumedRecord, GroupConsumer
 from exactlog.client.tasks import all_of
+from exactlog.core.journal.errors import HeadLost
+from exactlog.core.journal.read_plan import head_lost
+from exactlog.core.journal.validation import names_of
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -28,7 +31,8 @@ from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_ports import ReplicatedJournal
+from exactlog.journal.store_binding import checked_topic
+from exactlog.journal.store_ports import IdentifiedStore, JournalStore
 
 _log = logging.getLogger(__name__)
 
@@ -50,7 +54,7 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
         member: of the groups.
     """
 
-    group_prefix: str = "replicator-"
+    group_prefix: str | None = None
     discovery_ms: int = 3_000
     poll_records_max: int = 1_000
     poll_bytes_max: int = 16 * 1024 * 1024
@@ -64,7 +68,7 @@ class _Shared(Struct, frozen=True, kw_only=True):
     """What the topics of one replicator have in common."""
 
     brokers: Connect
-    store: ReplicatedJournal
+    store: JournalStore
     clock: Clock
     metrics: ReplicationMetrics
     settings: ReplicatorSettings
@@ -85,15 +89,17 @@ class Replicator:
     def __init__(
         self,
         brokers: Connect,
-        store: ReplicatedJournal,
+        store: JournalStore,
         clock: Clock,
         *,
         topic_prefixes: Collection[str] = ("",),
         skipped: Collection[SkippedRecord] = (),
         settings: ReplicatorSettings | None = None,
     ) -> None:
-        self.metrics = ReplicationMetrics(count_quarantined=lambda: len(self.quarantined))
-        self._topic_prefixes = tuple(topic_prefixes)
+        self.metrics = ReplicationMetrics(
+            count_quarantined=lambda: len(self.quarantined), count_failures=lambda: len(self.failures)
+        )
+        self._topic_prefixes = names_of(topic_prefixes, what="topic_prefixes")
         self._skipped = tuple(skipped)
         settings = settings or ReplicatorSettings()
         self._shared = _Shared(
@@ -111,6 +117,11 @@ class Replicator:
         return tuple(quarantined for topic in self._topics.values() for quarantined in topic.quarantined)
 
     parked = quarantined  # former name
+
+    @property
+    def failures(self) -> Mapping[str | TopicPartition, Exception]:
+        """The current error of each topic or partition that is not being replicated. Each one is also logged."""
+        return {scope: error for topic in self._topics.values() for scope, error in topic.failures.items()}
 
     async def skip(self, place: TopicPartition, offset: int) -> None:
         """Pass over a record from now on, and replicate what waits behind it.
@@ -137,8 +148,8 @@ class Replicator:
         """New topics; for now none, where the brokers cannot be asked."""
         try:
             listed = await client.list_topics()
-        except ExactlogError as error:
-            _log.warning("the topics cannot be listed: %s", error)
+        except Exception as error:  # noqa: BLE001  the topics that are already running must continue
+            _log.warning("cannot list topics, and will try again: %s", error)
             return []
         return [
             topic.name
@@ -160,7 +171,7 @@ class _TopicReplicator:
         self._topic = topic
         self._shared = shared
         self._settings = shared.settings
-        self._group = shared.settings.group_prefix + topic
+        self.failures: dict[str | TopicPartition, Exception] = {}
         self._partitions: dict[TopicPartition, PartitionReplicator] = {}
         self._skipped: dict[TopicPartition, list[int]] = {}
         self._lock = asyncio.Lock()
@@ -193,8 +204,8 @@ class _TopicReplicator:
             try:
                 async with self._shared.brokers() as client:
                     await self._run_as_member(client)
-            except ExactlogError as error:
-                _log.warning("topic %s: replication begins anew: %s", self._topic, error)
+            except Exception as error:  # noqa: BLE001  it is reported, and must not stop the other topics
+                self._report(self._topic, error)
             self._shared.metrics.restarts.inc()
             self._partitions.clear()
             self._unapplied = []
@@ -203,10 +214,33 @@ class _TopicReplicator:
             await asyncio.sleep(backoff_ms * random.uniform(0.5, 1) / 1000)  # noqa: S311  jitter
             backoff_ms = min(backoff_ms * 2, self._settings.backoff_ms_max)
 
+    def _report(self, scope: str | TopicPartition, error: Exception) -> None:
+        """Record why a topic or partition is not being replicated, and log it unless it was just logged."""
+        is_repeated = str(self.failures.get(scope)) == str(error)
+        self.failures[scope] = error
+        if not isinstance(error, ExactlogError):
+            _log.error("replication of %s failed unexpectedly and will be retried", scope, exc_info=error)
+        elif error.retryable:
+            _log.warning("replication of %s will be retried: %s", scope, error)
+        elif not is_repeated:
+            _log.error("replication of %s has stopped: %s%s", scope, error, f" ({error.hint})" if error.hint else "")
+
+    async def _group(self) -> str:
+        """Return the consumer group. Two stores must not share one, or each would receive only some partitions."""
+        prefix, store = self._settings.group_prefix, self._shared.store
+        if prefix is None:
+            prefix = f"replicator-{await store.store_id()}-" if isinstance(store, IdentifiedStore) else "replicator-"
+        return prefix + self._topic
+
     async def _find_start(self, place: TopicPartition) -> Offset:
-        """Behind what the store has: the group may have committed more, also while another member died."""
+        """Return the offset after the store's pointer. The group's committed offset may be ahead of the store."""
+        assert self._log is not None, "set before the group is joined"
+        log_start = await self._log.start(place)
         pointer = await self._shared.store.topic(place.topic).partition(place.partition).pointer()
-        return Offset(0 if pointer is None else pointer.offset + 1)
+        start = 0 if pointer is None else pointer.offset + 1
+        if start < log_start:
+            self._report(place, head_lost(place, start, log_start))
+        return Offset(start)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -214,8 +248,12 @@ class _TopicReplicator:
         shared = self._shared
         no_progress_ms = shared.settings.no_progress_ms
         self._log = ActionLog(client, shared.clock, no_progress_ms=no_progress_ms, metrics=JournalMetrics())
+        if await checked_topic(client, shared.store, self._topic, record=True) is None:
+            raise NotFoundError(f"topic {self._topic} no longer exists")
+        group = await self._group()
+        self.failures.pop(self._topic, None)
         consumer = client.join_group(
-            self._group,
+            group,
             self._topic,
             isolation=IsolationLevel.READ_COMMITTED,
             include_control=True,
@@ -231,9 +269,6 @@ class _TopicReplicator:
                     await self._apply()  # and only then let the partitions go
                 except asyncio.CancelledError:
                     self._unapplied = []  # the next replicator begins where the store ends
-                    raise
-                except ExactlogError as error:
-                    _log.warning("topic %s: %s", self._topic, error)
                     raise
 
     async def _read(self, consumer: GroupConsumer) -> None:
@@ -280,12 +315,22 @@ class _TopicReplicator:
         for found in self._unapplied:
             by_partition[found.place].append(found.record)
         async with self._lock:
-            await all_of(self._partition(place).apply(records) for place, records in by_partition.items())
+            await all_of(self._apply_partition(place, records) for place, records in by_partition.items())
         now_ms = self._shared.clock.now_ms()
         for records in by_partition.values():
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)
         self._shared.metrics.polls.inc()
         self._unapplied = []
+
+    async def _apply_partition(self, place: TopicPartition, records: list[Record]) -> None:
+        try:
+            await self._partition(place).apply(records)
+        except HeadLost as error:
+            # The other partitions continue, before retention reaches them too. This one's pointer stays, so the
+            # records that are dropped here are read again once the loss has been accepted.
+            self._report(place, error)
+        else:
+            self.failures.pop(place, None)
 
     def _partition(self, place: TopicPartition) -> PartitionReplicator:
         partition = self._partitions.get(place)

@@ -7,6 +7,7 @@ for before it is carried out: one that was done and not saved is not done again.
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -17,6 +18,8 @@ from msgspec import Struct
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.cassandra_session import CassandraSession
 from exactlog.journal.stores.errors import NewerSchemaError
+
+_log = logging.getLogger(__name__)
 
 LOCK: Final = "kafka-journal"
 """Its programs take this one."""
@@ -136,6 +139,20 @@ class CassandraSchema:
             await self._session.execute_once(
                 f"DELETE FROM {self._keyspace}.locks WHERE id = %s IF metadata = %s",  # noqa: S608  checked name
                 (LOCK, owner),
+            )
+
+    async def warn_of_single_replica(self) -> None:
+        """Log a warning if the keyspace keeps only one copy of each row."""
+        rows = await self._session.execute_once(
+            "SELECT replication FROM system_schema.keyspaces WHERE keyspace_name = %s", (self._keyspace.lower(),)
+        )
+        # Apart from "class", the entries are counts per data center, or "replication_factor". "3/1" means 3 replicas.
+        counts = [value.partition("/")[0] for (replication,) in rows for value in replication.values()]
+        if sum(int(count) for count in counts if count.isdecimal()) == 1:
+            _log.warning(
+                "%s has replication factor 1, so losing one node loses events and snapshots; use ALTER KEYSPACE, or "
+                "add ?replication_factor=3 to the URL before the keyspace is created",
+                self._session.place,
             )
 
     async def _migrate(self) -> None:

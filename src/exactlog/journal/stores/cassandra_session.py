@@ -13,15 +13,16 @@ from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
 from exactlog.journal.stores.cassandra_location import CassandraLocation
-from exactlog.journal.stores.errors import DriverMissingError
+from exactlog.journal.stores.errors import DriverMissingError, StoreRejectedError
 
 try:
     from cassandra import (
         ConsistencyLevel,
         CoordinationFailure,
-        DriverException,
         OperationTimedOut,
+        RequestValidationException,
         Timeout,
+        Unauthorized,
         Unavailable,
     )
     from cassandra.auth import PlainTextAuthProvider
@@ -36,11 +37,12 @@ try:
     )
     from cassandra.connection import ConnectionException
     from cassandra.policies import DCAwareRoundRobinPolicy, TokenAwarePolicy
-    from cassandra.protocol import OverloadedErrorMessage
+    from cassandra.protocol import OverloadedErrorMessage, SyntaxException
     from cassandra.query import PreparedStatement, Statement, tuple_factory
 except ImportError as error:
     raise DriverMissingError(
-        "stores in Apache Cassandra need the package cassandra-driver", hint="pip install 'exactlog[cassandra]'"
+        "stores in Apache Cassandra need the package cassandra-driver",
+        hint="run pip install '.[cassandra]' in a clone of exactlog",
     ) from error
 
 Row = tuple[Any, ...]
@@ -91,17 +93,21 @@ class CassandraSession:
             request_timeout=REQUEST_SECONDS_MAX,
             row_factory=tuple_factory,
         )
-        cluster = Cluster(
-            list(place.contact_points),
-            port=place.contact_points[0][1],
-            auth_provider=auth,
-            execution_profiles={EXEC_PROFILE_DEFAULT: profile},
-        )
+        cluster = None
         try:
+            cluster = Cluster(  # resolves the host names
+                list(place.contact_points),
+                port=place.contact_points[0][1],
+                auth_provider=auth,
+                execution_profiles={EXEC_PROFILE_DEFAULT: profile},
+            )
             session = await asyncio.to_thread(cluster.connect)
-        except (*_TRANSIENT, OSError) as error:
-            await asyncio.to_thread(cluster.shutdown)
-            raise Retriable(f"{place}: {error}", hint="see that a node runs there, and lets you in") from error
+        except Exception as error:  # the driver's errors have no common base class
+            if cluster is not None:
+                await asyncio.to_thread(cluster.shutdown)
+            raise Retriable(
+                f"cannot connect to {place}: {error}", hint="check the address, the user and the password"
+            ) from error
         return cls(place, cluster, session)
 
     async def close(self) -> None:
@@ -159,7 +165,7 @@ class CassandraSession:
         try:
             future = self._session.execute_async(cql, tuple(parameters) or None, timeout=DDL_SECONDS_MAX)
             result = await _result_of(future)
-        except _TRANSIENT as error:
+        except Exception as error:  # the driver's errors have no common base class
             raise self._translate(error) from error
         if not future.is_schema_agreed:
             raise Retriable(f"{self.place}: its nodes do not agree on the schema yet", hint="see that all are up")
@@ -184,12 +190,19 @@ class CassandraSession:
             except _TRANSIENT as error:
                 if tries_left == 0:
                     raise self._translate(error) from error
+            except Exception as error:  # the driver's errors have no common base class
+                raise self._translate(error) from error
             await asyncio.sleep(seconds * random.uniform(1, 1.5))  # noqa: S311  no secret
             seconds *= 2
 
     def _translate(self, error: Exception) -> ExactlogError:
-        kind = type(error).__name__
-        return Retriable(f"{self.place}: {kind}: {error}", hint="see that enough of its nodes are up, and not too busy")
+        """Classify an error of the driver. Only a rejection is specific to the statement that caused it."""
+        message = f"{self.place}: {type(error).__name__}: {error}"
+        if isinstance(error, Unauthorized):
+            return Retriable(message, hint="grant the user access to the keyspace")
+        if isinstance(error, RequestValidationException | SyntaxException):
+            return StoreRejectedError(message, hint="check the size of the value against the limits in cassandra.yaml")
+        return Retriable(message, hint="check that enough nodes are up and not overloaded")
 
     def _request_slots(self) -> asyncio.Semaphore:
         """Of the loop that runs: a session may outlive one."""
@@ -220,4 +233,4 @@ async def _result_of(future: ResponseFuture) -> ResultSet:
     return await result
 
 
-__all__ = ["CassandraSession", "DriverException", "PreparedStatement", "Row", "Statement"]
+__all__ = ["CassandraSession", "PreparedStatement", "Row", "Statement"]

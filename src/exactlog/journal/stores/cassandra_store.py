@@ -10,11 +10,12 @@ that it changes nothing of what the next one has written. Pointers are not left 
 conditional statements, which a node decides.
 """
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import date
 from typing import Final, Self
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.batches import Batch
@@ -54,13 +55,17 @@ from exactlog.journal.stores.cassandra_tables import (
     snapshot_of,
 )
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
-from exactlog.journal.stores.event_journal_store_format import incarnation_key
+from exactlog.journal.stores.event_journal_store_format import CLOCK_SETTING, STORE_ID_SETTING, incarnation_key
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
 """Segments without rows that are looked into together; those of a journal without gaps one by one."""
 SEGMENTS_WALKED_MAX: Final = 100_000
 """Of a journal with a gap of so many segments those with rows are looked up: slow, but no walk for ever."""
+
+
+_RESERVED_US: Final = 100
+"""Write timestamps reserved at a time. A plan with more steps extends the reservation."""
 
 
 class CassandraJournalStore:
@@ -71,6 +76,9 @@ class CassandraJournalStore:
         segment_size: of journals that begin in it.
         connect: how to get a session, where not by connecting to the place.
     """
+
+    row_bytes_max = 15 * 1024 * 1024
+    """Limit for one event or snapshot. Cassandra's default limit for a mutation is 16 MiB."""
 
     def __init__(
         self,
@@ -84,6 +92,7 @@ class CassandraJournalStore:
         self._connect = connect
         self._opened: tuple[CassandraSession, CassandraTables] | None = None
         self._now_us = 0
+        self._reserving: dict[str, asyncio.Task[int]] = {}
 
     async def __aenter__(self) -> Self:
         """Connect, and bring the tables up to date.
@@ -94,7 +103,9 @@ class CassandraJournalStore:
         """
         session = await self._connect(self._place)
         try:
-            await CassandraSchema(session).set_up()
+            schema = CassandraSchema(session)
+            await schema.set_up()
+            await schema.warn_of_single_replica()
             self._opened = session, await CassandraTables.prepare(session)
         except BaseException:
             await session.close()
@@ -125,6 +136,27 @@ class CassandraJournalStore:
             raise Retriable(f"{self._place} is not open", hint="enter the context of the store first")
         return self._opened
 
+    async def store_id(self) -> UUID:
+        """See `IdentifiedStore.store_id`."""
+        return UUID(await self.setting(STORE_ID_SETTING) or await self.put_setting(STORE_ID_SETTING, str(uuid4())))
+
+    async def setting(self, key: str) -> str | None:
+        """See `IdentifiedStore.setting`."""
+        rows = await self._session.execute(self._tables.bound("setting", key))
+        return rows[0][0] if rows else None
+
+    async def put_setting(self, key: str, value: str, *, replace: bool = False) -> str:
+        """See `IdentifiedStore.put_setting`."""
+        ((is_created, *_),) = await self._session.execute(self._tables.bound("create_setting", key, value))
+        if is_created:
+            return value
+        if replace:
+            await self._session.execute(self._tables.bound("replace_setting", value, key))
+        stored = await self.setting(key)
+        if stored is None:
+            raise Retriable(f"{self._place}: another process is writing the setting {key}", hint="try again")
+        return stored
+
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
@@ -144,14 +176,19 @@ class CassandraJournalStore:
 
     async def located_head(self, key: JournalKey) -> tuple[int, HeadRow | None]:
         """The head row and its segment; where there is none, the segment that it would be written to."""
+        segment, head, _ = await self.head_with_write_time(key)
+        return segment, head
+
+    async def head_with_write_time(self, key: JournalKey) -> tuple[int, HeadRow | None, int]:
+        """Return the result of `located_head` and the row's write timestamp in microseconds, which is 0 without one."""
         segments = self._head_segments(key)
         found = await all_of(
             self._session.execute(self._tables.bound("head", key.topic, segment, key.id)) for segment in segments
         )
         for segment, rows in zip(segments, found, strict=True):
             if rows:
-                return segment, head_of(rows[0])
-        return segments[0], None
+                return segment, head_of(rows[0][:-1]), rows[0][-1] or 0
+        return segments[0], None, 0
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
         """The events of a journal within these numbers, ascending, a page at a time."""
@@ -244,8 +281,10 @@ class CassandraJournalStore:
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
         """Carry out steps of a plan, or of a test, each whole before the next."""
-        at_us = self.now_us()
-        segment, _ = await self.located_head(key)
+        at_us = await self.reserve_timestamps(key.topic)
+        segment, _, written_us = await self.head_with_write_time(key)
+        at_us = max(at_us, written_us + 1)
+        await self.advance_clock(key.topic, at_us + len(steps))
         for after_us, step in enumerate(steps):
             await self.carry_out_step(key, segment, at_us + after_us, step)
 
@@ -264,8 +303,8 @@ class CassandraJournalStore:
             case PutHead(head=head):
                 await session.execute(tables.put_head(key, segment, head, at_us=at_us))
             case DropHead():  # in both: one that is hidden by the other is not to come to light
-                places = [(at_us, key.topic, number, key.id) for number in self._head_segments(key)]
-                await session.execute_all([tables.bound("drop_head", *place) for place in places])
+                keys = [(key.topic, number, key.id) for number in self._head_segments(key)]
+                await session.execute_all([tables.bound("drop_head", at_us, *row_key) for row_key in keys])
             case DropSnapshots(place=place):
                 await self._drop_snapshots(
                     key, lambda found: found.partition == place.partition and found.offset <= place.offset
@@ -273,7 +312,8 @@ class CassandraJournalStore:
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
         """Keep a snapshot; one of the same life and number is replaced."""
-        await self._session.execute(self._tables.put_snapshot(key, snapshot))
+        at_us = await self._reserve(_snapshot_clock(key))
+        await self._session.execute(self._tables.put_snapshot(key, snapshot, at_us=at_us))
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
@@ -283,6 +323,29 @@ class CassandraJournalStore:
         await self._drop_snapshots(
             key, lambda found: from_seq_nr <= found.seq_nr <= to_seq_nr and found.timestamp_ms <= until_ms
         )
+
+    async def reserve_timestamps(self, scope: str) -> int:
+        """Return the first of `_RESERVED_US` write timestamps that are above all earlier ones of this clock.
+
+        Concurrent callers share one reservation, because they write different journals.
+        """
+        task = self._reserving.get(scope)
+        if task is None or task.done():
+            task = self._reserving[scope] = asyncio.create_task(self._reserve(scope))
+        await asyncio.wait([task])  # unlike `await task`, this does not cancel it for the other callers
+        return task.result()
+
+    async def advance_clock(self, scope: str, to_us: int) -> None:
+        """Record that timestamps up to `to_us` may be in use. The value is its own timestamp, so the highest wins."""
+        self._now_us = max(self._now_us, to_us)
+        key = CLOCK_SETTING.format(scope=scope)
+        await self._session.execute(self._tables.bound("put_clock", key, str(to_us), to_us))
+
+    async def _reserve(self, scope: str) -> int:
+        used_us = int(await self.setting(CLOCK_SETTING.format(scope=scope)) or 0)
+        at_us = max(self.now_us(), used_us + 1)
+        await self.advance_clock(scope, at_us + _RESERVED_US)
+        return at_us
 
     def now_us(self) -> int:
         """The present time for what is decided now, microseconds since 1970; it never goes back."""
@@ -326,13 +389,21 @@ class CassandraJournalStore:
 
     async def _drop_snapshots(self, key: JournalKey, is_dropped: Callable[[FoundSnapshot], bool]) -> None:
         rows = await self._session.execute(self._tables.bound("snapshots", key.id, key.topic))
+        dropped = [found for found in map(found_snapshot_of, rows) if is_dropped(found)]
+        if not dropped:
+            return
+        at_us = max(found.written_us for found in dropped) + 1
+        await self.advance_clock(_snapshot_clock(key), at_us)
         await self._session.execute_all(
             [
-                self._tables.bound("drop_snapshot", key.id, key.topic, found.record_id, found.seq_nr)
-                for found in map(found_snapshot_of, rows)
-                if is_dropped(found)
+                self._tables.bound("drop_snapshot", at_us, key.id, key.topic, found.record_id, found.seq_nr)
+                for found in dropped
             ]
         )
+
+
+def _snapshot_clock(key: JournalKey) -> str:
+    return f"{key.topic}:snapshots"
 
 
 def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
@@ -352,14 +423,22 @@ class _CassandraKeyJournal:
         self._key = key
         self._context_at = context_at
         self._located: tuple[int, HeadRow | None] | None = None
-        self._at_us = 0
+        self._at_us = 0  # the last timestamp that was used
+        self._reserved_us = 0  # the last one that the stored clock covers
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
+        scope = self._key.topic
         if self._located is None:
-            self._at_us = self._store.now_us()
-        segment, head = self._located or await self._store.located_head(self._key)
-        self._located = None  # until this has gone well
+            reserved_from = await self._store.reserve_timestamps(scope)
+            segment, head, written_us = await self._store.head_with_write_time(self._key)
+            self._at_us, self._reserved_us = max(reserved_from, written_us), reserved_from + _RESERVED_US
+        else:
+            segment, head = self._located
+        self._located = None  # restored only if every step succeeds
         plan = plan_batches(head, batches, self._context_at(now_ms))
+        if self._at_us + len(plan.steps) > self._reserved_us:
+            self._reserved_us = self._at_us + len(plan.steps)
+            await self._store.advance_clock(scope, self._reserved_us)
         for step in plan.steps:
             self._at_us += 1
             await self._store.carry_out_step(self._key, segment, self._at_us, step)

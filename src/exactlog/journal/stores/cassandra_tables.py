@@ -4,6 +4,7 @@ What writes a journal says at which time it was decided (`at_us`, microseconds s
 later one stands, whichever comes to the node last.
 """
 
+import struct
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Any, Final, NamedTuple
@@ -20,6 +21,7 @@ from exactlog.core.journal.rows import DueJournal, HeadRow, PointerRow, Snapshot
 from exactlog.core.journal.segments import event_segment
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.stores.cassandra_session import CassandraSession, PreparedStatement, Row, Statement
+from exactlog.journal.stores.errors import StoreRejectedError
 from exactlog.journal.stores.event_journal_store_format import (
     PayloadColumns,
     incarnation_key,
@@ -52,7 +54,7 @@ _PARTS: Final[Mapping[str, str]] = {
     "x17": ", ".join("?" * 17),
 }
 STATEMENTS: Final[Mapping[str, str]] = {
-    "head": "SELECT {head} FROM {keyspace}.metajournal WHERE {of_head}",
+    "head": "SELECT {head}, WRITETIME(seq_nr) FROM {keyspace}.metajournal WHERE {of_head}",
     "put_head": "INSERT INTO {keyspace}.metajournal (topic, segment, id, created_date, {head}) VALUES ({x16}) "
     "USING TIMESTAMP ?",
     "drop_head": "DELETE FROM {keyspace}.metajournal USING TIMESTAMP ? WHERE {of_head}",
@@ -73,9 +75,15 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "topics": "SELECT DISTINCT topic, partition FROM {keyspace}.pointer2",
     "latest_snapshot": "SELECT {snapshot} FROM {keyspace}.snapshot "
     "WHERE {of_snapshots} AND record_id = ? AND seq_nr <= ? AND timestamp <= ? LIMIT 1 ALLOW FILTERING",
-    "snapshots": "SELECT record_id, seq_nr, partition, offset, timestamp FROM {keyspace}.snapshot WHERE {of_snapshots}",
-    "put_snapshot": "INSERT INTO {keyspace}.snapshot (id, topic, {snapshot}) VALUES ({x11})",
-    "drop_snapshot": "DELETE FROM {keyspace}.snapshot WHERE {of_snapshots} AND record_id = ? AND seq_nr = ?",
+    "snapshots": "SELECT record_id, seq_nr, partition, offset, timestamp, WRITETIME(timestamp) "
+    "FROM {keyspace}.snapshot WHERE {of_snapshots}",
+    "put_snapshot": "INSERT INTO {keyspace}.snapshot (id, topic, {snapshot}) VALUES ({x11}) USING TIMESTAMP ?",
+    "drop_snapshot": "DELETE FROM {keyspace}.snapshot USING TIMESTAMP ? "
+    "WHERE {of_snapshots} AND record_id = ? AND seq_nr = ?",
+    "setting": "SELECT value FROM {keyspace}.setting WHERE key = ?",
+    "create_setting": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) IF NOT EXISTS",
+    "replace_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF EXISTS",
+    "put_clock": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) USING TIMESTAMP ?",
 }
 
 
@@ -98,7 +106,10 @@ class CassandraTables:
 
     def bound(self, name: str, *values: object) -> Statement:
         """A statement with its values."""
-        return self._statements[name].bind(values)
+        try:
+            return self._statements[name].bind(values)
+        except (TypeError, ValueError, OverflowError, struct.error) as error:
+            raise StoreRejectedError(f"Cassandra cannot store a value of statement {name}: {error}") from error
 
     # --- rows in ------------------------------------------------------------------------------------------------------
 
@@ -133,12 +144,13 @@ class CassandraTables:
         for row in step.rows:
             segment = event_segment(row.seq_nr, step.segment_size)
             columns = payload_columns(row.event.payload)
-            row_bytes = len(columns.text or "") + len(columns.content or b"")
+            statement = self._put_event(key, segment, row, columns, at_us=at_us)
+            row_bytes = sum(len(value) for value in statement.values if isinstance(value, bytes))
             is_full = len(batch) == BATCH_ROWS_MAX or batch_bytes + row_bytes > BATCH_BYTES_MAX
             if batch and (is_full or segment != batch_segment):
                 yield _batch_of(batch)
                 batch, batch_bytes = [], 0
-            batch.append(self._put_event(key, segment, row, columns, at_us=at_us))
+            batch.append(statement)
             batch_bytes += row_bytes
             batch_segment = segment
         if batch:
@@ -182,7 +194,7 @@ class CassandraTables:
             return self.bound("drop_segment", at_us, key.id, key.topic, segment)
         return self.bound("drop_events", at_us, key.id, key.topic, segment, deleted.first, deleted.last)
 
-    def put_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> Statement:
+    def put_snapshot(self, key: JournalKey, snapshot: SnapshotRow, *, at_us: int) -> Statement:
         """All columns of a snapshot."""
         return self.bound(
             "put_snapshot",
@@ -194,6 +206,7 @@ class CassandraTables:
             snapshot.timestamp_ms,
             *payload_columns(snapshot.payload),
             snapshot.metadata,
+            at_us,
         )
 
 
@@ -265,12 +278,13 @@ class FoundSnapshot(NamedTuple):
     partition: int
     offset: int
     timestamp_ms: int
+    written_us: int
 
 
 def found_snapshot_of(columns: Row) -> FoundSnapshot:
     """A snapshot that was found."""
-    record_id, seq_nr, partition, offset, timestamp = columns
-    return FoundSnapshot(record_id, seq_nr, partition, offset, _ms_of(timestamp))
+    record_id, seq_nr, partition, offset, timestamp, written_us = columns
+    return FoundSnapshot(record_id, seq_nr, partition, offset, _ms_of(timestamp), written_us or 0)
 
 
 def snapshot_of(columns: Row) -> SnapshotRow:

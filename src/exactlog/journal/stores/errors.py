@@ -25,13 +25,19 @@ class NewerSchemaError(StoreSchemaError):
 
     code = "store-schema-newer"
 
-    def __init__(self, place: str, *, version: int, known: int) -> None:
+    def __init__(self, location: str, *, version: int, known: int) -> None:
         super().__init__(
-            f"{place} has schema version {version}; this version of exactlog knows those up to {known}",
+            f"{location} has schema version {version}; this version of exactlog knows those up to {known}",
             hint="use the version of exactlog that made it, or a later one",
         )
         self.version = version
         self.known = known
+
+
+class StoreRejectedError(JournalError):
+    """The store rejected a statement or one of its values. Sending the same statement again fails again."""
+
+    code = "store-rejected"
 
 
 class DriverMissingError(JournalError):

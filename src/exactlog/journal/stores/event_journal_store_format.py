@@ -23,6 +23,10 @@ from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, T
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import ZERO_UUID
 
+STORE_ID_SETTING: Final = "exactlog-store-id"
+TOPIC_ID_SETTING: Final = "exactlog-topic-id:{topic}"
+CLOCK_SETTING: Final = "exactlog-clock:{scope}"
+
 _RESET: Final = "reset"
 _TRUE: Final = "true"
 

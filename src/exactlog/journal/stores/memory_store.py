@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import date
 from typing import Self, TypeAlias
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
@@ -50,6 +50,22 @@ class MemoryJournalStore:
         self._rows: dict[JournalKey, _Segments] = {}
         self._pointers: dict[TopicPartition, PointerRow] = {}
         self._snapshots: dict[JournalKey, _Snapshots] = {}
+        self._settings: dict[str, str] = {}
+        self._id = uuid4()
+
+    async def store_id(self) -> UUID:
+        """See `IdentifiedStore.store_id`."""
+        return self._id
+
+    async def setting(self, key: str) -> str | None:
+        """See `IdentifiedStore.setting`."""
+        return self._settings.get(key)
+
+    async def put_setting(self, key: str, value: str, *, replace: bool = False) -> str:
+        """See `IdentifiedStore.put_setting`."""
+        if replace:
+            self._settings[key] = value
+        return self._settings.setdefault(key, value)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import DamageError
+from exactlog.journal.stores.errors import StoreRejectedError
 
 _TRANSIENT: Final = {
     sqlite3.SQLITE_BUSY: "another program writes to it; wait, or give it less to do at a time",
@@ -21,11 +22,13 @@ _TRANSIENT: Final = {
 _CORRUPTION: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
-def translate_error(error: sqlite3.Error, path: str) -> Retriable | DamageError | None:
+def translate_error(error: sqlite3.Error, path: str) -> Retriable | DamageError | StoreRejectedError | None:
     """The error to raise; None: it is a fault of ours."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     if code in _TRANSIENT:
         return Retriable(f"{path}: {error}", hint=_TRANSIENT[code])
     if code in _CORRUPTION:
         return DamageError(f"{path}: {error}", hint="restore it from a copy, or replicate anew into another file")
+    if code == sqlite3.SQLITE_TOOBIG:
+        return StoreRejectedError(f"{path}: {error}", hint="store a smaller value")
     return None

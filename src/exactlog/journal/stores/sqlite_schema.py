@@ -88,7 +88,7 @@ MIGRATIONS: Final[Sequence[str]] = (
 SCHEMA_VERSION: Final = len(MIGRATIONS) - 1
 
 
-def schema_version(connection: sqlite3.Connection, *, place: str) -> int:
+def schema_version(connection: sqlite3.Connection, *, location: str) -> int:
     """The version of the tables that are there; -1: none is.
 
     Raises:
@@ -105,14 +105,14 @@ def schema_version(connection: sqlite3.Connection, *, place: str) -> int:
         version = int(row[0])
     except ValueError:
         raise StoreSchemaError(
-            f"{place} has the schema version {row[0]!r}, which is no number", hint="restore it from a copy"
+            f"{location} has the schema version {row[0]!r}, which is no number", hint="restore it from a copy"
         ) from None
     if version > SCHEMA_VERSION:
-        raise NewerSchemaError(place, version=version, known=SCHEMA_VERSION)
+        raise NewerSchemaError(location, version=version, known=SCHEMA_VERSION)
     return version
 
 
-def migrate_schema(connection: sqlite3.Connection, *, place: str, migrations: Sequence[str] = MIGRATIONS) -> None:
+def migrate_schema(connection: sqlite3.Connection, *, location: str, migrations: Sequence[str] = MIGRATIONS) -> None:
     """Bring the tables up to date. `connection` commits by itself (isolation level None).
 
     Raises:
@@ -120,14 +120,14 @@ def migrate_schema(connection: sqlite3.Connection, *, place: str, migrations: Se
         NewerSchemaError: the tables are newer; nothing is done.
         sqlite3.Error: the file cannot be written.
     """
-    while schema_version(connection, place=place) < len(migrations) - 1:
-        _migrate_once(connection, migrations, place=place)
+    while schema_version(connection, location=location) < len(migrations) - 1:
+        _migrate_once(connection, migrations, location=location)
 
 
-def _migrate_once(connection: sqlite3.Connection, migrations: Sequence[str], *, place: str) -> None:
+def _migrate_once(connection: sqlite3.Connection, migrations: Sequence[str], *, location: str) -> None:
     connection.execute("BEGIN IMMEDIATE")
     try:
-        version = schema_version(connection, place=place) + 1  # another program may have been here meanwhile
+        version = schema_version(connection, location=location) + 1  # another program may have been here meanwhile
         if version < len(migrations):
             connection.execute(
                 "CREATE TABLE IF NOT EXISTS setting (key TEXT NOT NULL PRIMARY KEY, value TEXT NOT NULL)"
@@ -138,7 +138,7 @@ def _migrate_once(connection: sqlite3.Connection, migrations: Sequence[str], *, 
                 if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                     raise
                 raise StoreSchemaError(
-                    f"{place}: statement {version} of its schema was refused: {error}",
+                    f"{location}: statement {version} of its schema was refused: {error}",
                     hint="keep the journals in a file of their own",
                 ) from error
             connection.execute(

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import date
 from pathlib import Path
 from typing import Final, Self
-from uuid import UUID
+from uuid import UUID, uuid4, uuid5
 
 from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import Retriable
@@ -31,12 +31,14 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores import sqlite_tables as tables
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.errors import StoreSchemaError
+from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.sqlite_schema import migrate_schema, schema_version
 from exactlog.journal.stores.sqlite_thread import SqliteThread
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 BUSY_MS_MAX: Final = 10_000
 """How long a writer waits for another program that writes to the file, before it is told to come again."""
+_SQLITE_VERSION_MIN: Final = (3, 24)  # INSERT ... ON CONFLICT DO UPDATE
 _TIMESTAMP_MIN: Final = -(2**63)
 
 
@@ -68,9 +70,14 @@ class SqliteJournalStore:
             Retriable: the file cannot be opened or written for now.
             DamageError: it is no database, or a broken one.
         """
-        place = str(self._path)
-        writer = SqliteThread(place, self._open_for_writing, is_writer=True)
-        reader = SqliteThread(place, self._open_for_reading, is_writer=False)
+        location = str(self._path)
+        if sqlite3.sqlite_version_info < _SQLITE_VERSION_MIN:
+            raise StoreSchemaError(
+                f"cannot open {location}: the store needs SQLite 3.24 or later, not {sqlite3.sqlite_version}",
+                hint="use a Python that is linked with a newer SQLite",
+            )
+        writer = SqliteThread(location, self._open_for_writing, is_writer=True)
+        reader = SqliteThread(location, self._open_for_reading, is_writer=False)
         await writer.start()
         try:
             await reader.start()
@@ -92,35 +99,42 @@ class SqliteJournalStore:
             await writer.close()
 
     def _open_for_writing(self) -> sqlite3.Connection:
-        place = str(self._path)
+        location = str(self._path)
         if self._path.exists():
-            self._check_schema_version(place)
-        connection = sqlite3.connect(self._path, isolation_level=None, timeout=self._busy_ms_max / 1_000)
+            self._check_schema_version(location)
+        connection = sqlite3.connect(
+            self._path, isolation_level=None, timeout=self._busy_ms_max / 1_000, check_same_thread=False
+        )
         try:
             (mode,) = connection.execute("PRAGMA journal_mode = WAL").fetchone()
             if mode != "wal":
                 raise StoreSchemaError(
-                    f"{place}: this file system does not allow SQLite's WAL mode, only {mode!r}",
+                    f"{location}: this file system does not allow SQLite's WAL mode, only {mode!r}",
                     hint="keep the file on a local disk",
                 )
             connection.execute("PRAGMA synchronous = FULL")  # what is answered outlives a power cut
-            migrate_schema(connection, place=place)
+            connection.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not flush the drive's cache
+            migrate_schema(connection, location=location)
         except BaseException:
             connection.close()
             raise
         return connection
 
-    def _check_schema_version(self, place: str) -> None:
+    def _check_schema_version(self, location: str) -> None:
         """WAL mode is written into a file: not into one that is newer than we are."""
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, timeout=self._busy_ms_max / 1_000)
         try:
-            schema_version(connection, place=place)
+            schema_version(connection, location=location)
         finally:
             connection.close()
 
     def _open_for_reading(self) -> sqlite3.Connection:
         connection = sqlite3.connect(
-            f"{self._path.as_uri()}?mode=rw", uri=True, isolation_level=None, timeout=self._busy_ms_max / 1_000
+            f"{self._path.as_uri()}?mode=rw",
+            uri=True,
+            isolation_level=None,
+            timeout=self._busy_ms_max / 1_000,
+            check_same_thread=False,
         )
         connection.execute("PRAGMA query_only = ON")
         return connection
@@ -138,6 +152,19 @@ class SqliteJournalStore:
         if self._threads is None:
             raise Retriable(f"{self._path} is not open", hint="enter the context of the store first")
         return self._threads
+
+    async def store_id(self) -> UUID:
+        """See `IdentifiedStore.store_id`. The inode is part of the id, because a copy of the file is another store."""
+        stored = await self.put_setting(STORE_ID_SETTING, str(uuid4()))
+        return uuid5(UUID(stored), str(self._path.stat().st_ino))
+
+    async def setting(self, key: str) -> str | None:
+        """See `IdentifiedStore.setting`."""
+        return await self._reader.run(lambda connection: tables.select_setting(connection, key))
+
+    async def put_setting(self, key: str, value: str, *, replace: bool = False) -> str:
+        """See `IdentifiedStore.put_setting`."""
+        return await self._writer.run(lambda connection: tables.put_setting(connection, key, value, replace=replace))
 
     # --- reading ------------------------------------------------------------------------------------------------------
 

@@ -67,6 +67,12 @@ _PUT_SNAPSHOT: Final = _insert_statement("snapshot", "topic, id", _SNAPSHOT)
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
+def select_setting(connection: sqlite3.Connection, key: str) -> str | None:
+    """Return the value of a setting, or None if it is not set."""
+    found = connection.execute("SELECT value FROM setting WHERE key = ?", (key,)).fetchone()
+    return None if found is None else str(found[0])
+
+
 def select_pointers(connection: sqlite3.Connection, topic: str) -> dict[int, PointerRow]:
     """The pointers of a topic, by partition."""
     found = connection.execute("SELECT partition, offset, created, updated FROM pointer2 WHERE topic = ?", (topic,))
@@ -160,6 +166,13 @@ def select_snapshot(
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
+
+
+def put_setting(connection: sqlite3.Connection, key: str, value: str, *, replace: bool) -> str:
+    """Insert a setting and return the value that it then has."""
+    on_conflict = "REPLACE" if replace else "IGNORE"
+    connection.execute(f"INSERT OR {on_conflict} INTO setting (key, value) VALUES (?, ?)", (key, value))  # noqa: S608
+    return select_setting(connection, key) or value
 
 
 def raise_pointer(connection: sqlite3.Connection, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:

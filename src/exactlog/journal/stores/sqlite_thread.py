@@ -5,6 +5,7 @@ whoever fails takes nothing of the others along. They are answered when it is co
 """
 
 import asyncio
+import os
 import sqlite3
 import threading
 from collections.abc import Callable
@@ -47,6 +48,8 @@ class SqliteThread:
         self._queue: SimpleQueue[_Job[Any] | None] = SimpleQueue()
         self._slots = asyncio.Semaphore(WAITING_MAX)
         self._is_closed = False
+        self._connection: sqlite3.Connection | None = None  # None until it is opened, and again after a fork
+        self._in_use = threading.Lock()  # guards `_connection` against `_before_fork`
         self._opened: Future[None] = Future()
         name = f"exactlog-journal-{'writer' if is_writer else 'reader'}"
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -93,20 +96,40 @@ class SqliteThread:
     # --- in the thread ------------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        with _registry_lock:
+            _running.add(self)
         try:
-            connection = self._open_connection()
-        except BaseException as error:  # noqa: BLE001  it goes to whoever opened the store
+            self._serve()
+        finally:
+            with self._in_use:
+                self._disconnect()
+            with _registry_lock:
+                _running.discard(self)
+
+    def _serve(self) -> None:
+        try:
+            with self._in_use:
+                self._connected()
+        except BaseException as error:  # noqa: BLE001  `start` raises it
             self._opened.set_exception(self._translate(error))
             return
         self._opened.set_result(None)
-        try:
-            while (first := self._queue.get()) is not None:
-                jobs, is_closing = self._collect(first)
-                self._execute(connection, jobs)
-                if is_closing:
-                    break
-        finally:
-            connection.close()
+        while (first := self._queue.get()) is not None:
+            jobs, is_closing = self._collect(first)
+            with self._in_use:
+                self._execute(jobs)
+            if is_closing:
+                break
+
+    def _connected(self) -> sqlite3.Connection:
+        if self._connection is None:
+            self._connection = self._open_connection()
+        return self._connection
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
 
     def _collect(self, first: _Job[Any]) -> tuple[list[_Job[Any]], bool]:
         jobs = [first]
@@ -117,17 +140,16 @@ class SqliteThread:
             jobs.append(job)
         return jobs, False
 
-    def _execute(self, connection: sqlite3.Connection, jobs: list[_Job[Any]]) -> None:
+    def _execute(self, jobs: list[_Job[Any]]) -> None:
         active = [job for job in jobs if job.future.set_running_or_notify_cancel()]
-        if not self._is_writer:
-            for job in active:
-                outcome = self._outcome(connection, job)
-                _complete(job, outcome)
-            return
         if not active:
             return
         try:
-            outcomes = self._in_one_transaction(connection, active)
+            connection = self._connected()
+            if self._is_writer:
+                outcomes = self._in_one_transaction(connection, active)
+            else:
+                outcomes = [self._outcome(connection, job) for job in active]
         except BaseException as error:  # noqa: BLE001  it goes to all who asked
             outcomes = [_Failed(self._translate(error))] * len(active)
         for job, outcome in zip(active, outcomes, strict=True):
@@ -138,13 +160,13 @@ class SqliteThread:
         try:
             outcomes = []
             for job in active:
-                connection.execute("SAVEPOINT asked")
+                connection.execute("SAVEPOINT job")
                 outcome = self._outcome(connection, job)
                 if isinstance(outcome, _Failed):
                     if not connection.in_transaction:  # a full disk, say: SQLite has given up all of it
                         raise outcome.error
-                    connection.execute("ROLLBACK TO asked")
-                connection.execute("RELEASE asked")
+                    connection.execute("ROLLBACK TO job")
+                connection.execute("RELEASE job")
                 outcomes.append(outcome)
             connection.execute("COMMIT")
         except BaseException:
@@ -178,3 +200,31 @@ def _complete(job: _Job[Any], outcome: object) -> None:
         job.fail(outcome.error)
     else:
         job.future.set_result(cast("Any", outcome))
+
+
+# A connection must not be open across a fork. The child would inherit SQLite's record of the parent's file locks but
+# not the locks, so even a new connection in the child could write to a WAL file that the parent deletes on close.
+# Every connection is therefore closed before a fork, and its thread reopens it for the next job.
+_registry_lock = threading.Lock()
+_running: set[SqliteThread] = set()
+
+
+def _before_fork() -> None:
+    _registry_lock.acquire()
+    for thread in _running:
+        thread._in_use.acquire()  # noqa: SLF001
+        thread._disconnect()  # noqa: SLF001
+
+
+def _after_fork_in_parent() -> None:
+    for thread in _running:
+        thread._in_use.release()  # noqa: SLF001
+    _registry_lock.release()
+
+
+def _after_fork_in_child() -> None:
+    _running.clear()
+    _registry_lock.release()
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)

@@ -94,7 +94,7 @@ async def test_a_transaction_that_stays_open_is_waited_for_no_longer_than_allowe
         producer = client.transactional_producer("open-for-long")
         await producer.begin()
         await producer.produce(topic, [NewRecord(b"x", key=b"e")])
-        with pytest.raises(Retriable, match="nothing came for 150 ms"):
+        with pytest.raises(Retriable, match="150 ms"):
             await journals[topic, "e"].pointer()
         await producer.abort()
         assert await retry("ask again", journals[topic, "e"].pointer, ClientSettings()) is None

@@ -32,9 +32,9 @@ class SameStore(MemoryJournalStore):
         await super().carry_out(key, steps)
 
 
-async def committed(client, topic):
+async def committed(client, store, topic):
     """The offset of the group, 0 where there is none."""
-    found = await client.list_committed_offsets(f"replicator-{topic}")
+    found = await client.list_committed_offsets(f"replicator-{await store.store_id()}-{topic}")
     return next((at.offset for at in found.values()), 0)
 
 
@@ -55,7 +55,8 @@ async def test_a_replicator_begins_at_the_pointer_where_its_group_has_committed_
     for n in range(3, 7):
         last = await journal.append([n])
     async with connect(log_url) as client:
-        await client.commit_offsets(f"replicator-{topic}", {TopicPartition(topic, 0): Offset(told.offset + 1 + ahead)})
+        group = f"replicator-{await store.store_id()}-{topic}"
+        await client.commit_offsets(group, {TopicPartition(topic, 0): Offset(told.offset + 1 + ahead)})
 
     async with replicating(log_url, store, topic) as replicator:
         assert await pointer_at(store, topic, last.offset) == last.offset
@@ -76,7 +77,7 @@ async def test_a_group_that_ran_ahead_of_a_program_that_died_in_a_poll_goes_back
             last = await journal.append(["2", "3"])
 
             async def has_run_ahead():
-                return await committed(client, topic) > last.offset
+                return await committed(client, store, topic) > last.offset
 
             await until(has_run_ahead)
         assert (await store.pointer(TopicPartition(topic, 0))).offset == first.offset

@@ -6,13 +6,22 @@ import sys
 import threading
 
 import pytest
-from cassandra import ConsistencyLevel, InvalidRequest, OperationTimedOut, ReadTimeout, Unavailable, WriteTimeout
+from cassandra import (
+    ConsistencyLevel,
+    InvalidRequest,
+    OperationTimedOut,
+    ReadTimeout,
+    Unauthorized,
+    Unavailable,
+    WriteTimeout,
+)
 from cassandra.cluster import NoHostAvailable
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores import cassandra_session
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_session import TRIES_MAX, CassandraSession
+from exactlog.journal.stores.errors import StoreRejectedError
 
 PLACE = CassandraLocation(contact_points=(("host", 9042),), keyspace="journal")
 FOR_NOW = [
@@ -84,9 +93,18 @@ async def test_what_goes_on_failing_is_told(error):
 async def test_what_is_wrong_is_not_tried_again():
     driver, session = session_of(InvalidRequest("no such table"))
 
-    with pytest.raises(InvalidRequest):
+    with pytest.raises(StoreRejectedError):
         await session.execute("statement")
     assert len(driver.asked) == 1
+
+
+@pytest.mark.parametrize("error", [Unauthorized("denied"), RuntimeError("driver bug")])
+async def test_error_that_is_not_about_the_statement_is_retriable(error):
+    _, session = session_of(error)
+
+    with pytest.raises(Retriable) as raised:
+        await session.execute("statement")
+    assert raised.value.__cause__ is error
 
 
 async def test_a_statement_of_the_schema_is_not_tried_again():
@@ -111,7 +129,7 @@ async def test_of_many_statements_none_is_on_its_way_when_one_has_failed():
     wrong = InvalidRequest("no")
     driver, session = session_of(wrong, *[[]] * 200)
 
-    with pytest.raises(InvalidRequest):
+    with pytest.raises(StoreRejectedError):
         await session.execute_all([f"statement {number}" for number in range(201)])
     assert len(driver.asked) == 201
 
@@ -174,4 +192,5 @@ def test_without_the_driver_it_is_named_what_to_install():
     )
     told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
 
-    assert told == "driver-missing | pip install 'exactlog[cassandra]'\n"
+    assert told.startswith("driver-missing |")
+    assert "pip install '.[cassandra]'" in told

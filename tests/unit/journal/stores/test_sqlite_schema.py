@@ -34,27 +34,27 @@ def set_version(connection, version):
 
 def test_a_fresh_file_gets_every_table_and_the_newest_version(path):
     with connect(path) as connection:
-        assert schema_version(connection, place="here") == -1
-        migrate_schema(connection, place="here")
+        assert schema_version(connection, location="here") == -1
+        migrate_schema(connection, location="here")
 
         assert tables(connection) == TABLES
-        assert schema_version(connection, place="here") == SCHEMA_VERSION == len(MIGRATIONS) - 1
+        assert schema_version(connection, location="here") == SCHEMA_VERSION == len(MIGRATIONS) - 1
 
 
 @pytest.mark.parametrize("version", range(len(MIGRATIONS)))
 def test_an_older_file_gets_what_it_lacks_and_nothing_twice(path, version):
     with connect(path) as connection:
-        migrate_schema(connection, place="here", migrations=MIGRATIONS[: version + 1])
-        assert schema_version(connection, place="here") == version
+        migrate_schema(connection, location="here", migrations=MIGRATIONS[: version + 1])
+        assert schema_version(connection, location="here") == version
         carried_out = []
         connection.set_trace_callback(carried_out.append)
 
-        migrate_schema(connection, place="here")
+        migrate_schema(connection, location="here")
 
         created = [
             statement for statement in carried_out if statement.strip().startswith(("CREATE TABLE m", "CREATE INDEX"))
         ]
-        assert schema_version(connection, place="here") == SCHEMA_VERSION
+        assert schema_version(connection, location="here") == SCHEMA_VERSION
         assert tables(connection) == TABLES
         assert all(statement.strip() in {text.strip() for text in MIGRATIONS[version + 1 :]} for statement in created)
 
@@ -63,18 +63,18 @@ def test_a_version_moves_only_after_its_statement(path):
     broken = (*MIGRATIONS[:2], "CREATE TABLE journal (no such thing", *MIGRATIONS[3:])
     with connect(path) as connection:
         with pytest.raises(StoreSchemaError, match="statement 2 of its schema was refused"):
-            migrate_schema(connection, place="here", migrations=broken)
+            migrate_schema(connection, location="here", migrations=broken)
 
-        assert schema_version(connection, place="here") == 1
+        assert schema_version(connection, location="here") == 1
         assert tables(connection) == {"metajournal", "setting"}
 
-        migrate_schema(connection, place="here")
-        assert schema_version(connection, place="here") == SCHEMA_VERSION
+        migrate_schema(connection, location="here")
+        assert schema_version(connection, location="here") == SCHEMA_VERSION
 
 
 async def test_a_newer_file_is_refused_and_left_as_it_is(path):
     with connect(path) as connection:
-        migrate_schema(connection, place="here")
+        migrate_schema(connection, location="here")
         set_version(connection, "987654321")
     before = path.read_bytes()
 
@@ -90,7 +90,7 @@ async def test_a_newer_file_is_refused_and_left_as_it_is(path):
 
 async def test_a_version_that_is_no_number_is_refused(path):
     with connect(path) as connection:
-        migrate_schema(connection, place="here")
+        migrate_schema(connection, location="here")
         set_version(connection, "eight")
 
     with pytest.raises(StoreSchemaError, match="'eight'"):
@@ -145,7 +145,7 @@ def test_programs_that_open_one_file_at_once_migrate_it_once(path):
         try:
             with connect(path) as connection:
                 started.wait()
-                migrate_schema(connection, place="here")
+                migrate_schema(connection, location="here")
         except Exception as error:  # noqa: BLE001  told to the test below
             failures.append(error)
 

@@ -1,0 +1,155 @@
+"""Checks on the arguments of write calls. They run before anything is sent, and raise `JournalInputError`.
+
+A record in the log cannot be taken back. So every value that a reader could not decode, or that a store would later
+reject, has to be rejected here.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+from uuid import UUID
+
+from exactlog.core.journal.errors import JournalInputError
+from exactlog.core.journal.event_journal_format import ACTION_HEADER
+from exactlog.core.journal.json_text import raw_json
+from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
+from exactlog.core.model.ids import Offset, TopicPartition
+
+NAME_BYTES_MAX: Final = 65_000
+"""Limit for a journal id, a tag and a header name. They are keys in Cassandra, which allows 65,535 bytes per key."""
+
+REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Limit for the metadata and headers of an append times its number of events. A store repeats them in every row."""
+
+
+def check_text(value: object, *, what: str, bytes_max: int | None = None) -> str:
+    """Return the value if it is a string that UTF-8 can encode within the limit."""
+    if not isinstance(value, str):
+        raise JournalInputError(f"{what} must be a str, not {type(value).__name__}")
+    try:
+        size = len(value.encode())
+    except UnicodeEncodeError as error:
+        raise JournalInputError(f"{what} cannot be encoded as UTF-8: {error}") from None
+    if bytes_max is not None and size > bytes_max:
+        raise JournalInputError(f"{what} has {size} bytes, and the limit is {bytes_max}")
+    return value
+
+
+def check_items(values: object, *, what: str) -> tuple[object, ...]:
+    """Return the items of a collection. Reject a single value that merely happens to be iterable."""
+    is_model = hasattr(values, "model_dump")  # a pydantic model iterates over its fields
+    is_single = isinstance(values, str | bytes | bytearray | memoryview | Mapping) or is_model
+    if is_single or not isinstance(values, Iterable):
+        raise JournalInputError(
+            f"{what} must be a list, not {type(values).__name__}", hint="put a single value in a list: [value]"
+        )
+    return tuple(values)
+
+
+def names_of(names: object, *, what: str) -> tuple[str, ...]:
+    """Return names that select topics or tags. A single string is one name, not a sequence of letters."""
+    if isinstance(names, str):
+        return (names,)
+    return tuple(check_text(name, what=f"each of {what}") for name in check_items(names, what=what))
+
+
+def check_tags(tags: object) -> frozenset[str]:
+    """Return the tags as a set."""
+    return frozenset(check_text(tag, what="a tag", bytes_max=NAME_BYTES_MAX) for tag in check_items(tags, what="tags"))
+
+
+def check_event_id(event_id: object) -> str:
+    """Return an event id as text. A UUID is converted to its canonical form."""
+    return str(event_id) if isinstance(event_id, UUID) else check_text(event_id, what="an event id")
+
+
+def check_headers(headers: object) -> dict[str, str]:
+    """Return a copy of the record headers of an append."""
+    if not isinstance(headers, Mapping):
+        raise JournalInputError(f"headers must be a dict of str, not {type(headers).__name__}")
+    if ACTION_HEADER in headers:
+        raise JournalInputError(f"the header name {ACTION_HEADER} is reserved", hint="use another name")
+    return {
+        check_text(name, what="a header name", bytes_max=NAME_BYTES_MAX): check_text(value, what=f"header {name!r}")
+        for name, value in headers.items()
+    }
+
+
+def check_payload(payload: object) -> Payload | None:
+    """Return the result of a codec's `encode` if it is a valid payload."""
+    match payload:
+        case None | BinaryPayload(bytes()):
+            return payload
+        case TextPayload(content):
+            check_text(content, what="a text payload")
+            return payload
+        case JsonPayload(str(content)):
+            raw_json(content, what="a JSON payload")
+            return payload
+        case _:
+            raise JournalInputError(
+                f"the codec returned an invalid {type(payload).__name__}",
+                hint="return None, BinaryPayload(bytes), TextPayload(str) or JsonPayload(str) from encode()",
+            )
+
+
+def check_event_id_list(event_ids: object) -> tuple[str, ...]:
+    """Return the `event_ids` argument as texts. None means that the events have no ids."""
+    return () if event_ids is None else tuple(map(check_event_id, check_items(event_ids, what="event_ids")))
+
+
+def check_key(key: object) -> JournalKey:
+    """Return the key for `journals[topic, id]`."""
+    match key:
+        case (topic, key_id):
+            return JournalKey(check_text(topic, what="a topic"), check_text(key_id, what="a journal id"))
+        case _:
+            raise JournalInputError(f"{key!r} is not a journal key", hint='write journals["topic", "id"]')
+
+
+def check_offsets(offsets: object) -> dict[TopicPartition, Offset]:
+    """Return a copy of the consumer offsets that a transaction is to commit."""
+    if not isinstance(offsets, Mapping):
+        raise JournalInputError(f"offsets must be a dict from TopicPartition to offset, not {type(offsets).__name__}")
+    checked = {}
+    for key, offset in offsets.items():
+        match key:
+            case (str(topic), int(partition)):
+                checked[TopicPartition(topic, partition)] = Offset(check_integer(offset, what="an offset"))
+            case _:
+                raise JournalInputError(f"a key of offsets must be a TopicPartition, not {key!r}")
+    return checked
+
+
+def check_integer(value: object, *, what: str, minimum: int = 0) -> int:
+    """Return the value if it is an integer from `minimum` to 2^63-1."""
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise JournalInputError(f"{what} must be an integer, not {type(value).__name__}")
+    number: int = value.__index__()
+    if not minimum <= number < 2**63:
+        raise JournalInputError(f"{what} must be from {minimum} to {2**63 - 1}, not {number}")
+    return number
+
+
+def check_row_sizes(
+    payloads: Iterable[Payload | None], repeated: Iterable[str | None], *, row_bytes_max: int | None
+) -> None:
+    """Check the rows that a store will write: one per payload, each with a copy of the `repeated` texts."""
+    payloads = tuple(payloads)
+    repeated_bytes = sum(len(text.encode()) for text in repeated if text)
+    if repeated_bytes * len(payloads) > REPEATED_BYTES_MAX:
+        raise JournalInputError(
+            f"the store would repeat {repeated_bytes} bytes of metadata and headers for each of {len(payloads)} "
+            f"events, and the limit for one append is {REPEATED_BYTES_MAX} bytes",
+            hint="append fewer events at a time, or move the data into an event",
+        )
+    if row_bytes_max is None:
+        return
+    for payload in payloads:
+        content = b"" if payload is None else payload.content
+        size = repeated_bytes + len(content.encode() if isinstance(content, str) else content)
+        if size > row_bytes_max:
+            raise JournalInputError(
+                f"an event or snapshot has {size} bytes with its metadata, and the store's limit is {row_bytes_max}",
+                hint="split it, or store the data elsewhere and keep a reference",
+            )

@@ -1,0 +1,82 @@
+"""Recorders reject events that cannot be read back, survive an expired transactional id, and handle a fork."""
+
+import os
+import signal
+import time
+from uuid import uuid4
+
+import pytest
+from eventsourcing.application import Application
+from eventsourcing.domain import Aggregate
+from eventsourcing.persistence import DatabaseError, DataError, InterfaceError, StoredEvent
+
+from exactlog.testing import Broker
+
+
+@pytest.fixture(scope="module")
+def own_broker():
+    with Broker(config={"in.memory": True}) as broker:
+        yield broker
+
+
+@pytest.fixture
+def env(own_broker):
+    return {
+        "PERSISTENCE_MODULE": "exactlog.journal.eventsourcing",
+        "EXACTLOG_URL": f"kafka://{own_broker.bootstrap_servers}",
+        "EXACTLOG_TOPIC": f"application-{uuid4()}",
+    }
+
+
+@pytest.fixture
+def application(env):
+    application = Application(env=env)
+    yield application
+    application.close()
+
+
+@pytest.mark.parametrize("field", [{"state": "text"}, {"topic": None}, {"originator_version": "1"}])
+def test_event_of_wrong_type_is_rejected(application, field):
+    fields = {"originator_id": uuid4(), "originator_version": 1, "topic": "topic", "state": b"state"} | field
+
+    with pytest.raises(DataError):
+        application.recorder.insert_events([StoredEvent(**fields)])
+    assert application.recorder.max_notification_id() is None
+
+
+def test_replication_factor_is_used_for_the_new_topic(env):
+    with pytest.raises(DatabaseError, match="INVALID_REPLICATION_FACTOR"):
+        Application(env=env | {"EXACTLOG_REPLICATION_FACTOR": "3"})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("named", [{}, {"EXACTLOG_TRANSACTIONAL_ID": "single-instance"}])
+def test_first_save_after_transactional_id_expired_succeeds(own_broker, env, named):
+    application = Application(env=env | named)
+    application.save(Aggregate())
+    own_broker.clock.advance_ms(8 * 86_400_000)
+    time.sleep(1.5)  # lets the coordinator's periodic expiry run
+
+    application.save(Aggregate())
+    assert application.recorder.max_notification_id() == 2
+    application.close()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_forked_child_cannot_use_inherited_application_but_can_create_one(application, env):
+    application.save(Aggregate())
+    if (child := os.fork()) == 0:
+        status = 1
+        try:
+            signal.alarm(60)
+            with pytest.raises(InterfaceError):
+                application.save(Aggregate())
+            application.close()
+            Application(env=env).save(Aggregate())
+            status = 0
+        finally:
+            os._exit(status)
+
+    assert os.waitpid(child, 0)[1] == 0
+    application.save(Aggregate())
+    assert application.recorder.max_notification_id() == 3
