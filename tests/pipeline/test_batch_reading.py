@@ -4,6 +4,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import confluent_kafka
+import pyspark
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
@@ -74,6 +75,7 @@ def directory_of(root, place):
 # --- every column, every version ------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_every_column_of_every_partition_is_what_the_naive_reader_finds(spark, log, trimmed):
     for root in (log, trimmed):
         assert rows_of(read(spark, root)) == naive_rows(root)
@@ -192,6 +194,7 @@ def test_a_predicate_on_the_time_leaves_the_rows_it_should(spark, log, compare):
     assert found
 
 
+@pytest.mark.skipif(pyspark.__version__.startswith("4.2."), reason="Spark 4.2 ignores pushDown")
 def test_what_is_read_of_a_predicate_is_only_what_meets_it(spark, log):
     schema = "topic string, partition int, offset bigint"
     condition = "topic = 'payments' AND partition = 0 AND offset BETWEEN 20 AND 22"
@@ -203,8 +206,9 @@ def test_what_is_read_of_a_predicate_is_only_what_meets_it(spark, log):
     assert read(spark, log, schema=schema, pushDown=True).where("topic = 'nothing'").count() == 0
 
 
-def test_a_frame_that_was_narrowed_by_one_query_is_whole_in_the_next_and_beside_it(spark, log):
-    frame = read(spark, log, schema="topic string, partition int, offset bigint")
+@pytest.mark.parametrize("push_down", [False, pytest.param(True, marks=pytest.mark.quick)])
+def test_filter_of_one_query_does_not_narrow_other_queries_of_the_frame(spark, log, push_down, caplog):
+    frame = read(spark, log, schema="topic string, partition int, offset bigint", pushDown=push_down)
     whole = naive_rows(log)
     orders, low = frame.where("topic = 'orders'"), frame.where("offset < 30")
     low.explain()
@@ -214,6 +218,21 @@ def test_a_frame_that_was_narrowed_by_one_query_is_whole_in_the_next_and_beside_
     assert low.count() == sum(row["offset"] < 30 for row in whole)
     both = sum(row["topic"] == "orders" for row in whole) + sum(row["offset"] < 30 for row in whole)
     assert orders.union(low).count() == both
+    assert ("pushDown" in caplog.text) == (push_down and pyspark.__version__.startswith("4.2."))
+
+
+@pytest.mark.quick
+def test_all_queries_of_a_frame_see_the_log_that_its_first_query_saw(spark):
+    with Broker() as broker:
+        broker.create_topic("orders")
+        writer = BrokerWriter(broker, "orders")
+        writer.plain(b"a", b"b")
+        reader = spark.read.format("exactlog").option("bootstrap", broker.bootstrap_servers)
+        frame = reader.load()
+        assert frame.count() == 2
+        writer.plain(b"c")
+
+        assert (frame.where("offset >= 0").count(), frame.count(), reader.load().count()) == (2, 2, 3)
 
 
 def test_it_is_a_table_of_sql(spark, log):
@@ -361,8 +380,9 @@ def test_records_that_retention_has_taken_are_not_there_and_their_versions_are_r
         assert str(told).startswith(
             "topic orders, partition 0, offset 0 as of version 10: the requested offsets were deleted"
         )
-        behind = read(spark, tmp_path, schema="offset bigint", versionAsOf=30, pushDown=True).where("offset >= 25")
-        assert [row["offset"] for row in rows_of(behind)] == list(range(25, 30))
+        directory = directory_of(tmp_path, ORDERS)
+        kept = read(spark, directory, schema="offset bigint", startingVersion=26, endingVersion=30)
+        assert [row["offset"] for row in rows_of(kept)] == list(range(25, 30))
 
 
 # --- what cannot be read --------------------------------------------------------------------------------------------

@@ -154,6 +154,7 @@ def test_a_second_run_adds_nothing_and_makes_no_version(spark, kind, log, target
     assert second.target_version == first.target_version
 
 
+@pytest.mark.quick
 def test_what_was_open_at_the_end_comes_when_it_is_decided(spark, kind, broker, writers, target):
     zero, one = writers
     zero.write(1, b"a")

@@ -1,6 +1,7 @@
 """Frames and streams of real Spark written to a broker, exactly once: `df.write`, `writeStream` and `foreachBatch`."""
 
 import os
+import shutil
 import threading
 import time
 import uuid
@@ -19,12 +20,12 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.sink_transaction import (
     SharedPartitionError,
     TakenOverError,
     TransactionTimedOutError,
-    TwoQueriesError,
 )
 from exactlog.pipeline.write.write_options import InvalidColumnsError
 from exactlog.testing import Broker
@@ -205,6 +206,9 @@ def test_rows_are_put_in_order_where_it_is_asked_for(spark, broker, name):
 # --- once -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    "bootstrap", [pytest.param("exactlog", marks=pytest.mark.quick), "apache kafka"], indirect=True
+)
 def test_a_version_that_is_written_again_adds_nothing(spark, bootstrap, name):
     write = {"bootstrap": bootstrap, "topic": name, "txn_app_id": name}
     assert write_exactly_once(numbered(spark, 50), **write, txn_version=3)
@@ -338,6 +342,68 @@ def test_a_query_that_has_lost_its_checkpoint_is_another_query(spark, broker, na
     with pytest.raises(TwoQueriesError, match=f"two queries write under txnAppId {name}"):
         run_available(way(stream, broker.bootstrap_servers, name, tmp_path / "second"))
     assert committed_values(broker.bootstrap_servers, name) == numbers(40)
+
+
+quick_for_each_batch = pytest.mark.parametrize(
+    "way", [pytest.param(by_for_each_batch, marks=pytest.mark.quick), by_format]
+)
+
+
+@quick_for_each_batch
+def test_older_checkpoint_fails_instead_of_dropping_new_input(spark, broker, name, tmp_path, way):
+    checkpoint, backup = tmp_path / "checkpoint", tmp_path / "backup"
+    write_files(tmp_path / "in", 1)
+    query = way(spark.readStream.text(str(tmp_path / "in")).coalesce(1), broker.bootstrap_servers, name, checkpoint)
+    run_available(query)
+    shutil.copytree(checkpoint, backup)
+    write_files(tmp_path / "in", 1, start=1)
+    run_available(query)
+    shutil.rmtree(checkpoint)
+    backup.rename(checkpoint)
+    write_files(tmp_path / "in", 1, start=2)
+
+    with pytest.raises(InputChangedError) as caught:
+        run_available(query)
+
+    assert caught.value.hint
+    assert committed_values(broker.bootstrap_servers, name) == numbers(40)
+
+
+@quick_for_each_batch
+def test_stateful_query_restarts_after_its_replayed_batch_is_skipped(spark, broker, name, tmp_path, way, *, caplog):
+    write_files(tmp_path / "in", 1)
+    distinct = in_lines(tmp_path / "in", spark).dropDuplicates().coalesce(1)
+    query = way(distinct, broker.bootstrap_servers, name, tmp_path / "checkpoint")
+    run_available(query)
+    forget_last_commit(tmp_path / "checkpoint")
+    (tmp_path / "in" / "more").write_text("19\n20\n")
+
+    run_available(query)
+
+    assert committed_values(broker.bootstrap_servers, name) == numbers(21)
+    assert f"batch 0 of txnAppId {name}" in caplog.text
+
+
+@pytest.mark.quick
+def test_one_name_and_version_is_written_once_to_each_topic(spark, broker, name):
+    write = {"bootstrap": broker.bootstrap_servers, "txn_app_id": name, "txn_version": 1}
+    rows, rejects = numbered(spark, 5).drop("key"), f"{name}-rejects"
+
+    assert write_exactly_once(rows, topic=name, **write)
+    assert write_exactly_once(rows.withColumn("topic", F.lit(rejects)), **write)
+    assert not write_exactly_once(rows.withColumn("topic", F.lit(name)), **write)
+    assert not write_exactly_once(rows, topic=rejects, **write)
+
+    assert [committed_values(broker.bootstrap_servers, topic) for topic in (name, rejects)] == [numbers(5)] * 2
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    "wrong", [{"order_by": "timestamp"}, {"tasks_max": -1}, {"txn_app_id": None}, {"topic": 7}, {"topic": "a b"}]
+)
+def test_sink_rejects_a_wrong_argument_before_it_connects(wrong):
+    with pytest.raises(InvalidOptionError):
+        exactly_once_sink(**{"bootstrap": "127.0.0.1:9092", "topic": "t", "txn_app_id": "a", **wrong})
 
 
 def test_a_sink_can_be_pickled():

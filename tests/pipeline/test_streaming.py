@@ -158,6 +158,7 @@ def test_rows_that_come_between_runs_come_once_with_their_numbers_counted_on(str
     assert sum(map(len, stream(source, topic))) == 0
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("source", SOURCES)
 def test_a_query_that_dies_in_a_batch_goes_on_with_just_that_batch(stream, log, topic, source):
     log.plain(topic, *(b"%d" % n for n in range(30)))

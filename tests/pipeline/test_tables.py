@@ -77,6 +77,7 @@ def profiled(frame):
 # --- views ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_each_topic_is_a_view_with_all_its_partitions(spark, log):
     names = register_tables(spark, path=log, prefix="t1_")
 

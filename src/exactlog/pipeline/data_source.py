@@ -1,6 +1,7 @@
 """The data source `exactlog` of Apache Spark: a log read as a table, once or as a stream, and written exactly once."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 from pyspark.sql.datasource import (
     DataSource,
@@ -22,6 +23,11 @@ class ExactlogDataSource(DataSource):
     Each side is imported when it is asked for, in whichever Python of Spark that is.
     """
 
+    def __init__(self, options: Any) -> None:  # noqa: ANN401  Spark passes its own case-insensitive mapping
+        """Spark creates one instance for each `load()`, and gives a copy of it to every plan of that DataFrame."""
+        super().__init__(options)
+        self._frame_id = uuid4().hex
+
     @classmethod
     def name(cls) -> str:
         """See `DataSource`."""
@@ -35,7 +41,7 @@ class ExactlogDataSource(DataSource):
         """See `DataSource`."""
         from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  what is not asked for stays out
 
-        return open_batch_reader(schema, self.options)
+        return open_batch_reader(schema, self.options, frame_id=self._frame_id)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         """See `DataSource`."""

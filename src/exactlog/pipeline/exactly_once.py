@@ -10,22 +10,27 @@ key, as with Kafka's clients; one without a key to that of its value's hash. So 
 Spark is run again.
 """
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from exactlog.client.ports import Client
+from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.errors import explain
-from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.partitioner import partitions_of_keys
-from exactlog.pipeline.write.sink_transaction import (
-    CONTACT_SETTINGS,
-    QUERY_PROPERTY,
+from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.batch_input import fingerprint, input_of_query
+from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
+    check_input,
+    describe_skip,
     is_recorded,
-    newest_recorded,
+    parse_records,
 )
+from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.partitioner import partitions_of_keys
+from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY, CONTACT_SETTINGS, QUERY_PROPERTY
 from exactlog.pipeline.write.task_writer import check_attempt
 from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
@@ -36,6 +41,8 @@ from exactlog.pipeline.write.write_options import (
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame, SparkSession
+
+_log = logging.getLogger(__name__)
 
 _OWNER: Final = "__exactlog_owner"
 _FORMAT: Final = "exactlog"
@@ -79,19 +86,29 @@ def write_exactly_once(
     given = {"bootstrap": bootstrap, "transactionTimeoutMs": str(transaction_timeout_ms), **named}
     texts = {name: text for name, text in given.items() if text is not None}
     options = parse_write_options(texts)
+    _check_arguments(txn_app_id, order_by, tasks_max)
     check_columns(((field.name, field.dataType.simpleString()) for field in df.schema.fields), options)
     spark = df.sparkSession
     speculation = str(spark.conf.get("spark.speculation", "false"))
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
-    counts, recorded = _look_up(options)
-    if is_recorded(options, BatchId(txn_version, _query_of(spark)), recorded):
-        return False
-    _make_known(spark)
+    counts, records = _look_up(options)
     try:
+        _make_known(spark)
+        query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
+        is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(txn_version)
+        description = input_of_query(spark, query, txn_version) if query and is_micro_batch else None
+        batch = BatchId(options.txn_version, query, is_micro_batch, fingerprint(description))
+        if _skip_if_written(df, options, batch, records):
+            return False
+        if description is not None:
+            texts["txnInput"] = description
         owned = _routed(df, options, counts, tasks_max or spark.sparkContext.defaultParallelism)
         if order_by:
             owned = owned.sortWithinPartitions(*order_by)
         owned.write.format(_FORMAT).mode("append").options(**texts).save()
+    except ExactlogError as error:
+        explain(error)  # Attaches the hint, so that it survives the way out of `foreachBatch`.
+        raise
     except Exception as error:
         raise explain(error) from error
     return True
@@ -112,6 +129,7 @@ def exactly_once_sink(
     Raises:
         InvalidOptionError: an argument is wrong; the columns are looked at with the first micro-batch.
     """
+    _check_arguments(txn_app_id, order_by, tasks_max)
     sink = partial(
         _write_micro_batch,
         bootstrap=bootstrap,
@@ -153,16 +171,41 @@ def _write_micro_batch(
     )
 
 
-def _look_up(options: WriteOptions) -> tuple[dict[str, int], Recorded | None]:
+def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:
+    if not isinstance(txn_app_id, str):
+        raise InvalidOptionError(f"txn_app_id must be a string, not {txn_app_id!r}")
+    if isinstance(order_by, str):
+        raise InvalidOptionError(f"order_by must be a list of columns, not {order_by!r}", hint=f"Pass [{order_by!r}].")
+    if tasks_max is not None and (not isinstance(tasks_max, int) or tasks_max < 0):
+        raise InvalidOptionError(f"tasks_max must be a positive integer or None, not {tasks_max!r}")
+
+
+def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded]) -> bool:
+    """Skip the batch and return True if every topic that it writes to already has it."""
+    if batch.version is None or all(recorded.version < batch.version for recorded in records.values()):
+        return False
+    topics = {options.topic} if options.topic else {row[0] for row in df.select("topic").distinct().collect()}
+    skipped = {topic for topic in topics if is_recorded(options, batch, records.get(topic))}
+    check_input(options, batch, records, skipped)
+    if skipped != topics:
+        return False
+    if batch.query is not None:
+        # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.
+        df.write.format("noop").mode("append").save()
+    _log.warning("%s", describe_skip(options, batch, skipped or set(records)))
+    return True
+
+
+def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
     """How many partitions each topic has that rows may go to, and the newest batch that is recorded."""
 
-    async def work(client: Client) -> tuple[dict[str, int], Recorded | None]:
+    async def work(client: Client) -> tuple[dict[str, int], dict[str, Recorded]]:
         if options.topic is not None:
             counts = {options.topic: await client.partition_count(options.topic)}
         else:
             counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
         assert options.group_id is not None, "there is no version without a name"
-        return counts, newest_recorded(await client.list_committed_offsets(options.group_id))
+        return counts, parse_records(await client.list_committed_offsets(options.group_id))
 
     with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
         return thread.run(work)
@@ -224,12 +267,6 @@ def _hash_of_key() -> "Callable[[Column], Column]":
 
     found: Callable[[Column], Column] = arrow_udf(hashes, "int")  # type: ignore[call-overload]  # hints say which
     return found
-
-
-def _query_of(spark: "SparkSession") -> str | None:
-    """The streaming query that this runs for, as a function of `foreachBatch`."""
-    query: str | None = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
-    return query
 
 
 def _make_known(spark: "SparkSession") -> None:

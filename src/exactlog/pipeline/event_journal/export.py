@@ -38,6 +38,7 @@ from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
 from exactlog.pipeline.export.tasks import DATE, WrittenFile, decode_written, write_rows
 from exactlog.pipeline.jobs.runner import Progress, carry_out, wait_for
+from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.schema import arrow_schema
 
 if TYPE_CHECKING:
@@ -159,6 +160,8 @@ def export_journals(
         ExportConflictError: another run was there first; nothing of this one's last topic was added.
         ExactlogError: `explain` gives what Spark raises.
     """
+    if kind not in {"delta", "parquet"}:
+        raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)
     there = delta_target(target) if kind == "delta" else parquet_target(target)
     shares = shares_for(spark, share_count)

@@ -62,6 +62,8 @@ def store_of_worker(address: StoreAddress) -> Iterator[tuple[BlockingLoop, Journ
     Raises:
         ExactlogError: as entering the context of a store does.
     """
+    if _kept and _kept[0].loop.is_inherited:
+        _kept.clear()  # The store belongs to the parent of this forked process, so it must not be closed here.
     if _kept and _kept[0].address != address:
         _kept.pop().close()
     if not _kept:

@@ -19,6 +19,7 @@ import msgspec
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
+from exactlog.pipeline.export.delta_progress import DeltaProgress, progress_transactions
 from exactlog.pipeline.export.driver import (
     ExportReport,
     ExportSettings,
@@ -39,11 +40,8 @@ from exactlog.pipeline.spark.spark_requirements import require_lakehouse
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable, Schema
-    from deltalake.transaction import AddAction, RemoveAction, Transaction
+    from deltalake.transaction import AddAction, RemoveAction
     from pyspark.sql import SparkSession
-
-VERSION_ID: Final = "exactlog-export"
-OFFSET_ID: Final = "exactlog-export-offset"
 
 _LOG: Final = "_delta_log"
 _CONFLICTS: Final = "Concurrent transaction"
@@ -134,13 +132,14 @@ class _Table:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._table: DeltaTable | None = None
+        self._progress = DeltaProgress(path)
         self._schema: Schema | None = None
         self._partition_by: list[str] = []
 
     def open(self, columns: ExportColumns) -> None:
         self._schema = _delta_schema(columns)
         self._partition_by = columns.partition_by
-        if not (self._path / _LOG).is_dir():
+        if not any((self._path / _LOG).glob("*")):  # It is empty while another run creates the table, or died doing so.
             if self._path.exists() and any(not each.name.startswith((".", "_")) for each in self._path.iterdir()):
                 raise TargetError(
                     f"target {self._path} has files in it and is no Delta table",
@@ -151,10 +150,7 @@ class _Table:
         self._require_same_columns()
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
-        offset = self._opened.transaction_version(f"{OFFSET_ID}/{topic_id}/{partition}")
-        if offset is None:
-            return None
-        return ExportedUpTo(offset, self._opened.transaction_version(f"{VERSION_ID}/{topic_id}/{partition}"))
+        return self._progress.exported(self._opened, topic_id, partition)
 
     def root(self) -> Path:
         return self._path
@@ -180,7 +176,7 @@ class _Table:
                 "append",
                 self._schema,
                 partition_by=self._partition_by,
-                commit_properties=CommitProperties(app_transactions=_transactions(reached)),
+                commit_properties=CommitProperties(app_transactions=progress_transactions(reached, base=version)),
             )
         except CommitFailedError as error:
             if _CONFLICTS in str(error):
@@ -268,18 +264,6 @@ class _Table:
                 f"the table {self._path} differs from what is exported {what}",
                 hint="Export with the schema and the parting of the runs before, or into another directory.",
             )
-
-
-def _transactions(reached: Mapping[tuple[str, int], ExportedUpTo]) -> "list[Transaction]":
-    """What is noted of each partition."""
-    from deltalake.transaction import Transaction  # noqa: PLC0415  an extra
-
-    noted = []
-    for (topic_id, partition), upto in reached.items():
-        noted.append(Transaction(f"{OFFSET_ID}/{topic_id}/{partition}", upto.offset))
-        if upto.version is not None:
-            noted.append(Transaction(f"{VERSION_ID}/{topic_id}/{partition}", upto.version))
-    return noted
 
 
 def _offset(done: ExportedUpTo | None) -> int | None:

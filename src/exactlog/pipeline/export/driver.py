@@ -28,7 +28,7 @@ from exactlog.pipeline.export.plan import (
 )
 from exactlog.pipeline.export.tasks import WRITTEN, WrittenFile, decode_written, read_slices, write_rows, write_slices
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, rows_between
-from exactlog.pipeline.read.read_options import InvalidOptionError, ReadOptions, parse_read_options
+from exactlog.pipeline.read.read_options import InvalidOptionError, ReadOptions, join_topics, parse_read_options
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.storage.catalog.catalog import CATALOG_NAME
@@ -191,7 +191,7 @@ def read_options_of(
         InvalidOptionError: it does not go together.
     """
     where = None if path is None else Path(str(path).removeprefix("file://")).absolute()  # workers may run elsewhere
-    named = {"path": where, "bootstrap": bootstrap, "topics": ",".join(topics) or None, "versionAsOf": version}
+    named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics), "versionAsOf": version}
     named |= {"timestampAsOf": time, "maxBytesPerPartition": task_bytes}
     return parse_read_options({name: str(value) for name, value in named.items() if value is not None})
 
@@ -254,6 +254,10 @@ def run_export(
             wrote stays; of the round that failed nothing is seen.
     """
     require_broker(settings.options, settings.connector)
+    if settings.bytes_per_round_max < 1:
+        raise InvalidOptionError(
+            f"the bytes per commit must be a positive integer, not {settings.bytes_per_round_max!r}"
+        )
     try:
         columns = export_columns(spark, settings.schema, is_by_date=settings.is_by_date)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):

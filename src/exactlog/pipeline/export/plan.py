@@ -117,7 +117,7 @@ def remaining_part(
                 f"{_up_to(done)}; it is another log, or an older copy",
                 hint="Export it into another directory, or bring the log back that was exported.",
             )
-        if start < extent.start_offset < extent.end_offset:
+        if start < extent.start_offset:
             if fail_on_data_loss:
                 raise RecordsLostError(
                     f"topic {place.topic}, partition {place.partition}: offsets {start} to {extent.start_offset - 1} "

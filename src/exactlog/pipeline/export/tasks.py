@@ -21,6 +21,7 @@ from exactlog.pipeline.errors import hints_kept
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
+from exactlog.storage.fs.sync import sync_descriptor
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -106,7 +107,7 @@ def sync_path(path: str | Path) -> None:
     """Make a file, or the names in a directory, durable."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 

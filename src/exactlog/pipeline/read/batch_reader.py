@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import pyspark
 from msgspec.structs import replace
 from pyspark.sql.datasource import DataSourceReader, Filter, InputPartition
 
@@ -18,12 +19,14 @@ from exactlog.pipeline.errors import hints_kept
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.pinned_extents import pinned_extents
 from exactlog.pipeline.read.planning import narrow, plan_tasks
 from exactlog.pipeline.read.predicates import Interval, Narrowing, push_predicates
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema, check_schema
+from exactlog.pipeline.spark.jvm_output import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -31,11 +34,24 @@ if TYPE_CHECKING:
 
 ROW_COLUMN: Final = "row_seq"
 
+_CACHES_PUSHED_FILTERS: Final = "4.2."
+"""Spark 4.2 caches the plan for one scan's filters with the DataFrame. Every other scan of it would then lose rows."""
 
-def open_batch_reader(schema: "StructType", options: Mapping[str, str]) -> "BatchReader":
-    """The reader that the options ask for; errors as `BatchReader`."""
-    reader = BatchReader(schema, options)
-    return NarrowedBatchReader(schema, options) if reader.options.push_down else reader
+
+def open_batch_reader(
+    schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None
+) -> "BatchReader":
+    """Create the reader. It pushes filters down only if `pushDown` is set and this Spark version does so safely."""
+    reader = BatchReader(schema, options, frame_id=frame_id)
+    if not reader.options.push_down:
+        return reader
+    if pyspark.__version__.startswith(_CACHES_PUSHED_FILTERS):
+        warn_from_worker(
+            f"pushDown is ignored on Spark {pyspark.__version__}, which would apply one query's filters to later "
+            "queries of the same DataFrame. Narrow the read with topics, startingVersion or a partition's path."
+        )
+        return reader
+    return NarrowedBatchReader(schema, options, frame_id=frame_id)
 
 
 class TaskPieces(InputPartition):
@@ -60,7 +76,8 @@ class BatchReader(DataSourceReader):
         InvalidOptionError, InvalidSchemaError: what is wrong with them.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str]) -> None:
+    def __init__(self, schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None) -> None:
+        self._frame_id = frame_id
         with hints_kept():
             self._columns = check_schema(schema)
             parsed = parse_read_options(options)
@@ -116,7 +133,8 @@ class BatchReader(DataSourceReader):
 
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
         """What is to be read of each partition."""
-        for place, extent in source.extents().items():
+        extents = source.extents() if self._frame_id is None else pinned_extents(self._frame_id, source.extents)
+        for place, extent in extents.items():
             if not self._narrowing.admits(place):
                 continue
             whole = Slice(

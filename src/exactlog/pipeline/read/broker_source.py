@@ -37,7 +37,7 @@ from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
 
 Result = TypeVar("Result")
 
-SETTINGS: Final = ClientSettings(client_id="exactlog-spark")
+SETTINGS: Final = ClientSettings(client_id="exactlog-spark", deadline_ms=60_000)
 CONTACT_MS_MAX: Final = 10_000
 """How long a broker may be out of reach before the first answer; later on it is `ClientSettings.deadline_ms`."""
 

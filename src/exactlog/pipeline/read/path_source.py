@@ -3,6 +3,7 @@
 No lock is taken and nothing is written. What a reader sees of a table is decided by `storage.table_reader` alone.
 """
 
+import time
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
@@ -34,11 +35,17 @@ from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
+from exactlog.pipeline.read.unpublished_tail import journaled_ends, last_stable_offset, with_tail, written_end
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, VERSION_COLUMNS
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
+from exactlog.storage.deltalog.table_versions import VersionBounds
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
+
+PUBLICATION_WAIT_S: Final = 0.5
+"""How long to wait for a running broker to publish written records, so that they have a `delta_version`."""
+_POLL_INTERVAL_S: Final = 0.01
 
 
 class PathSource:
@@ -63,6 +70,9 @@ class PathSource:
         self._tables: dict[TopicPartition, TableReader] = {}
         self._places: dict[Path, TopicPartition] = {}  # of the directories that are in `_tables`
         self.topic_ids: dict[str, str] = {}
+        self._reads_newest = (options.version_as_of, options.timestamp_as_of_ms, options.ending_version) == (None,) * 3
+        self._with_tails: dict[TopicPartition, TableReader] = {}
+        self._has_read_journal = False
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
         """See `Source`.
@@ -73,6 +83,8 @@ class PathSource:
             DamageError: a table cannot be opened; names the file, the version and what to do.
         """
         self._find_tables()
+        if self._reads_newest:
+            self._find_tails()
         found = {place: self._extent(place, self._tables[place]) for place in sorted(self._tables)}
         extents = {place: extent for place, extent in found.items() if extent is not None}
         if found and not extents:
@@ -84,30 +96,30 @@ class PathSource:
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """See `Source`; halved until it is small enough, or one batch."""
-        table = self._table(piece)
         with _naming(piece):
-            return list(_halve(table, piece, bytes_max))
+            return list(_halve(self._locate(piece)[0], piece, bytes_max))
 
     def count_rows(self, piece: Slice) -> int:
         """See `Source`."""
         with _naming(piece):
-            return self._table(piece).count_records(
+            table, version = self._locate(piece)
+            return table.count_records(
                 piece.start_offset,
                 piece.end_offset,
-                as_of_version=piece.version,
+                as_of_version=version,
                 isolation=self._options.isolation,
                 include_control=self._options.include_control,
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
         """See `Source`."""
-        table = self._table(piece)
-        adds = _Adds(table) if self._needs_versions else None
         with _naming(piece) as place:
+            table, as_of_version = self._locate(piece)
+            adds = _Adds(table, newest=piece.version) if self._needs_versions else None
             found = table.read_batches(
                 piece.start_offset,
                 piece.end_offset,
-                as_of_version=piece.version,
+                as_of_version=as_of_version,
                 isolation=self._options.isolation,
                 include_control=self._options.include_control,
             )
@@ -126,9 +138,8 @@ class PathSource:
             DamageError: the bytes are not batches.
         """
         with _naming(piece):
-            return self._table(piece).first_not_older(
-                timestamp_ms, piece.start_offset, piece.end_offset, as_of_version=piece.version
-            )
+            table, version = self._locate(piece)
+            return table.first_not_older(timestamp_ms, piece.start_offset, piece.end_offset, as_of_version=version)
 
     def first_added(self, place: TopicPartition, version: int) -> int:
         """The first offset that a version or a later one added to a partition.
@@ -143,6 +154,7 @@ class PathSource:
         """See `Source`."""
         self._tables.clear()  # its files are closed when the last reader lets go of them
         self._places.clear()
+        self._with_tails.clear()
 
     # -----------------------------------------------------------------------------------------------------------
 
@@ -169,6 +181,37 @@ class PathSource:
                 raise NotFoundError(
                     f"{self._path} holds no topic {topic}", hint=nearest_name_hint(topic, self._all_topics())
                 )
+
+    def _find_tails(self) -> None:
+        """Include the acknowledged records that have no delta version yet (see `unpublished_tail`)."""
+        self._with_tails = {}
+        is_published = self._await_publication()
+        # The first call always reads the commit journal: after a power failure the segments may show no tail.
+        if is_published and self._has_read_journal:
+            return
+        data_directory = self._path.resolve().parent if _is_partition(self._path) else self._path
+        journaled = journaled_ends(data_directory)
+        for directory, place in self._places.items():
+            table = self._tables[place]
+            table.refresh()
+            ends = journaled.get((directory.resolve().name, str(table.metadata.topic_id)), {})
+            extended = with_tail(directory, table, ends)
+            if extended is not table and not is_published:
+                self._with_tails[place] = extended
+        self._has_read_journal = True
+
+    def _await_publication(self) -> bool:
+        """Wait until every batch now in the segments has a delta version. Return False after a timeout."""
+        tables = {directory: self._tables[place] for directory, place in self._places.items()}
+        pending = [(table, written_end(directory, table.snapshot())) for directory, table in tables.items()]
+        deadline = time.monotonic() + PUBLICATION_WAIT_S
+        while pending := [(table, end) for table, end in pending if table.snapshot().next_offset < end]:
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(_POLL_INTERVAL_S)
+            for table, _ in pending:
+                table.refresh()
+        return True
 
     def _directories(self) -> list[Path]:
         """The directories of partitions whose topics may be wanted.
@@ -210,14 +253,41 @@ class PathSource:
         return {name.topic for name in parsed if name is not None and name.topic is not None}
 
     def _table(self, piece: Slice) -> TableReader:
-        return self._open(TopicPartition(piece.topic, piece.partition))
+        place = TopicPartition(piece.topic, piece.partition)
+        return self._with_tails.get(place) or self._open(place)
+
+    def _locate(self, piece: Slice) -> tuple[TableReader, int | None]:
+        """Return the table and version that hold a slice. The version is None if the slice extends past its own."""
+        place = TopicPartition(piece.topic, piece.partition)
+        table = self._open(place)
+        if not self._reads_newest or piece.version is None:
+            return table, piece.version
+        if piece.end_offset <= self._visible_end(table.bounds(piece.version)):
+            return table, piece.version
+        # The slice was planned over an unpublished tail, which may have been published since.
+        if place not in self._with_tails:
+            self._with_tails[place] = with_tail(self._directory_of(place), table, None)
+        table = self._with_tails[place]
+        if table.snapshot().next_offset < piece.end_offset:
+            raise DamageError(
+                f"the partition now ends at offset {table.snapshot().next_offset}, before the planned end",
+                hint="Load the DataFrame again. A crash lost unflushed records, or the topic was recreated.",
+            )
+        return table, None
+
+    def _visible_end(self, bounds: VersionBounds) -> int:
+        is_committed_only = self._options.isolation is IsolationLevel.READ_COMMITTED
+        return bounds.last_stable_offset if is_committed_only else bounds.end_offset
+
+    def _directory_of(self, place: TopicPartition) -> Path:
+        if _is_partition(self._path):
+            return self._path
+        return self._path / print_partition_directory_name(place.topic, place.partition)
 
     def _open(self, place: TopicPartition) -> TableReader:
         table = self._tables.get(place)
         if table is None:
-            directory = self._path
-            if not _is_partition(directory):
-                directory /= print_partition_directory_name(place.topic, place.partition)
+            directory = self._directory_of(place)
             table = _open_if_there(directory)
             if table is None:
                 raise NotFoundError(
@@ -248,8 +318,11 @@ class PathSource:
         if isinstance(options.starting_version, int):
             with _naming_version(place, options.starting_version, is_one_of_many=len(self._tables) > 1):
                 start = table.first_added(options.starting_version)
-        is_committed_only = options.isolation is IsolationLevel.READ_COMMITTED
-        end = bounds.last_stable_offset if is_committed_only else bounds.end_offset
+        end = self._visible_end(bounds)
+        if place in self._with_tails:
+            published, table = table.snapshot(), self._with_tails[place]
+            is_committed_only = options.isolation is IsolationLevel.READ_COMMITTED
+            end = last_stable_offset(table, published) if is_committed_only else table.snapshot().next_offset
         start = min(max(start, bounds.log_start_offset), end)
         size = table.size_between(
             max(start, table.snapshot().log_start_offset), end
@@ -313,7 +386,8 @@ def _naming_version(place: TopicPartition, version: int | None, *, is_one_of_man
 class _Adds:
     """Which version and which origin added a batch; asked in rising order of offsets."""
 
-    def __init__(self, table: TableReader) -> None:
+    def __init__(self, table: TableReader, *, newest: int | None) -> None:
+        self._newest = newest
         self._versions = table.adding_versions()
         self._commit: DeltaCommit | None = None
         self._starts: list[int] = []
@@ -321,7 +395,7 @@ class _Adds:
 
     def of(self, offset: int) -> tuple[int | None, str | None]:
         commit = self._versions.of(offset)
-        if commit is None:
+        if commit is None or (self._newest is not None and commit.version > self._newest):
             return None, None
         if commit is not self._commit:
             adds = [operation for operation in commit.operations if operation.type == "add"]

@@ -103,8 +103,17 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
 def options_of_log(path: str | Path | None, bootstrap: str | None, topics: Iterable[str]) -> dict[str, str]:
     """The options that say which log is read; no topics: all that are not internal."""
     where = None if path is None else str(Path(path).absolute())  # workers may run elsewhere in the file system
-    named = {"path": where, "bootstrap": bootstrap, "topics": ",".join(topics) or None}
+    named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics)}
     return {name: value for name, value in named.items() if value is not None}
+
+
+def join_topics(topics: Iterable[str]) -> str | None:
+    """Build the value of the option `topics`, or return None for all topics."""
+    if isinstance(topics, str):
+        raise InvalidOptionError(
+            f"topics must be a list of names, not the string {topics!r}", hint=f"Pass [{topics!r}]."
+        )
+    return ",".join(topics) or None
 
 
 def options_of_ordered_batches(bytes_per_batch: int) -> dict[str, str]:

@@ -94,7 +94,7 @@ class StreamedDirectory(PathSource):
 
     def log_end(self, place: TopicPartition) -> int:
         """See `StreamSource`."""
-        return self._open(place).snapshot().next_offset
+        return (self._with_tails.get(place) or self._open(place)).snapshot().next_offset
 
     def begin(self, place: TopicPartition, extent: Extent, start: int | str | None) -> Position:
         """See `StreamSource`."""

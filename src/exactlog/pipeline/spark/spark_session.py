@@ -4,13 +4,13 @@ import logging
 import os
 import re
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import explain, java_words
+from exactlog.pipeline.spark.jvm_output import JvmOutput
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
@@ -245,13 +245,14 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
     if "log4j2.configurationFile" not in options and log_settings.is_file():
         options = f"-Dlog4j2.configurationFile={log_settings.as_uri()} {options}"
     conf.set(_DRIVER_OPTIONS, f"-XX:+DisplayVMOutputToStderr {options}".strip())
-    with tempfile.TemporaryFile("w+", errors="replace") as said:
+    output = JvmOutput()
+    try:
         try:
-            return launch_gateway(conf, {} if LOG_LEVEL in wanted else {"stderr": said})  # type: ignore[no-untyped-call]
-        except PySparkRuntimeError as error:
-            said.seek(0)
-            words = java_words(said.read()) or str(error)
-            raise SparkStartError(f"Spark does not start: {words}") from error
+            return launch_gateway(conf, {} if LOG_LEVEL in wanted else {"stderr": output.descriptor})  # type: ignore[no-untyped-call]
+        finally:
+            output.release()
+    except PySparkRuntimeError as error:
+        raise SparkStartError(f"Spark does not start: {java_words(output.text()) or error}") from error
 
 
 def _reuse(

@@ -15,9 +15,11 @@ from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import hints_kept
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.batch_input import fingerprint
+from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.sink_transaction import (
+    BATCH_PROPERTY,
     QUERY_PROPERTY,
-    BatchId,
     SinkTransaction,
     TaskFailure,
     TaskOutcome,
@@ -31,7 +33,6 @@ from exactlog.pipeline.write.write_options import SINK_PREFIX, WriteOptions, che
 if TYPE_CHECKING:
     import pyarrow as pa
 
-_BATCH_ID: Final = "streaming.sql.batchId"
 _SPECULATION: Final = "spark.speculation"
 
 
@@ -85,7 +86,7 @@ def running_task() -> RunningTask:
         raise TaskContextMissingError("rows are written outside of a task of Spark")
     speculation = context.getLocalProperty(_SPECULATION) or "false"
     check_attempt(attempt_number=context.attemptNumber(), is_speculative=speculation.lower() == "true")
-    micro_batch = context.getLocalProperty(_BATCH_ID)
+    micro_batch = context.getLocalProperty(BATCH_PROPERTY)
     return RunningTask(
         context.partitionId(),
         context.getLocalProperty(QUERY_PROPERTY),
@@ -113,13 +114,14 @@ class BatchWriter(DataSourceArrowWriter):
         """Write the rows of one task."""
         with hints_kept():
             task = running_task()
-            batch = BatchId(self._options.txn_version, task.query)
+            version = self._options.txn_version
+            batch = BatchId(version, task.query, is_micro_batch=version is not None and version == task.micro_batch)
             return WroteMessage(run_task(self._options, self._transaction, batch, iterator, spread_from=task.number))
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
         """Let all count that the tasks have written."""
         with hints_kept():
-            commit(self._options, outcomes_of(messages))
+            commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None]) -> None:  # noqa: ARG002  Spark's signature
         """Let nothing count."""

@@ -6,12 +6,12 @@ the batch's number plus one, its metadata says of which query. So the rows and t
 
 import logging
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, Self
 
 import msgspec
+from msgspec.structs import replace
 
-from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.transactions import (
     PREPARE_ABORT,
@@ -20,9 +20,18 @@ from exactlog.client.transactions import (
     TransactionDescription,
 )
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError
+from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
+from exactlog.pipeline.spark.jvm_output import warn_from_worker
+from exactlog.pipeline.write.batch_record import (
+    BatchId,
+    Recorded,
+    check_input,
+    describe_skip,
+    parse_records,
+    record_metadata,
+)
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -35,10 +44,13 @@ CONTACT_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=
 QUERY_PROPERTY: Final = "sql.streaming.queryId"
 """The local property by which Spark tells for which streaming query something is done; in `foreachBatch` too."""
 
+BATCH_PROPERTY: Final = "streaming.sql.batchId"
+"""The local property that holds the number of the running micro-batch."""
+
 _IDENTITY_PARTITION: Final = 0
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
 _NEARLY: Final = 0.9  # clocks differ from machine to machine
-_OVER: Final = frozenset({ErrorCode.INVALID_TXN_STATE})
+_OVER: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
 
 class TakenOverError(ExactlogError):
@@ -58,12 +70,6 @@ class TransactionEndedError(ExactlogError):
 
     code = "transaction-ended"
     retryable = True
-
-
-class TwoQueriesError(ExactlogError):
-    """Two queries record their batches under one txnAppId, or a query has lost its checkpoint."""
-
-    code = "two-queries"
 
 
 class SharedPartitionError(ExactlogError):
@@ -87,18 +93,6 @@ class UnlikeReportError(ExactlogError):
     retryable = True
 
 
-class Recorded(msgspec.Struct, frozen=True):
-    """The newest batch that was written under a txnAppId.
-
-    Attributes:
-        version: its number.
-        query: the id of the streaming query it was of; None where it was of none.
-    """
-
-    version: int
-    query: str | None
-
-
 class SinkTransaction(msgspec.Struct, frozen=True):
     """The transaction of one batch, as it travels to tasks and from them to where it is ended.
 
@@ -110,20 +104,7 @@ class SinkTransaction(msgspec.Struct, frozen=True):
 
     shared: SharedTransaction
     began_at_ms: int
-    recorded: Recorded | None
-
-
-class _Metadata(msgspec.Struct, frozen=True):
-    """What an offset of a sink's group carries, as JSON."""
-
-    query: str | None = None
-
-
-class BatchId(msgspec.Struct, frozen=True):
-    """Which batch this is: its number under its txnAppId, and the id of the streaming query it is of, if any."""
-
-    version: int | None
-    query: str | None
+    recorded: dict[str, Recorded]
 
 
 class WrittenPartition(msgspec.Struct, frozen=True):
@@ -146,6 +127,7 @@ class TaskOutcome(msgspec.Struct, frozen=True):
     transaction: SinkTransaction
     batch: BatchId
     written: tuple[WrittenPartition, ...]
+    skipped: tuple[str, ...] = ()
 
 
 class TaskFailure(msgspec.Struct, frozen=True):
@@ -176,24 +158,6 @@ class TaskFailure(msgspec.Struct, frozen=True):
         return raised
 
 
-def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
-    """Whether the batch has been written before, so that there is nothing to do.
-
-    Raises:
-        TwoQueriesError: one of that number has, but of another query.
-    """
-    if recorded is None or batch.version is None or batch.version > recorded.version:
-        return False
-    if recorded.query is not None and batch.query is not None and recorded.query != batch.query:
-        raise TwoQueriesError(
-            f"two queries write under txnAppId {options.txn_app_id}: query {recorded.query} has written up to batch "
-            f"{recorded.version}, this is batch {batch.version} of query {batch.query}",
-            hint="give each query a txnAppId of its own. A query that has lost its checkpoint is another query: what "
-            "it had written is there, and under another txnAppId it is written again",
-        )
-    return True
-
-
 def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
     """Take the transactional id and begin a transaction, which stays open when this process ends.
 
@@ -215,14 +179,14 @@ def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
         except KafkaError as error:
             raise _explained_begin(error, options) from error
         group_id = options.group_id
-        recorded = None if group_id is None else newest_recorded(await producer.stable_offsets(group_id))
+        recorded = {} if group_id is None else parse_records(await producer.stable_offsets(group_id))
         return SinkTransaction(shared, began_at_ms, recorded)
 
     with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
         return thread.run(work)
 
 
-def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure]) -> None:
+def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], batch_input: str | None = None) -> None:
     """Let all count that the tasks of a batch have written, together with the record that it was.
 
     Raises:
@@ -233,20 +197,25 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure]) -> 
         OutcomeUnknownError: whether it was committed is not known; the next attempt will see.
     """
     outcomes = _all_written(ends)
-    transaction, batch = outcomes[0].transaction, outcomes[0].batch
-    if is_recorded(options, batch, transaction.recorded):
-        return
+    transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
     written = one_owner_each(outcomes)
+    skipped = {topic for outcome in outcomes for topic in outcome.skipped}
+    check_input(options, batch, transaction.recorded, skipped)
+    if skipped:
+        warn_from_worker(describe_skip(options, batch, skipped))
+        if not written:
+            return
 
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
             await _check_held(client, transaction, written)
             if options.group_id is not None and batch.version is not None:
-                places = _identity_places(options, written)
-                metadata = msgspec.json.encode(_Metadata(batch.query)).decode()
-                offsets = dict.fromkeys(places, Offset(batch.version + 1))
-                await producer.send_offsets(options.group_id, offsets, metadata=metadata)
+                topics = {each.place.topic for each in written} if options.topic is None else {options.topic}
+                for topic in sorted(topics):
+                    offsets = {TopicPartition(topic, _IDENTITY_PARTITION): Offset(batch.version + 1)}
+                    metadata = record_metadata(batch, transaction.recorded.get(topic))
+                    await producer.send_offsets(options.group_id, offsets, metadata=metadata)
             await producer.commit()
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
@@ -316,6 +285,11 @@ async def explained(
     shared = transaction.shared
     try:
         description = await client.describe_transaction(shared.transactional_id)
+    except NotFoundError:
+        return TransactionEndedError(
+            f"the transactional id of {_name(options)} has expired on the broker; the batch was not committed",
+            hint="Run the batch again.",
+        )
     except ExactlogError:  # then the clock alone must tell
         description = None
     return why_over(options, transaction, description, now_ms=_now_ms())
@@ -369,24 +343,6 @@ async def _check_held(client: Client, transaction: SinkTransaction, written: Seq
                 f"written there, from offset {partition.first_offset} on: it holds {found}",
                 hint="run the batch again; nothing of it counts",
             )
-
-
-def _identity_places(options: WriteOptions, written: Sequence[WrittenPartition]) -> list[TopicPartition]:
-    """Under which partitions the batch is recorded: those that its group's offsets are of."""
-    topics = {partition.place.topic for partition in written} if options.topic is None else {options.topic}
-    return [TopicPartition(topic, _IDENTITY_PARTITION) for topic in sorted(topics)]
-
-
-def newest_recorded(offsets: Mapping[TopicPartition, CommittedOffset]) -> Recorded | None:
-    """The newest batch that the offsets of a sink's group tell of; None where they tell of none."""
-    newest = max(offsets.values(), key=lambda found: found.offset, default=None)
-    if newest is None or newest.offset < 1:
-        return None
-    try:
-        query = msgspec.json.decode(newest.metadata, type=_Metadata).query
-    except msgspec.DecodeError:  # an offset that somebody has set by hand: its number counts all the same
-        query = None
-    return Recorded(newest.offset - 1, query)
 
 
 def _explained_begin(error: KafkaError, options: WriteOptions) -> ExactlogError:

@@ -21,8 +21,10 @@ from pyspark.sql.datasource import DataSourceStreamArrowWriter, WriterCommitMess
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.write.batch_input import fingerprint, input_in_directory
+from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.batch_writer import WroteMessage, checked_options, outcomes_of, running_task
-from exactlog.pipeline.write.sink_transaction import BatchId, SinkTransaction, abort, begin, commit
+from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
 
 if TYPE_CHECKING:
@@ -39,6 +41,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
         # Two queries of one application differ in their checkpoints at least.
         told_apart = hashlib.sha256(json.dumps(sorted(options.items())).encode()).hexdigest()
         self._note_name = f".exactlog-sink-{told_apart}.json"
+        self._checkpoint = {name.lower(): value for name, value in options.items()}.get("checkpointlocation")
         self._transaction: SinkTransaction | None = None
 
     def __getstate__(self) -> dict[str, Any]:
@@ -59,13 +62,14 @@ class StreamWriter(DataSourceStreamArrowWriter):
                     "a task of a stream does not know which micro-batch it is of",
                     hint="the sink works for micro-batches: no continuous processing, no real-time mode",
                 )
-            batch = BatchId(task.micro_batch, task.query)
+            batch = BatchId(task.micro_batch, task.query, is_micro_batch=True)
             return WroteMessage(run_task(self._options, self._transaction, batch, iterator, spread_from=task.number))
 
-    def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: ARG002, N803
+    def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
         """Let all count that the tasks of the micro-batch have written."""
         with hints_kept():
-            commit(self._options, outcomes_of(messages))
+            description = input_in_directory(self._checkpoint, batchId)
+            commit(self._options, outcomes_of(messages), fingerprint(description))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: ARG002, N803
         """Let nothing of the micro-batch count."""

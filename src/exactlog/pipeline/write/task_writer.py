@@ -17,12 +17,12 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
+from exactlog.pipeline.write.batch_record import BatchId, is_recorded
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate
 from exactlog.pipeline.write.partitioner import PartitionedRows
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
-    BatchId,
     SharedPartitionError,
     SinkTransaction,
     TaskFailure,
@@ -30,7 +30,6 @@ from exactlog.pipeline.write.sink_transaction import (
     WrittenPartition,
     abort,
     explained,
-    is_recorded,
     is_written_to,
 )
 from exactlog.pipeline.write.write_options import WriteOptions
@@ -125,8 +124,12 @@ def write_rows(
         TwoQueriesError: a batch of that number was written by another query.
         UnavailableError: a broker was away for too long.
     """
-    if is_recorded(options, batch, transaction.recorded):
-        return TaskOutcome(transaction, batch, ())
+    if options.topic is not None and is_recorded(options, batch, transaction.recorded.get(options.topic)):
+        if batch.query is not None:
+            for _ in rows:  # A stateful operator commits its state only when its output is consumed.
+                pass
+        return TaskOutcome(transaction, batch, (), (options.topic,))
+    skipped: set[str] = set()
     with ClientThread(options.bootstrap, SINK_SETTINGS) as thread:
         partitioned = PartitionedRows(
             options.topic,
@@ -137,8 +140,11 @@ def write_rows(
         writer = _TransactionWriter(thread, options, transaction)
         for arrow_batch in rows:
             for place, of_place in partitioned.cut(arrow_batch):
-                writer.add(place, of_place)
-        return TaskOutcome(transaction, batch, writer.finish())
+                if is_recorded(options, batch, transaction.recorded.get(place.topic)):
+                    skipped.add(place.topic)
+                else:
+                    writer.add(place, of_place)
+        return TaskOutcome(transaction, batch, writer.finish(), tuple(sorted(skipped)))
 
 
 class _Lane:

@@ -16,12 +16,21 @@ from exactlog.client.adapters import bootstrap_addresses
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.read.read_options import InvalidOptionError
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 900_000
 """Fifteen minutes: what a broker allows unless its `transaction.max.timeout.ms` says otherwise."""
 
-WRITE_OPTION_NAMES: Final = ("bootstrap", "topic", "txnAppId", "txnVersion", "transactionTimeoutMs", "compression")
+WRITE_OPTION_NAMES: Final = (
+    "bootstrap",
+    "topic",
+    "txnAppId",
+    "txnVersion",
+    "txnInput",
+    "transactionTimeoutMs",
+    "compression",
+)
 """All options of writing, as they are documented."""
 
 SINK_PREFIX: Final = "exactlog-sink-"
@@ -64,6 +73,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     topic: str | None = None
     txn_app_id: str | None = None
     txn_version: int | None = None
+    txn_input: str | None = None
     transaction_timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     compression: Compression = Compression.NONE
 
@@ -87,6 +97,8 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
             "no bootstrap says which broker to write to", hint='option("bootstrap", "host:port") names it'
         )
     bootstrap_addresses(f"kafka://{bootstrap}")
+    if "topic" in given and (reason := reason_name_is_invalid(given["topic"])):
+        raise InvalidOptionError(f"cannot write to topic {given['topic']!r}: {reason}")
     txn_version = _number(given, "txnVersion", least=0)
     _check_identity(given, is_stream=is_stream)
     timeout_ms = _number(given, "transactionTimeoutMs", least=1)
@@ -98,6 +110,7 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         topic=given.get("topic"),
         txn_app_id=given.get("txnAppId"),
         txn_version=txn_version,
+        txn_input=given.get("txnInput"),
         transaction_timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT if timeout_ms is None else timeout_ms,
         compression=_CODECS[codec],
     )
@@ -153,6 +166,8 @@ def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[
                 f"{name} is no option of writing to an exactlog",
                 hint=f"{did_you_mean}There are {', '.join(WRITE_OPTION_NAMES)}.",
             )
+        if not isinstance(value, str):
+            raise InvalidOptionError(f"{known} must be a string, not {type(value).__name__}")
         if not value.strip():
             raise InvalidOptionError(f"{known} is empty")
         given[known] = value.strip()
@@ -161,6 +176,8 @@ def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[
 
 def _check_identity(given: Mapping[str, str], *, is_stream: bool) -> None:
     """Raises unless a batch can be told from every other one, or need not be."""
+    if "txnInput" in given and "txnVersion" not in given:
+        raise InvalidOptionError("txnInput is given without txnVersion", hint="It describes the input of that version.")
     if is_stream and "txnVersion" in given:
         raise InvalidOptionError(
             "txnVersion is an option of df.write; in a stream it is the id of each micro-batch", hint="leave it out"

@@ -175,3 +175,11 @@ def test_whatever_happens_between_runs_each_offset_is_exported_once(steps, bytes
             done = ExportedUpTo(upto.offset, upto.version if upto.version is not None else done and done.version)
     assert exported == list(range(len(exported)))
     assert len(exported) == (0 if done is None else done.offset)
+
+
+def test_export_fails_when_retention_deleted_every_unexported_record():
+    arguments = (TopicPartition("t", 0), "id", Extent(9, 9), ExportedUpTo(3))
+
+    with pytest.raises(RecordsLostError, match="3 to 8"):
+        remaining_part(*arguments, is_newest=True)
+    assert remaining_part(*arguments, is_newest=True, fail_on_data_loss=False) is None

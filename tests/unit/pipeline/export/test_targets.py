@@ -1,10 +1,12 @@
 """What makes an export exactly once: files and how far they reach become part of the target together, or not at all."""
 
 import datetime as dt
+import json
 import os
 import signal
 import subprocess
 import sys
+import tarfile
 import textwrap
 from pathlib import Path
 
@@ -20,6 +22,7 @@ from exactlog.core.model.errors import DamageError, DirectoryLockedError
 from exactlog.pipeline.export import delta as delta_export
 from exactlog.pipeline.export import parquet as parquet_export
 from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.delta_progress import DeltaProgress
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError, local_target
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.tasks import decode_written, write_rows
@@ -464,3 +467,71 @@ def test_what_a_run_told_of_outlasts_a_power_cut(path, monkeypatch):
     assert {str(folder), str(folder.parent), str(path)} <= set(synced)
     assert {str(path / "_delta_log"), str(path / "_delta_log" / "00000000000000000001.json")} <= set(synced)
     target.close()
+
+
+# --- a restored Delta table -------------------------------------------------------------------------------------------
+
+
+def export_up_to(path, end):
+    """Run one export of the offsets below `end`, and return the table's version."""
+    target = Delta().target(path)
+    done = target.exported("id", 0)
+    start = 0 if done is None else done.offset
+    if start < end:
+        commit(target, write(target, start, end - start), upto(end))
+    return target.version()
+
+
+@pytest.mark.parametrize("kept", [0, 3])
+def test_export_after_a_restore_brings_the_missing_rows_once(path, kept):
+    version = export_up_to(path, kept)
+    export_up_to(path, 6)
+    DeltaTable(path).restore(version)
+
+    for end in (6, 6, 9):
+        export_up_to(path, end)
+        assert Delta().offsets(path) == list(range(end))
+
+
+def test_export_after_an_undone_restore_adds_no_duplicates(path):
+    first, second = export_up_to(path, 3), export_up_to(path, 6)
+    DeltaTable(path).restore(first)
+    DeltaTable(path).restore(second)
+
+    export_up_to(path, 9)
+
+    assert Delta().offsets(path) == list(range(9))
+
+
+def test_restore_during_an_export_fails_that_export_and_the_next_one_resumes(path):
+    version = export_up_to(path, 3)
+    export_up_to(path, 6)
+    running = Delta().target(path)
+    DeltaTable(path).restore(version)
+
+    with pytest.raises(delta_export.DeltaError):
+        commit(running, write(running, 6, 3), upto(9))
+    export_up_to(path, 12)
+
+    assert Delta().offsets(path) == list(range(12))
+
+
+def test_export_creates_the_table_after_a_run_died_while_creating_it(path):
+    (path / "_delta_log").mkdir(parents=True)
+
+    export_up_to(path, 3)
+
+    assert Delta().offsets(path) == [0, 1, 2]
+
+
+def test_table_of_the_first_release_resumes_at_its_offset_also_after_a_restore(tmp_path):
+    """The fixture holds two exports by 8c57efa, of offsets 0 to 2 and 3 to 5."""
+    with tarfile.open(Path(__file__).with_name("released_delta_export.tar.gz")) as archive:
+        archive.extractall(tmp_path, filter="data")
+    path = tmp_path / "lake"
+    actions = map(json.loads, (path / "_delta_log" / f"{1:020d}.json").read_text().splitlines())
+    topic_id = next(action["txn"]["appId"] for action in actions if "txn" in action).split("/")[1]
+
+    assert DeltaProgress(path).exported(DeltaTable(path), topic_id, 0).offset == 6
+    DeltaTable(path).restore(1)
+    assert DeltaProgress(path).exported(DeltaTable(path), topic_id, 0).offset == 3

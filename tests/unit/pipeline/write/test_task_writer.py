@@ -15,17 +15,15 @@ from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableEr
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.pipeline.write import sink_transaction, task_writer
+from exactlog.pipeline.write.batch_record import BatchId, Recorded, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.sink_transaction import (
-    BatchId,
-    Recorded,
     SharedPartitionError,
     TakenOverError,
     TaskFailure,
     TaskOutcome,
     TransactionEndedError,
     TransactionTimedOutError,
-    TwoQueriesError,
     UnlikeReportError,
     abort,
     begin,
@@ -185,7 +183,7 @@ def test_rows_for_several_topics_count_together_and_each_topic_records_the_batch
         (name, 0): (1, '{"query":null}') for name in others
     }
     assert write_batch(spread, rows([b"c"], partition=1, topic=pa.array(others[:1])), version=1)
-    assert begin(spread, spread.group_id).recorded == Recorded(1, None)
+    assert begin(spread, spread.group_id).recorded == {others[0]: Recorded(1, None), others[1]: Recorded(0, None)}
 
 
 # --- once -----------------------------------------------------------------------------------------------------
@@ -198,12 +196,24 @@ def test_a_batch_that_was_recorded_is_not_written_again(options):
         assert recorded_offsets(options.bootstrap, options.txn_app_id)[options.topic, 0][0] == 5
     assert write_batch(options, rows([b"y"]), version=5, query="q")
     assert values_of(options) == [b"x", b"y"]
-    assert begin(options, options.group_id).recorded == Recorded(5, "q")
+    assert begin(options, options.group_id).recorded == {options.topic: Recorded(5, "q")}
+
+
+def test_one_name_and_version_is_written_once_to_each_topic(broker, options):
+    rejects, late = f"{options.topic}-rejects", f"{options.topic}-late"
+    assert write_batch(options, rows([b"good"]))
+    assert write_batch(changed(options, topic=rejects), rows([b"bad"]))
+    assert not write_batch(changed(options, topic=rejects), rows([b"again"]))
+
+    assert write_batch(changed(options, topic=None), rows([b"again", b"new"], topic=pa.array([rejects, late])))
+
+    found = [committed_values(options.bootstrap, topic) for topic in (options.topic, rejects, late)]
+    assert found == [[b"good"], [b"bad"], [b"new"]]
 
 
 def test_another_query_may_go_on_where_the_first_has_come_to_but_not_before(options):
     assert write_batch(options, rows([b"x"]), version=4, query="first")
-    with pytest.raises(TwoQueriesError, match="query first has written up to batch 4, this is batch 4 of query second"):
+    with pytest.raises(TwoQueriesError, match=r"first.* 4.* 4.*second"):
         write_batch(options, rows([b"again"]), version=4, query="second")
     assert not write_batch(options, rows([b"again"]), version=4)  # a job of no query may be the same one again
     assert write_batch(options, rows([b"y"]), version=5, query="second")

@@ -9,8 +9,9 @@ from pyspark.sql.types import BinaryType, IntegerType, StructField, StructType
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
-from exactlog.pipeline.write.sink_transaction import TaskFailure, TwoQueriesError
+from exactlog.pipeline.write.sink_transaction import TaskFailure
 from exactlog.pipeline.write.stream_writer import StreamWriter
 from exactlog.pipeline.write.task_writer import RetriedTaskError, TaskContextMissingError
 from exactlog.pipeline.write.write_options import InvalidColumnsError
@@ -125,17 +126,34 @@ def test_a_stale_note_ends_nothing_of_who_has_taken_over(options, task):
     assert values_of(options) == [b"y"]
 
 
-def test_a_micro_batch_that_was_recorded_reads_no_row(options, task):
+def test_replayed_micro_batch_is_consumed_logged_and_not_written(options, task, capsys):
     task(batch=3)
     stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x")))], 3)
+    replayed = iter(rows(b"x"))
 
-    def never():
-        raise AssertionError("a row is read")
-        yield
+    stream_writer(options).commit([sent(stream_writer(options)).write(replayed)], 3)
 
-    message = sent(stream_writer(options)).write(never())
-    stream_writer(options).commit([message], 3)
+    assert next(replayed, None) is None
+    assert f"batch 3 of txnAppId {options['txnappid']}" in capsys.readouterr().err
     assert values_of(options) == [b"x"]
+
+
+def test_micro_batch_replanned_over_other_input_is_rejected(options, task, tmp_path):
+    (tmp_path / "offsets").mkdir()
+    options |= {"checkpointlocation": str(tmp_path)}
+
+    def run(batch, end_offset, value):
+        (tmp_path / f"offsets/{batch}").write_text(f'v1\n{{"at":"{uuid.uuid4()}"}}\n{{"in":{{"0":{end_offset}}}}}')
+        task(batch=batch)
+        stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(value)))], batch)
+
+    run(0, 3, b"a")
+    run(1, 6, b"b")
+    run(0, 3, b"a")
+    for batch in (0, 1):
+        with pytest.raises(InputChangedError):
+            run(batch, 9, b"c")
+    assert values_of(options) == [b"a", b"b"]
 
 
 def test_another_query_of_that_name_is_told_on_the_driver(options, task):
@@ -146,7 +164,7 @@ def test_another_query_of_that_name_is_told_on_the_driver(options, task):
     assert isinstance(message.outcome, TaskFailure)
     with pytest.raises(TwoQueriesError) as caught:
         stream_writer(options).commit([sent(message)], 2)
-    assert "hint: give each query a txnAppId of its own" in caught.value.__notes__[0]
+    assert caught.value.__notes__[0] == f"hint: {caught.value.hint}"
 
 
 def test_only_a_task_of_a_micro_batch_writes_and_only_its_first_attempt(options, task):

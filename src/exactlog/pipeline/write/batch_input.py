@@ -1,0 +1,91 @@
+"""Fingerprints the input of a micro-batch, from Spark's checkpoint.
+
+A batch number alone does not identify a micro-batch. After an older copy of a checkpoint is restored, Spark plans the
+same numbers again over whatever input exists by then. Spark writes the end offsets of a batch to `offsets/N` before it
+runs the batch, so equal offsets mean that the query has consumed the same input up to the end of batch N.
+"""
+
+import hashlib
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote, urlsplit
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+_HEADER_LINES: Final = 2  # The format version, then the batch's timestamp and settings.
+
+
+def fingerprint(description: str | None) -> str | None:
+    """Hash a description of a batch's input. The result is short because offset metadata holds many of them."""
+    return None if description is None else hashlib.sha256(description.encode()).hexdigest()[:16]
+
+
+def input_in_checkpoint(read: Callable[[str], str | None], batch_id: int) -> str | None:
+    """Describe the input of a micro-batch, or return None if the checkpoint does not list the batch.
+
+    Args:
+        read: returns the text of a file in the checkpoint, given its relative path, or None if it is missing.
+        batch_id: the number of the micro-batch.
+    """
+    text = read(f"offsets/{batch_id}")
+    if text is None:
+        return None
+    sources = []
+    for index, line in enumerate(text.splitlines()[_HEADER_LINES:]):
+        name, offset = line.split(":", 1) if ":" in line.partition("{")[0] else (str(index), line)
+        sources.append(_source_input(read, name, offset))
+    return hashlib.sha256(json.dumps(sources, sort_keys=True).encode()).hexdigest()
+
+
+def input_in_directory(location: str | None, batch_id: int) -> str | None:
+    """Describe the input of a micro-batch without a JVM. Return None unless the checkpoint is a local directory."""
+    if location is None:
+        return None
+    url = urlsplit(location)
+    if url.scheme not in {"", "file"}:
+        return None
+    root = Path(unquote(url.path) if url.scheme else location)
+    return input_in_checkpoint(lambda name: (root / name).read_text() if (root / name).is_file() else None, batch_id)
+
+
+def input_of_query(spark: "SparkSession", query_id: str, batch_id: int) -> str | None:
+    """Describe the input of a micro-batch of a running query, on any file system that Spark supports."""
+    jvm: Any = spark._jvm  # noqa: SLF001  no public API returns the checkpoint location of a query
+    queries = spark._jsparkSession.sharedState().activeStreamingQueries()  # noqa: SLF001
+    query = queries.get(jvm.java.util.UUID.fromString(query_id))
+    if query is None:
+        return None
+    root = jvm.org.apache.hadoop.fs.Path(query.resolvedCheckpointRoot())
+    files = root.getFileSystem(spark._jsparkSession.sessionState().newHadoopConf())  # noqa: SLF001
+
+    def read(name: str) -> str | None:
+        path = root.suffix(f"/{name}")
+        if not files.exists(path):
+            return None
+        stream = files.open(path)
+        try:
+            return bytes(stream.readAllBytes()).decode()
+        finally:
+            stream.close()
+
+    return input_in_checkpoint(read, batch_id)
+
+
+def _source_input(read: Callable[[str], str | None], name: str, text: str) -> object:
+    """Return the part of a source's offset that identifies its input."""
+    try:
+        offset = json.loads(text)
+    except json.JSONDecodeError:
+        return text
+    match offset:
+        case {"logOffset": int(number)}:
+            # The offset of a file source is only a counter. Its own log lists the files.
+            return [number, read(f"sources/{name}/{number}") or read(f"sources/{name}/{number}.compact")]
+        case {"v": 1, "partitions": dict(topics)}:
+            # An exactlog source. The delta version can differ for the same records, so only offsets count.
+            return {topic: {number: end["offset"] for number, end in ends.items()} for topic, ends in topics.items()}
+        case _:
+            return offset

@@ -1,0 +1,156 @@
+"""The record of which batches a sink has written, and the decision to write, skip or reject a batch.
+
+The record is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
+offset is the newest batch number plus one. Its metadata names the streaming query and the input of recent batches.
+docs/formats/spark_sink_format.md describes it.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from exactlog.client.groups import CommittedOffset
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.write.write_options import WriteOptions
+
+INPUTS_MAX: Final = 64
+"""How many input fingerprints a record keeps. They must fit the broker's 4,096 bytes of offset metadata."""
+
+_FORMAT_VERSION: Final = 2
+
+
+class TwoQueriesError(ExactlogError):
+    """Two queries write to a topic under one txnAppId, or a query has lost its checkpoint."""
+
+    code = "two-queries"
+
+
+class InputChangedError(ExactlogError):
+    """A batch number was already written, and the batch now has, or may have, different input."""
+
+    code = "input-changed"
+
+
+class BatchId(msgspec.Struct, frozen=True):
+    """Identifies a batch.
+
+    Attributes:
+        version: its number under the txnAppId, or None if the write is not recorded.
+        query: the id of the streaming query that writes it, if any.
+        is_micro_batch: whether `version` is Spark's own micro-batch number.
+        input: the fingerprint of its input, if known.
+    """
+
+    version: int | None
+    query: str | None
+    is_micro_batch: bool = False
+    input: str | None = None
+
+
+class Recorded(msgspec.Struct, frozen=True):
+    """What a txnAppId has written to one topic.
+
+    Attributes:
+        version: the number of the newest batch.
+        query: the id of the streaming query that wrote it, if any.
+        inputs: the input fingerprints of recent batches, by batch number.
+    """
+
+    version: int
+    query: str | None
+    inputs: dict[int, str] = {}
+
+
+class _Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
+    query: str | None
+    v: int = 1
+    inputs: dict[int, str] = {}
+
+
+def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str, Recorded]:
+    """Decode the committed offsets of a sink's group into one record for each topic."""
+    records = {}
+    for topic_partition, committed in sorted(offsets.items(), key=lambda item: item[1].offset):
+        if committed.offset < 1:
+            continue
+        try:
+            metadata = msgspec.json.decode(committed.metadata, type=_Metadata)
+        except msgspec.DecodeError:  # An operator has set the offset. The batch number still applies.
+            metadata = _Metadata(None)
+        records[topic_partition.topic] = Recorded(committed.offset - 1, metadata.query, metadata.inputs)
+    return records
+
+
+def record_metadata(batch: BatchId, previous: Recorded | None) -> str:
+    """Encode the offset metadata that records a batch in one topic."""
+    inputs = dict(previous.inputs) if previous is not None and previous.query == batch.query else {}
+    if batch.version is not None and batch.input is not None:
+        inputs[batch.version] = batch.input
+    recent = dict(sorted(inputs.items())[-INPUTS_MAX:])
+    return msgspec.json.encode(_Metadata(batch.query, _FORMAT_VERSION if recent else 1, recent)).decode()
+
+
+def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
+    """Return whether a topic's record covers the batch's number. `check_input` decides whether skipping is safe.
+
+    Raises:
+        TwoQueriesError: another query wrote that number.
+    """
+    if recorded is None or batch.version is None or batch.version > recorded.version:
+        return False
+    if recorded.query is not None and batch.query is not None and recorded.query != batch.query:
+        raise TwoQueriesError(
+            f"two queries write under txnAppId {options.txn_app_id}: query {recorded.query} has written up to batch "
+            f"{recorded.version}, and this is batch {batch.version} of query {batch.query}",
+            hint="Give each query its own txnAppId. A query with a new checkpoint is a new query, and under a new "
+            "txnAppId it writes its input again.",
+        )
+    return True
+
+
+def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], skipped: set[str]) -> None:
+    """Reject a batch whose number was written over other input, because skipping it would drop rows.
+
+    After a crash Spark replays only the newest batch, with its original input. So that batch is skipped even without a
+    fingerprint. An older micro-batch means that the checkpoint went back, and its fingerprint must match.
+
+    Args:
+        options: the options of the write.
+        batch: the batch to check.
+        records: the record of each topic.
+        skipped: the topics whose rows are skipped because their record covers the batch.
+
+    Raises:
+        InputChangedError: the input differs, or an older micro-batch cannot be verified.
+    """
+    if batch.version is None:
+        return
+    for topic, recorded in sorted(records.items()):
+        # All topics of one query share its input. Other jobs may use one number for unrelated frames.
+        if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
+            continue
+        earlier = recorded.inputs.get(batch.version)
+        if earlier is not None and batch.input is not None:
+            if earlier == batch.input:
+                continue
+            problem = "its input was different"
+        elif topic in skipped and batch.is_micro_batch and batch.version < recorded.version:
+            problem = "the sink cannot verify that its input was the same"
+        else:
+            continue
+        raise InputChangedError(
+            f"txnAppId {options.txn_app_id} has already written batch {batch.version} to topic {topic} (the newest is "
+            f"{recorded.version}), and {problem}; nothing was written now",
+            hint="The checkpoint is probably older than the output. Restore the newest checkpoint, or use a new "
+            "txnAppId, which writes the rows after this checkpoint again.",
+        )
+
+
+def describe_skip(options: WriteOptions, batch: BatchId, topics: set[str]) -> str:
+    """Return the log message for a skipped batch."""
+    return (
+        f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}: "
+        "it was already written"
+    )

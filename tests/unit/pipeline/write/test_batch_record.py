@@ -1,0 +1,90 @@
+"""The decision to write, skip or reject a batch, and the record that it is based on."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from exactlog.client.groups import CommittedOffset
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint
+from exactlog.pipeline.write.batch_record import (
+    INPUTS_MAX,
+    BatchId,
+    InputChangedError,
+    Recorded,
+    TwoQueriesError,
+    check_input,
+    is_recorded,
+    parse_records,
+    record_metadata,
+)
+from exactlog.pipeline.write.write_options import WriteOptions
+
+OPTIONS = WriteOptions(bootstrap="a:1", topic="t", txn_app_id="copy")
+RELEASED_QUERY = "cab41cba-47ff-4b8a-9632-175e40bbf7fd"
+RELEASED_OFFSET = CommittedOffset(2, -1, '{"query":"cab41cba-47ff-4b8a-9632-175e40bbf7fd"}')
+"""What 8c57efa committed for the second micro-batch of a query."""
+
+versions = st.integers(0, 50)
+queries = st.sampled_from([None, "first", "second"])
+
+
+def parsed(offset, metadata):
+    return parse_records({TopicPartition("t", 0): CommittedOffset(offset, -1, metadata)})
+
+
+@given(versions, queries, versions, queries)
+def test_batch_is_written_only_if_it_is_newer_than_the_record(version, query, recorded, by):
+    batch = BatchId(version, query)
+    if version > recorded:
+        assert not is_recorded(OPTIONS, batch, Recorded(recorded, by))
+    elif query is not None and by is not None and query != by:
+        with pytest.raises(TwoQueriesError, match="copy"):
+            is_recorded(OPTIONS, batch, Recorded(recorded, by))
+    else:
+        assert is_recorded(OPTIONS, batch, Recorded(recorded, by))
+
+
+@given(versions, queries)
+def test_batch_without_a_record_or_a_number_is_written(version, query):
+    assert not is_recorded(OPTIONS, BatchId(version, query), None)
+    assert not is_recorded(OPTIONS, BatchId(None, query), Recorded(version, query))
+
+
+@pytest.mark.parametrize("metadata", ["", "by hand", "[]", '{"query": 5}', '{"other": 1}'])
+def test_offset_set_by_an_operator_counts_by_its_number(metadata):
+    assert parsed(8, metadata) == {"t": Recorded(7, None)}
+    assert parsed(0, metadata) == {}
+
+
+def test_record_of_the_first_release_skips_a_replay_and_rejects_an_older_batch():
+    records = parse_records({TopicPartition("t", 0): RELEASED_OFFSET})
+    older, replayed, new = (BatchId(version, RELEASED_QUERY, True, "abc") for version in range(3))
+
+    assert is_recorded(OPTIONS, replayed, records["t"])
+    check_input(OPTIONS, replayed, records, {"t"})
+    assert not is_recorded(OPTIONS, new, records["t"])
+    with pytest.raises(InputChangedError):
+        check_input(OPTIONS, older, records, {"t"})
+
+
+def test_record_keeps_the_newest_inputs_within_the_metadata_limit():
+    recorded, first = None, 2**62
+    for version in range(first, first + INPUTS_MAX + 1):
+        metadata = record_metadata(BatchId(version, RELEASED_QUERY, True, fingerprint(str(version))), recorded)
+        recorded = parsed(version + 1, metadata)["t"]
+
+    assert list(recorded.inputs) == list(range(first + 1, first + INPUTS_MAX + 1))
+    assert len(metadata) <= 4096
+
+
+def test_other_input_is_rejected_even_if_its_rows_go_to_another_topic():
+    with pytest.raises(InputChangedError):
+        check_input(OPTIONS, BatchId(4, "q", True, "new"), {"other": Recorded(4, "q", {4: "old"})}, set())
+
+
+def test_input_of_a_file_source_depends_on_its_files():
+    def described(files):
+        return input_in_checkpoint({"offsets/1": 'v1\n{}\n{"logOffset":1}', "sources/0/1": files}.get, 1)
+
+    assert described("a") == described("a") != described("a b")
