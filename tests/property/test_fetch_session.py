@@ -5,13 +5,13 @@ import itertools
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from exactlog.core.log.fetch_session import FetchSession, FetchSessions, SessionPartition, Told
+from exactlog.core.log.fetch_session import FetchSession, FetchSessions, SentOffsets, SessionPartition
 from exactlog.core.model.error_code import ErrorCode
 
 KEYS = [("t", 0), ("t", 1), ("u", 0)]
 keys = st.sampled_from(KEYS)
 some = st.sets(keys)
-FAILED = Told(-1, -1, -1)
+FAILED = SentOffsets(-1, -1, -1)
 
 
 class OneReader(RuleBasedStateMachine):
@@ -19,7 +19,7 @@ class OneReader(RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.log = {key: Told(0, 0, 0) for key in KEYS}
+        self.log = {key: SentOffsets(0, 0, 0) for key in KEYS}
         self.failing = set()
         ids = itertools.count(1)
         self.sessions = FetchSessions(sessions_max=1, partitions_max=100, new_id=lambda: next(ids))
@@ -53,7 +53,7 @@ class OneReader(RuleBasedStateMachine):
         partitions = {key: SessionPartition(offset, None) for key, offset in self.offsets.items()}
         full = self.read(partitions, limit)
         for key, (told, _) in full.items():
-            partitions[key].told = told
+            partitions[key].last_sent = told
         session = self.sessions.open(partitions, takes_ids=False, now_ms=0)
         self.session_id, self.epoch = session.session_id, session.epoch
         self.take(full, full)
@@ -68,20 +68,20 @@ class OneReader(RuleBasedStateMachine):
             for kept in (self.offsets, self.known, self.turns_waited):
                 kept.pop(key, None)
         session = self.sessions.resume(
-            self.session_id, self.epoch, takes_ids=False, asked=asked, forgotten=forgotten, now_ms=0
+            self.session_id, self.epoch, takes_ids=False, requested=asked, forgotten=forgotten, now_ms=0
         )
         if not self.offsets:
             assert session is None
             self.session_id = None
             return
         assert isinstance(session, FetchSession)
-        assert {key: part.asked for key, part in session.partitions.items()} == self.offsets
+        assert {key: part.requested for key, part in session.partitions.items()} == self.offsets
         self.epoch = session.epoch
         full = self.read(session.partitions, limit)
         answer = {
             key: (told, has_records)
             for key, (told, has_records) in full.items()
-            if session.tell(key, told, has_records=has_records, must_tell=told == FAILED)
+            if session.should_include(key, told, has_records=has_records, force=told == FAILED)
         }
         self.take(full, answer)
 
@@ -89,7 +89,7 @@ class OneReader(RuleBasedStateMachine):
     def send_the_last_request_again(self):
         if self.session_id is not None:
             again = self.sessions.resume(
-                self.session_id, self.epoch - 1, takes_ids=False, asked={}, forgotten=[], now_ms=0
+                self.session_id, self.epoch - 1, takes_ids=False, requested={}, forgotten=[], now_ms=0
             )
             assert again is ErrorCode.INVALID_FETCH_SESSION_EPOCH
 

@@ -402,7 +402,7 @@ class Groups(RuleBasedStateMachine):
     def where_nothing_is_undecided_head_is_committed(self):
         shard = self.runtime.shard
         if not self.runtime.undecided:
-            assert tables_of(shard._head) == tables_of(shard._committed)
+            assert tables_of(shard._latest) == tables_of(shard._committed)
 
     @invariant()
     def what_is_live_is_all_there_is(self):
@@ -410,7 +410,7 @@ class Groups(RuleBasedStateMachine):
         rewritten = GroupShard(GroupLimits(), new_id=lambda: "none")
         for record in shard.live_records():
             rewritten.restore(record.encode_key(), record.encode_value())
-        assert tables_of(rewritten._head) == tables_of(shard._head)
+        assert tables_of(rewritten._latest) == tables_of(shard._latest)
 
     @invariant()
     def an_acknowledged_offset_is_there(self):

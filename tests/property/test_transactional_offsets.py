@@ -254,8 +254,8 @@ class OffsetsMachine(RuleBasedStateMachine):
     @invariant()
     def head_is_what_was_decided(self):
         model = Model().replay(self.decided)
-        assert offsets_of(self.shard._head) == model.offsets
-        assert pending_of(self.shard._head) == model.in_transactions
+        assert offsets_of(self.shard._latest) == model.offsets
+        assert pending_of(self.shard._latest) == model.in_transactions
 
     @invariant()
     def committed_is_what_rounds_made_good(self):

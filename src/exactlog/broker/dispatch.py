@@ -12,9 +12,9 @@ from collections.abc import Callable, Coroutine
 from msgspec import Struct
 
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Answer, Handler
-from exactlog.broker.apis.api_versions import refuse_version
+from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import AnswerFaults, Call
-from exactlog.broker.request_context import AnswerForm, AnswerSlot, RequestContext, abandon_requests, context_of
+from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder
 from exactlog.core.codec.message_schema import Message, holds_records
@@ -43,7 +43,7 @@ class _Route(Struct, frozen=True):
 
     decode: Callable[[Buffer, int], tuple[Message, int]]
     handler: Handler
-    answer_form: AnswerForm
+    response_format: ResponseFormat
     requests: Counter
     bytes_max: int
 
@@ -80,7 +80,7 @@ class Dispatcher:
             route = self._routes.get((header.api_key, header.api_version)) or self._find_route(header)
             if route is None:
                 head = encode_response_header(header.correlation_id, header_version=0)
-                reply.send([head, *encode(refuse_version(ADVERTISED_VERSIONS), 0)])
+                reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
                 return
             if len(frame) > route.bytes_max:
                 raise DecodeError(
@@ -93,14 +93,14 @@ class Dispatcher:
             connection.close("malformed-request")
             return
         route.requests.value += 1
-        slot: AnswerSlot = reply
+        slot: ResponseSlot = reply
         if self._faults is not None and self._faults.orders:
-            form = route.answer_form
-            met = self._faults.meet(Call(header, request, reply, form, connection, self._broker))
-            if met is None:
+            form = route.response_format
+            wrapped = self._faults.apply(Call(header, request, reply, form, connection, self._broker))
+            if wrapped is None:
                 return
-            slot = met
-        context = context_of(header, self._broker, connection, slot, route.answer_form)
+            slot = wrapped
+        context = context_of(header, self._broker, connection, slot, route.response_format)
         answer = route.handler(request, context)
         if answer is None:  # the handler responds later
             return
@@ -127,7 +127,7 @@ class Dispatcher:
         route = _Route(
             decoder(request, header.api_version),
             api.handler,
-            AnswerForm(
+            ResponseFormat(
                 encoder(APIS[header.api_key].response, header.api_version),
                 RESPONSE_HEADERS[response_header_version(header.api_key, header.api_version)],
             ),
@@ -159,18 +159,18 @@ class Dispatcher:
             await asyncio.wait(self._tasks, timeout=STOP_WAIT_S)
         for task in tuple(self._tasks):
             _logger.error(
-                "cancelling a request that did not finish before shutdown; it is waiting at %s", _place_of(task)
+                "cancelling a request that did not finish before shutdown; it is waiting at %s", _await_chain(task)
             )
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
 
 
-def _place_of(task: asyncio.Task[None]) -> str:
+def _await_chain(task: asyncio.Task[None]) -> str:
     """Format the chain of coroutines in which a task is suspended."""
     awaited: object = task.get_coro()
-    places = []
+    frames = []
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        places.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
+        frames.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
         awaited = getattr(awaited, "cr_await", None)
-    return " > ".join(places)
+    return " > ".join(frames)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic, TopicRegistry
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.limits import UPKEEP_PARTITIONS_AT_ONCE_MAX
+from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
 from exactlog.storage.partition.waiters import until_settled
@@ -46,7 +46,7 @@ class Upkeep:
                 task.cancel()
 
     async def _sweep_all(self, partitions: Sequence[PartitionLog], *, now_ms: int) -> None:
-        changed = _Changed()
+        changed = _PublishBatch()
         for partition in partitions:
             if partition.sweep_removed(now_ms=now_ms):
                 await changed.add(partition)
@@ -54,7 +54,7 @@ class Upkeep:
         await changed.wait()
 
     async def _retain_all(self) -> None:
-        changed = _Changed()
+        changed = _PublishBatch()
         for topic in self._topics.topics():
             retention = retention_of(topic)
             if retention is None:
@@ -72,7 +72,7 @@ class Upkeep:
         await changed.wait()
 
 
-class _Changed:
+class _PublishBatch:
     """Limits how many partitions publish a maintenance version together, so that the event loop is not stalled."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ class _Changed:
     async def add(self, partition: PartitionLog) -> None:
         """Add a partition. If the limit is reached, wait for all of them."""
         self._waiting.append(partition)
-        if len(self._waiting) >= UPKEEP_PARTITIONS_AT_ONCE_MAX:
+        if len(self._waiting) >= MAINTENANCE_PARTITIONS_PER_COMMIT_MAX:
             await self.wait()
 
     async def wait(self) -> None:

@@ -11,16 +11,16 @@ from exactlog.storage.catalog.catalog import Catalog
 
 _logger = logging.getLogger(__name__)
 
-_IDS_IN_HAND_LEAST: Final = 250  # prefetch the next block below this, for callers that cannot wait
+_PREFETCH_THRESHOLD: Final = 250  # prefetch the next block below this, for callers that cannot wait
 
 
 class ProducerIds:
     """Issues producer ids, with one disk write per 1,000 ids (KIP-730). Use it only on the event loop."""
 
-    def __init__(self, catalog: Catalog, executor: Executor, *, least_in_hand: int = _IDS_IN_HAND_LEAST) -> None:
+    def __init__(self, catalog: Catalog, executor: Executor, *, prefetch_threshold: int = _PREFETCH_THRESHOLD) -> None:
         self._catalog = catalog
         self._executor = executor
-        self._least_in_hand = least_in_hand
+        self._prefetch_threshold = prefetch_threshold
         self._blocks: deque[range] = deque()
         self._refilling: asyncio.Task[None] | None = None
 
@@ -46,7 +46,7 @@ class ProducerIds:
             producer_id = ProducerId(block[0])
             if len(block) > 1:
                 blocks.appendleft(block[1:])
-        if sum(map(len, blocks)) < self._least_in_hand and self._refilling is None:
+        if sum(map(len, blocks)) < self._prefetch_threshold and self._refilling is None:
             self._refill().add_done_callback(_log_failure)
         return producer_id
 

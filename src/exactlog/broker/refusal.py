@@ -76,7 +76,7 @@ def refuse(request: Message, refusal: Refusal) -> Message:
     return APIS[request.api_key].response(**values)
 
 
-def _values(structure: type[Structure], asked: object, refusal: Refusal) -> dict[str, Any]:
+def _values(structure: type[Structure], requested: object, refusal: Refusal) -> dict[str, Any]:
     """Return the fields of a response structure that differ from their defaults."""
     values: dict[str, Any] = {}
     for field in _fields(structure, refusal.version):
@@ -87,19 +87,19 @@ def _values(structure: type[Structure], asked: object, refusal: Refusal) -> dict
         elif field.name in _NOTHING:
             values[field.name] = _NOTHING[field.name]
         elif isinstance(field.type, ArrayOf) and isinstance(field.type.element, StructureOf):
-            values[field.name] = _entries(field.type.element.structure, asked, refusal)
+            values[field.name] = _entries(field.type.element.structure, requested, refusal)
     return values
 
 
-def _entries(structure: type[Structure], asked: object, refusal: Refusal) -> tuple[Structure, ...]:
+def _entries(structure: type[Structure], requested: object, refusal: Refusal) -> tuple[Structure, ...]:
     """Build one response entry per request entry, or none if this kind of entry has no error field."""
-    if not isinstance(asked, Structure) or not _tells_errors(structure, refusal.version):
+    if not isinstance(requested, Structure) or not _has_error_field(structure, refusal.version):
         return ()
-    for field in _fields(type(asked), refusal.version):
+    for field in _fields(type(requested), refusal.version):
         if isinstance(field.type, ArrayOf):
             keys = _shared_keys(structure, field.type.element, refusal.version)
             if keys:
-                named = getattr(asked, field.name) or ()
+                named = getattr(requested, field.name) or ()
                 return tuple(
                     structure(**_values(structure, one, refusal), **{key: _read(one, name) for key, name in keys})
                     for one in named
@@ -108,31 +108,31 @@ def _entries(structure: type[Structure], asked: object, refusal: Refusal) -> tup
 
 
 @cache
-def _tells_errors(structure: type[Structure], version: int) -> bool:
+def _has_error_field(structure: type[Structure], version: int) -> bool:
     return any(
         field.name in _ERRORS
         or (
             isinstance(field.type, ArrayOf)
             and isinstance(field.type.element, StructureOf)
-            and _tells_errors(field.type.element.structure, version)
+            and _has_error_field(field.type.element.structure, version)
         )
         for field in _fields(structure, version)
     )
 
 
 @cache
-def _shared_keys(answer: type[Structure], asked: WireType, version: int) -> tuple[tuple[str, str | None], ...]:
+def _shared_keys(answer: type[Structure], requested: WireType, version: int) -> tuple[tuple[str, str | None], ...]:
     """Return an entry's key as (response field, request field) pairs. None means the request entry is a scalar."""
     keys = {field.name: field for field in _fields(answer, version) if field.name in _KEYS}
-    if not isinstance(asked, StructureOf):
-        return tuple((name, None) for name, field in keys.items() if field.type == asked)[:1]
-    there = {field.name for field in _fields(asked.structure, version)}
-    pairs = ((name, name if name in there else _KEYS[name]) for name in keys)
-    return tuple((name, name_there) for name, name_there in pairs if name_there in there)
+    if not isinstance(requested, StructureOf):
+        return tuple((name, None) for name, field in keys.items() if field.type == requested)[:1]
+    request_fields = {field.name for field in _fields(requested.structure, version)}
+    pairs = ((name, name if name in request_fields else _KEYS[name]) for name in keys)
+    return tuple((name, request_name) for name, request_name in pairs if request_name in request_fields)
 
 
-def _read(asked: object, name: str | None) -> Any:  # noqa: ANN401  the value of any field
-    return asked if name is None else getattr(asked, name)
+def _read(requested: object, name: str | None) -> Any:  # noqa: ANN401  the value of any field
+    return requested if name is None else getattr(requested, name)
 
 
 def _fields(structure: type[Structure], version: int) -> list[FieldSchema]:

@@ -20,7 +20,7 @@ ANONYMOUS = "User:ANONYMOUS"
 """The principal of an unauthenticated connection."""
 
 
-class AnswerForm(Struct, frozen=True):
+class ResponseFormat(Struct, frozen=True):
     """The response encoder and header layout of one API version."""
 
     encode: Callable[[Message], list[Buffer]]
@@ -28,7 +28,7 @@ class AnswerForm(Struct, frozen=True):
     """Packs the correlation id into the response header."""
 
 
-class AnswerSlot(Protocol):
+class ResponseSlot(Protocol):
     """The destination of a response: a `network.Reply`, or a fault-injection wrapper around one."""
 
     def send(self, parts: Sequence[Buffer]) -> None:
@@ -55,8 +55,8 @@ class RequestContext(Struct, eq=False):
     client_id: str | None
     _correlation_id: int
     _connection: Connection
-    _reply: AnswerSlot
-    _form: AnswerForm
+    _reply: ResponseSlot
+    _form: ResponseFormat
 
     def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Return whether the authorizer allows the client to perform this operation."""
@@ -133,7 +133,7 @@ def abandon_requests(connection: Connection) -> None:
 
 
 def context_of(
-    header: RequestHeader, broker: BrokerServices, connection: Connection, reply: AnswerSlot, form: AnswerForm
+    header: RequestHeader, broker: BrokerServices, connection: Connection, reply: ResponseSlot, form: ResponseFormat
 ) -> RequestContext:
     """Create the context of a request."""
     return RequestContext(

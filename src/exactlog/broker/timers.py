@@ -57,7 +57,7 @@ class Timers:
             entry = self._due.get(key)
             if entry is not None and entry[1] == number:
                 del self._due[key]
-                self._go_off(key, entry[2])
+                self._fire(key, entry[2])
         while self._heap and not self._is_live(*self._heap[0]):
             heapq.heappop(self._heap)
         if self._heap:
@@ -70,7 +70,7 @@ class Timers:
         self._due.clear()
         self._heap.clear()
 
-    def _go_off(self, key: Hashable, callback: Callable[[], None]) -> None:
+    def _fire(self, key: Hashable, callback: Callable[[], None]) -> None:
         try:
             callback()
         except Exception:  # the other timers must still fire

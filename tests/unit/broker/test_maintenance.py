@@ -66,7 +66,7 @@ class Counted:
 
 @pytest.fixture(params=MODES)
 async def counted(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(upkeep, "UPKEEP_PARTITIONS_AT_ONCE_MAX", AT_ONCE_MAX)
+    monkeypatch.setattr(upkeep, "MAINTENANCE_PARTITIONS_PER_COMMIT_MAX", AT_ONCE_MAX)
     place = [] if request.param == "in memory" else [("data.dir", str(tmp_path))]
     node = Node(load_config(overrides=[("port", "0"), *place, *MODES[request.param]]))
     await node.start()

@@ -35,7 +35,7 @@ def catalog():
 @pytest.fixture
 def producer_ids(catalog):
     with ThreadPoolExecutor(1) as executor:
-        yield ProducerIds(catalog, executor, least_in_hand=0)
+        yield ProducerIds(catalog, executor, prefetch_threshold=0)
 
 
 async def test_ids_are_given_in_order_and_a_block_is_taken_only_when_it_is_needed(producer_ids, catalog):
@@ -63,7 +63,7 @@ async def test_a_catalog_that_fails_fails_those_who_asked_and_the_next_ones_get_
 
 async def test_who_cannot_wait_finds_an_id_since_the_next_block_is_fetched_before_this_one_ends(catalog):
     with ThreadPoolExecutor(1) as executor:
-        producer_ids = ProducerIds(catalog, executor, least_in_hand=3)
+        producer_ids = ProducerIds(catalog, executor, prefetch_threshold=3)
         await producer_ids.fill()
         for expected in range(7):
             assert producer_ids.take_now() == expected

@@ -9,7 +9,7 @@ previous transaction is still completing), COORDINATOR_NOT_AVAILABLE, COORDINATO
 
 import logging
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask_shard
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -39,14 +39,14 @@ async def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> Ad
     except KafkaError as error:
         _logger.error("cannot open the offsets partition of group %s: %s", request.group_id, error)
         return AddOffsetsToTxnResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
-    later = _ask(request, partition, context)
+    later = _submit(request, partition, context)
     if later is not None:
         await later
     return None
 
 
-def _ask(request: AddOffsetsToTxnRequest, partition: TopicPartition, context: RequestContext) -> Later:
-    asked = AddPartitionsRequest(
+def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context: RequestContext) -> Later:
+    add_request = AddPartitionsRequest(
         transactional_id=request.transactional_id,
         producer_id=ProducerId(request.producer_id),
         producer_epoch=ProducerEpoch(request.producer_epoch),
@@ -55,13 +55,13 @@ def _ask(request: AddOffsetsToTxnRequest, partition: TopicPartition, context: Re
     )
 
     def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
-        return shard.add_partitions(asked, waiter, now_ms=now_ms)
+        return shard.add_partitions(add_request, waiter, now_ms=now_ms)
 
     def respond(answer: ErrorAnswer) -> AddOffsetsToTxnResponse:
-        return tell(answer.error_code)
+        return error_response(answer.error_code)
 
-    def tell(error: ErrorCode) -> AddOffsetsToTxnResponse:
+    def error_response(error: ErrorCode) -> AddOffsetsToTxnResponse:
         return AddOffsetsToTxnResponse(error_code=in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
 
-    waiter = RequestWaiter(context, respond, tell)
-    return ask_shard(context.broker.transactions, request.transactional_id, decide, waiter)
+    waiter = RequestWaiter(context, respond, error_response)
+    return submit_to_shard(context.broker.transactions, request.transactional_id, decide, waiter)

@@ -19,7 +19,7 @@ from functools import partial
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Gathering, ask_shard
+from exactlog.broker.handling.coordinator_requests import OutcomeCollector, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
@@ -44,34 +44,34 @@ SEVERAL_SINCE = 4
 
 
 async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPartitionsToTxnResponse | None:
-    is_of_client = context.api_version < SEVERAL_SINCE
-    if not is_of_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
+    is_from_client = context.api_version < SEVERAL_SINCE
+    if not is_from_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    transactions = (_transaction_of_client(request),) if is_of_client else request.transactions
-    refusals = [_find_refusals(transaction, context) for transaction in transactions]
-    questions = [
-        question
-        for transaction, refused in zip(transactions, refusals, strict=True)
-        if not refused
-        for question in _questions(transaction, context)
+    transactions = (_transaction_of_client(request),) if is_from_client else request.transactions
+    precheck_errors = [_precheck(transaction, context) for transaction in transactions]
+    shard_requests = [
+        shard_request
+        for transaction, rejected in zip(transactions, precheck_errors, strict=True)
+        if not rejected
+        for shard_request in _shard_requests(transaction, context)
     ]
     # Open the partitions first, to discover any transaction left open in them before this one is added.
-    await _open([key for question in questions for key in question.partitions], context)
+    await _open([key for shard_request in shard_requests for key in shard_request.partitions], context)
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
         answers = iter([_error_of(outcome, context.api_version) for outcome in outcomes])
         results = []
-        for transaction, refused in zip(transactions, refusals, strict=True):
-            errors = refused or _spread(transaction, answers)
+        for transaction, rejected in zip(transactions, precheck_errors, strict=True):
+            errors = rejected or _errors_by_partition(transaction, answers)
             results.append(_result(transaction, errors))
-        if is_of_client:
+        if is_from_client:
             return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results[0].topic_results)
         return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
 
-    slots = Gathering(len(questions), context, respond).slots
-    for question, slot in zip(questions, slots, strict=True):
+    slots = OutcomeCollector(len(shard_requests), context, respond).slots
+    for shard_request, slot in zip(shard_requests, slots, strict=True):
         shards = context.broker.transactions
-        later = ask_shard(shards, question.transactional_id, partial(_decide, question), slot)
+        later = submit_to_shard(shards, shard_request.transactional_id, partial(_decide, shard_request), slot)
         if later is not None:
             await later
     return None
@@ -81,8 +81,8 @@ _Errors = Mapping[tuple[str, int], ErrorCode]
 """Error codes by topic and partition index."""
 
 
-def _decide(question: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
-    return shard.add_partitions(question, waiter, now_ms=now_ms)
+def _decide(shard_request: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
+    return shard.add_partitions(shard_request, waiter, now_ms=now_ms)
 
 
 def _transaction_of_client(request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnTransaction:
@@ -98,14 +98,16 @@ def _names_of(transaction: AddPartitionsToTxnTransaction) -> list[tuple[str, int
     return [(topic.name, index) for topic in transaction.topics for index in topic.partitions]
 
 
-def _find_refusals(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> _Errors:
+def _precheck(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> _Errors:
     """Return the errors that can be found without the coordinator. The result is empty if there are none."""
     names = _names_of(transaction)
-    is_of_client = context.api_version < SEVERAL_SINCE
+    is_from_client = context.api_version < SEVERAL_SINCE
     transactional_id = transaction.transactional_id
-    if is_of_client and not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, transactional_id):
+    if is_from_client and not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, transactional_id):
         return dict.fromkeys(names, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    found = {(name, index): _judge(name, index, context, is_of_client=is_of_client) for name, index in names}
+    found = {
+        (name, index): _check_partition(name, index, context, is_from_client=is_from_client) for name, index in names
+    }
     if any(error is not ErrorCode.NONE for error in found.values()):
         return {
             name: error if error is not ErrorCode.NONE else ErrorCode.OPERATION_NOT_ATTEMPTED
@@ -114,17 +116,17 @@ def _find_refusals(transaction: AddPartitionsToTxnTransaction, context: RequestC
     return {} if transactional_id else dict.fromkeys(names, ErrorCode.INVALID_REQUEST)
 
 
-def _judge(name: str, index: int, context: RequestContext, *, is_of_client: bool) -> ErrorCode:
+def _check_partition(name: str, index: int, context: RequestContext, *, is_from_client: bool) -> ErrorCode:
     topic = context.broker.topics.by_name(name)
-    is_refused = is_internal(name) if is_of_client else name == TRANSACTION_STATE
-    if is_refused or (is_of_client and not context.allows(Operation.WRITE, ResourceType.TOPIC, name)):
+    is_forbidden = is_internal(name) if is_from_client else name == TRANSACTION_STATE
+    if is_forbidden or (is_from_client and not context.allows(Operation.WRITE, ResourceType.TOPIC, name)):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     if topic is None or not 0 <= index < topic.partition_count:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     return ErrorCode.NONE
 
 
-def _questions(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> list[AddPartitionsRequest]:
+def _shard_requests(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> list[AddPartitionsRequest]:
     """Build one coordinator request for all partitions, or one per partition for `verify_only`."""
     topics = context.broker.topics
     partitions = [
@@ -152,7 +154,7 @@ async def _open(partitions: Iterable[TopicPartition], context: RequestContext) -
         await open_partitions(context.broker.topics, closed)
 
 
-def _spread(transaction: AddPartitionsToTxnTransaction, answers: Iterator[ErrorCode]) -> _Errors:
+def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, answers: Iterator[ErrorCode]) -> _Errors:
     names = _names_of(transaction)
     if transaction.verify_only:
         return {name: next(answers) for name in names}

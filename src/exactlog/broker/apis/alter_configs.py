@@ -25,22 +25,22 @@ from exactlog.core.protocol.messages.alter_configs import (
 async def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfigsResponse:
     alterations = [
         Alteration(
-            resource_type=asked.resource_type,
-            resource_name=asked.resource_name,
-            changes=replacing([(config.name, config.value) for config in asked.configs]),
+            resource_type=resource.resource_type,
+            resource_name=resource.resource_name,
+            changes=replacing([(config.name, config.value) for config in resource.configs]),
             is_replacing=True,
         )
-        for asked in request.resources
+        for resource in request.resources
     ]
-    refusals = await alter_all(alterations, context, validate_only=request.validate_only)
+    errors = await alter_all(alterations, context, validate_only=request.validate_only)
     return AlterConfigsResponse(
         responses=tuple(
             AlterConfigsResourceResponse(
-                error_code=ErrorCode.NONE if refusal is None else refusal.error_code,
-                error_message=None if refusal is None else str(refusal),
-                resource_type=asked.resource_type,
-                resource_name=asked.resource_name,
+                error_code=ErrorCode.NONE if error is None else error.error_code,
+                error_message=None if error is None else str(error),
+                resource_type=resource.resource_type,
+                resource_name=resource.resource_name,
             )
-            for asked, refusal in zip(request.resources, refusals, strict=True)
+            for resource, error in zip(request.resources, errors, strict=True)
         )
     )

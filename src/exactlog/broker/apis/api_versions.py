@@ -42,10 +42,10 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
         and _CLIENT_SOFTWARE.fullmatch(request.client_software_version)
     ):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
-    meant = (request.cluster_id, request.node_id)
+    expected = (request.cluster_id, request.node_id)
     if (request.cluster_id is None) != (request.node_id == NO_NODE_ID):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
-    if request.cluster_id is not None and meant != (context.broker.cluster_id, context.broker.node_id):
+    if request.cluster_id is not None and expected != (context.broker.cluster_id, context.broker.node_id):
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
     return ApiVersionsResponse(
         api_keys=context.broker.api_versions,
@@ -70,6 +70,6 @@ def _finalized_features(context: RequestContext) -> tuple[FinalizedFeatureKey, .
     return (FinalizedFeatureKey(name=TRANSACTION_FEATURE, max_version_level=level, min_version_level=level),)
 
 
-def refuse_version(api_versions: tuple[ApiVersion, ...]) -> ApiVersionsResponse:
+def unsupported_version_response(api_versions: tuple[ApiVersion, ...]) -> ApiVersionsResponse:
     """Build the response to an unknown request version. It must be encoded as version 0."""
     return ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=api_versions)

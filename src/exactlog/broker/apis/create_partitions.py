@@ -25,63 +25,63 @@ from exactlog.core.protocol.messages.create_partitions import (
 
 async def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse:
     named: dict[str, list[CreatePartitionsTopic]] = {}
-    for asked in request.topics:
-        named.setdefault(asked.name, []).append(asked)
-    additional = sum(max(_additional(asked, context), 0) for asked in request.topics)
+    for requested in request.topics:
+        named.setdefault(requested.name, []).append(requested)
+    additional = sum(max(_additional(requested, context), 0) for requested in request.topics)
     results = []
-    for name, asked_topics in named.items():
+    for name, entries in named.items():
         error_code, message = ErrorCode.NONE, None
         try:
-            if len(asked_topics) > 1:
+            if len(entries) > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
             if additional > PARTITIONS_CREATED_PER_REQUEST_MAX:
                 raise KafkaError(
                     ErrorCode.POLICY_VIOLATION, "Excessively large number of additional partitions per request."
                 )
-            await _grow(asked_topics[0], context, validate_only=request.validate_only)
+            await _grow(entries[0], context, validate_only=request.validate_only)
         except KafkaError as error:
             error_code, message = error.error_code, str(error)
         results.append(CreatePartitionsTopicResult(name=name, error_code=error_code, error_message=message))
     return CreatePartitionsResponse(results=tuple(results))
 
 
-def _additional(asked: CreatePartitionsTopic, context: RequestContext) -> int:
-    topic = context.broker.topics.by_name(asked.name)
-    return 0 if topic is None else asked.count - topic.partition_count
+def _additional(requested: CreatePartitionsTopic, context: RequestContext) -> int:
+    topic = context.broker.topics.by_name(requested.name)
+    return 0 if topic is None else requested.count - topic.partition_count
 
 
-async def _grow(asked: CreatePartitionsTopic, context: RequestContext, *, validate_only: bool) -> None:
-    if not context.allows(Operation.ALTER, ResourceType.TOPIC, asked.name):
+async def _grow(requested: CreatePartitionsTopic, context: RequestContext, *, validate_only: bool) -> None:
+    if not context.allows(Operation.ALTER, ResourceType.TOPIC, requested.name):
         raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    topic = context.broker.topics.by_name(asked.name)
+    topic = context.broker.topics.by_name(requested.name)
     if topic is None:
-        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{asked.name}'.")
-    check_is_not_internal(asked.name)
-    _check_count(asked, topic)
-    if asked.assignments is not None:
-        additional = asked.count - topic.partition_count
-        if len(asked.assignments) != additional:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{requested.name}'.")
+    check_is_not_internal(requested.name)
+    _check_count(requested, topic)
+    if requested.assignments is not None:
+        additional = requested.count - topic.partition_count
+        if len(requested.assignments) != additional:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"Attempted to add {additional} additional partition(s), but only {len(asked.assignments)} "
+                f"Attempted to add {additional} additional partition(s), but only {len(requested.assignments)} "
                 "assignment(s) were specified.",
             )
-        for assignment in asked.assignments:
+        for assignment in requested.assignments:
             check_replicas(assignment.broker_ids, node_id=context.broker.node_id)
     if not validate_only:
-        await context.broker.topics.grow(topic, asked.count)
+        await context.broker.topics.grow(topic, requested.count)
 
 
-def _check_count(asked: CreatePartitionsTopic, topic: Topic) -> None:
-    if asked.count == topic.partition_count:
+def _check_count(requested: CreatePartitionsTopic, topic: Topic) -> None:
+    if requested.count == topic.partition_count:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {topic.partition_count} partition(s).")
-    if asked.count < topic.partition_count:
+    if requested.count < topic.partition_count:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS,
-            f"The topic {topic.name} currently has {topic.partition_count} partition(s); {asked.count} would not be an "
-            "increase.",
+            f"The topic {topic.name} currently has {topic.partition_count} partition(s); {requested.count} would not "
+            "be an increase.",
         )
-    if asked.count > PARTITIONS_PER_TOPIC_MAX:
+    if requested.count > PARTITIONS_PER_TOPIC_MAX:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS, f"A topic can have at most {PARTITIONS_PER_TOPIC_MAX} partitions."
         )

@@ -98,7 +98,7 @@ def _partition_count(topic: CreatableTopic, context: RequestContext) -> int:
     Raises:
         KafkaError: the count is invalid, or a single broker cannot satisfy the replication factor or assignment.
     """
-    count = _assigned_count(topic, context) if topic.assignments else _number_asked_for(topic, context)
+    count = _assigned_count(topic, context) if topic.assignments else _requested_count(topic, context)
     if count < 1:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value.")
     if count > PARTITIONS_PER_TOPIC_MAX:
@@ -131,7 +131,7 @@ def _assigned_count(topic: CreatableTopic, context: RequestContext) -> int:
     return len(assigned)
 
 
-def _number_asked_for(topic: CreatableTopic, context: RequestContext) -> int:
+def _requested_count(topic: CreatableTopic, context: RequestContext) -> int:
     if topic.replication_factor < 1 and topic.replication_factor != _DEFAULT:
         raise KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR,

@@ -10,7 +10,7 @@ from collections.abc import Coroutine, Iterable, Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Gathering, Later, ask
+from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, submit_to_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import ErrorAnswer
@@ -36,7 +36,7 @@ def handle(request: DeleteGroupsRequest, context: RequestContext) -> Later:
             )
         )
 
-    slots = Gathering(len(names), context, respond).slots
+    slots = OutcomeCollector(len(names), context, respond).slots
     pending = [_delete(name, slot, context) for name, slot in zip(names, slots, strict=True)]
     late = [deletion for deletion in pending if deletion is not None]
     return _await_all(late) if late else None
@@ -49,7 +49,7 @@ def _delete(group_id: str, waiter: Waiter, context: RequestContext) -> Later:
     if not context.allows(Operation.DELETE, ResourceType.GROUP, group_id):
         waiter.fail(ErrorCode.GROUP_AUTHORIZATION_FAILED)
         return None
-    return ask(group_id, context, decide, waiter)
+    return submit_to_group(group_id, context, decide, waiter)
 
 
 async def _await_all(late: Iterable[Coroutine[None, None, None]]) -> None:

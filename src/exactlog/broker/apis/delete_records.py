@@ -34,13 +34,13 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Coroutine[
     closed = closed_partitions(context.broker.topics, deletion.offsets)
     if closed:
         return _handle_when_open(deletion, closed)
-    deletion.carry_out()
+    deletion.execute()
     return None
 
 
 async def _handle_when_open(deletion: "_Deletion", closed: list[TopicPartition]) -> None:
     await open_partitions(deletion.context.broker.topics, closed)
-    deletion.carry_out()
+    deletion.execute()
 
 
 class _Deletion:
@@ -57,23 +57,23 @@ class _Deletion:
         }
         self._results: dict[TopicPartition, DeleteRecordsPartitionResult] = {}
 
-    def carry_out(self) -> None:
+    def execute(self) -> None:
         """Advance each partition's log start offset, in request order."""
         if not self.offsets:
-            self._answer()
-        for place, offset in self.offsets.items():
-            found = self._find(place)
+            self._respond()
+        for topic_partition, offset in self.offsets.items():
+            found = self._find(topic_partition)
             if isinstance(found, ErrorCode):
-                self._put(place, INVALID_LOW_WATERMARK, found)
+                self._put(topic_partition, INVALID_LOW_WATERMARK, found)
             else:
-                self._move(place, found, offset)
+                self._move(topic_partition, found, offset)
 
-    def _find(self, place: TopicPartition) -> PartitionLog | ErrorCode:
+    def _find(self, topic_partition: TopicPartition) -> PartitionLog | ErrorCode:
         topics = self.context.broker.topics
-        if not self.context.allows(Operation.DELETE, ResourceType.TOPIC, place.topic):
+        if not self.context.allows(Operation.DELETE, ResourceType.TOPIC, topic_partition.topic):
             return ErrorCode.TOPIC_AUTHORIZATION_FAILED
-        found = find_partition(topics, place.topic, place.partition)
-        topic = topics.by_name(place.topic)
+        found = find_partition(topics, topic_partition.topic, topic_partition.partition)
+        topic = topics.by_name(topic_partition.topic)
         if topic is not None and isinstance(found, PartitionLog):
             if is_internal(topic.name):
                 return ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -82,28 +82,28 @@ class _Deletion:
                 return ErrorCode.POLICY_VIOLATION
         return found
 
-    def _move(self, place: TopicPartition, partition: PartitionLog, offset: int) -> None:
+    def _move(self, topic_partition: TopicPartition, partition: PartitionLog, offset: int) -> None:
         outcome = partition.move_log_start(offset)
 
         def when_published(error: ErrorCode) -> None:
-            refused = error if error is not ErrorCode.NONE else outcome
-            low_watermark = partition.log_start_offset if refused is ErrorCode.NONE else INVALID_LOW_WATERMARK
-            self.context.finish(lambda: self._put(place, low_watermark, refused))
+            error_code = error if error is not ErrorCode.NONE else outcome
+            low_watermark = partition.log_start_offset if error_code is ErrorCode.NONE else INVALID_LOW_WATERMARK
+            self.context.finish(lambda: self._put(topic_partition, low_watermark, error_code))
 
         partition.when_published(when_published)
 
-    def _put(self, place: TopicPartition, low_watermark: int, error_code: ErrorCode) -> None:
+    def _put(self, topic_partition: TopicPartition, low_watermark: int, error_code: ErrorCode) -> None:
         """Store one partition's result, and respond if it was the last."""
-        self._results[place] = DeleteRecordsPartitionResult(
-            partition_index=place.partition, low_watermark=low_watermark, error_code=error_code
+        self._results[topic_partition] = DeleteRecordsPartitionResult(
+            partition_index=topic_partition.partition, low_watermark=low_watermark, error_code=error_code
         )
         if len(self._results) == len(self.offsets):
-            self._answer()
+            self._respond()
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         by_topic: defaultdict[str, list[DeleteRecordsPartitionResult]] = defaultdict(list)
-        for place in self.offsets:
-            by_topic[place.topic].append(self._results[place])
+        for topic_partition in self.offsets:
+            by_topic[topic_partition.topic].append(self._results[topic_partition])
         self.context.answer(
             DeleteRecordsResponse(
                 topics=tuple(

@@ -26,10 +26,10 @@ BY_ID_SINCE = 6
 
 
 async def handle(request: DeleteTopicsRequest, context: RequestContext) -> DeleteTopicsResponse:
-    asked = request.topics
+    requested = request.topics
     if context.api_version < BY_ID_SINCE:
-        asked = tuple(DeleteTopicState(name=name) for name in request.topic_names)
-    named = Counter(asked)
+        requested = tuple(DeleteTopicState(name=name) for name in request.topic_names)
+    named = Counter(requested)
     results = []
     for state in named:
         try:
@@ -40,7 +40,7 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
             await context.broker.topics.delete(topic)
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))
         except KafkaError as error:
-            name = state.name if state.name is not None else _name_to_tell(state, context)
+            name = state.name if state.name is not None else _visible_name(state, context)
             results.append(
                 DeletableTopicResult(
                     name=name if context.api_version >= BY_ID_SINCE else name or "",
@@ -83,7 +83,7 @@ def _may(operation: Operation, topic: str, context: RequestContext) -> bool:
     )
 
 
-def _name_to_tell(state: DeleteTopicState, context: RequestContext) -> str | None:
+def _visible_name(state: DeleteTopicState, context: RequestContext) -> str | None:
     """Return the name of a topic requested by id for an error response, if the client may describe it."""
     topic = context.broker.topics.by_id(state.topic_id)
     return topic.name if topic is not None and _may(Operation.DESCRIBE, topic.name, context) else None

@@ -38,36 +38,38 @@ from exactlog.core.protocol.messages.describe_configs import (
 
 
 def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
-    return DescribeConfigsResponse(results=tuple(_describe(asked, request, context) for asked in request.resources))
+    return DescribeConfigsResponse(
+        results=tuple(_describe(resource, request, context) for resource in request.resources)
+    )
 
 
 def _describe(
-    asked: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
+    resource: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
 ) -> DescribeConfigsResult:
     try:
-        entries = _entries(asked, context)
+        entries = _entries(resource, context)
     except KafkaError as error:
         return DescribeConfigsResult(
             error_code=error.error_code,
             error_message=str(error),
-            resource_type=asked.resource_type,
-            resource_name=asked.resource_name,
+            resource_type=resource.resource_type,
+            resource_name=resource.resource_name,
         )
     return DescribeConfigsResult(
         error_message="",  # Kafka sends an empty string here, not null
-        resource_type=asked.resource_type,
-        resource_name=asked.resource_name,
-        configs=tuple(_result(entry, request, context) for entry in _asked_for(entries, asked)),
+        resource_type=resource.resource_type,
+        resource_name=resource.resource_name,
+        configs=tuple(_result(entry, request, context) for entry in _select_keys(entries, resource)),
     )
 
 
-def _asked_for(entries: Sequence[ConfigEntry], asked: DescribeConfigsResource) -> Iterable[ConfigEntry]:
+def _select_keys(entries: Sequence[ConfigEntry], resource: DescribeConfigsResource) -> Iterable[ConfigEntry]:
     """Select the requested entries, under the names that the request uses."""
-    if not asked.configuration_keys:
+    if not resource.configuration_keys:
         return entries
-    if asked.resource_type == ConfigResourceType.TOPIC:
-        return [entry for entry in entries if entry.name in asked.configuration_keys]
-    found = {name: find_broker_config_key(name) for name in asked.configuration_keys}
+    if resource.resource_type == ConfigResourceType.TOPIC:
+        return [entry for entry in entries if entry.name in resource.configuration_keys]
+    found = {name: find_broker_config_key(name) for name in resource.configuration_keys}
     by_name = {entry.name: entry for entry in entries}
     return [
         replace(by_name[key.name], name=name)
@@ -76,21 +78,21 @@ def _asked_for(entries: Sequence[ConfigEntry], asked: DescribeConfigsResource) -
     ]
 
 
-def _entries(asked: DescribeConfigsResource, context: RequestContext) -> Sequence[ConfigEntry]:
+def _entries(resource: DescribeConfigsResource, context: RequestContext) -> Sequence[ConfigEntry]:
     """Return the configuration of a resource.
 
     Raises:
         KafkaError: the resource does not exist, or the client may not describe it.
     """
-    match asked.resource_type:
+    match resource.resource_type:
         case ConfigResourceType.TOPIC:
-            return _topic_entries(asked.resource_name, context)
+            return _topic_entries(resource.resource_name, context)
         case ConfigResourceType.BROKER:
-            return _broker_entries(asked.resource_name, context)
+            return _broker_entries(resource.resource_name, context)
         case _:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST,
-                f"This broker has no configuration for resources of type {asked.resource_type}.",
+                f"This broker has no configuration for resources of type {resource.resource_type}.",
             )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
-from exactlog.broker.handling.coordinator_requests import Gathering, Later, tell_decided
+from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_latest
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import GroupDescription
@@ -53,7 +53,7 @@ def handle(request: DescribeGroupsRequest, context: RequestContext) -> Later:
         ]
         return DescribeGroupsResponse(groups=tuple(described))
 
-    slots = Gathering(len(request.groups), context, respond).slots
+    slots = OutcomeCollector(len(request.groups), context, respond).slots
     late = [
         (group_id, slot)
         for group_id, slot in zip(request.groups, slots, strict=True)
@@ -71,7 +71,7 @@ def _read(runner: Runner | ErrorCode | None, group_id: str, waiter: Waiter, cont
     elif isinstance(runner, ErrorCode):
         waiter.fail(runner)
     else:
-        tell_decided(runner, lambda shard: _Found(shard.describe(group_id)), waiter)
+        read_latest(runner, lambda shard: _Found(shard.describe(group_id)), waiter)
     return True
 
 

@@ -36,12 +36,12 @@ def handle(
 ) -> DescribeLogDirsResponse | Coroutine[None, None, DescribeLogDirsResponse]:
     if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    asked = _asked(request, context)
-    closed = closed_partitions(context.broker.topics, asked)
-    return _answer_when_open(asked, context, closed) if closed else _answer(asked, context)
+    requested = _requested(request, context)
+    closed = closed_partitions(context.broker.topics, requested)
+    return _respond_when_open(requested, context, closed) if closed else _respond(requested, context)
 
 
-def _asked(request: DescribeLogDirsRequest, context: RequestContext) -> list[TopicPartition]:
+def _requested(request: DescribeLogDirsRequest, context: RequestContext) -> list[TopicPartition]:
     if request.topics is None:
         topics = context.broker.topics.topics()
         return [TopicPartition(topic.name, index) for topic in topics for index in range(topic.partition_count)]
@@ -49,21 +49,21 @@ def _asked(request: DescribeLogDirsRequest, context: RequestContext) -> list[Top
     return list(dict.fromkeys(named))
 
 
-async def _answer_when_open(
-    asked: Iterable[TopicPartition], context: RequestContext, closed: list[TopicPartition]
+async def _respond_when_open(
+    requested: Iterable[TopicPartition], context: RequestContext, closed: list[TopicPartition]
 ) -> DescribeLogDirsResponse:
-    for place in closed:  # one at a time, to leave the opening threads free for other requests
-        await context.broker.topics.open(place.topic, place.partition)
-    return _answer(asked, context)
+    for key in closed:  # one at a time, to leave the opening threads free for other requests
+        await context.broker.topics.open(key.topic, key.partition)
+    return _respond(requested, context)
 
 
-def _answer(asked: Iterable[TopicPartition], context: RequestContext) -> DescribeLogDirsResponse:
+def _respond(requested: Iterable[TopicPartition], context: RequestContext) -> DescribeLogDirsResponse:
     by_topic: defaultdict[str, list[DescribeLogDirsPartition]] = defaultdict(list)
-    for place in asked:
-        partition = context.broker.topics.partition(place.topic, place.partition)
+    for key in requested:
+        partition = context.broker.topics.partition(key.topic, key.partition)
         if isinstance(partition, PartitionLog):
             size = sum(segment.size for segment in partition.segments)
-            by_topic[place.topic].append(DescribeLogDirsPartition(partition_index=place.partition, partition_size=size))
+            by_topic[key.topic].append(DescribeLogDirsPartition(partition_index=key.partition, partition_size=size))
     topics = tuple(
         DescribeLogDirsTopic(name=name, partitions=tuple(partitions)) for name, partitions in by_topic.items()
     )

@@ -35,17 +35,17 @@ def handle(
         context.broker.topics,
         (TopicPartition(topic.name, index) for topic in request.topics for index in topic.partition_indexes),
     )
-    return _answer_when_open(request, context, closed) if closed else _answer(request, context)
+    return _respond_when_open(request, context, closed) if closed else _respond(request, context)
 
 
-async def _answer_when_open(
+async def _respond_when_open(
     request: DescribeProducersRequest, context: RequestContext, closed: list[TopicPartition]
 ) -> DescribeProducersResponse:
     await open_partitions(context.broker.topics, closed)
-    return _answer(request, context)
+    return _respond(request, context)
 
 
-def _answer(request: DescribeProducersRequest, context: RequestContext) -> DescribeProducersResponse:
+def _respond(request: DescribeProducersRequest, context: RequestContext) -> DescribeProducersResponse:
     return DescribeProducersResponse(
         topics=tuple(
             DescribeProducersTopicResponse(
@@ -69,7 +69,7 @@ def _describe(context: RequestContext, topic: str, index: int) -> DescribeProduc
         return DescribeProducersPartitionResponse(partition_index=index, error_code=partition)
     entries = partition.committed.producers.snapshot()
     return DescribeProducersPartitionResponse(
-        partition_index=index, active_producers=tuple([_tell(entry) for entry in entries])
+        partition_index=index, active_producers=tuple([_active_producer(entry) for entry in entries])
     )
 
 
@@ -83,7 +83,7 @@ def _check_topic(context: RequestContext, topic: str) -> None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{topic}'.")
 
 
-def _tell(entry: ProducerEntry) -> ActiveProducer:
+def _active_producer(entry: ProducerEntry) -> ActiveProducer:
     return ActiveProducer(
         producer_id=entry.producer_id,
         producer_epoch=entry.producer_epoch,

@@ -33,22 +33,22 @@ class _Page(Struct, frozen=True):
 
 
 def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> DescribeTopicPartitionsResponse:
-    asked = {topic.name for topic in request.topics}
+    requested = {topic.name for topic in request.topics}
     cursor = request.cursor or Cursor()
-    if cursor.partition_index < 0 or (asked and request.cursor is not None and cursor.topic_name not in asked):
-        return _refuse(request)
-    names = sorted(name for name in asked or _all_names(context) if name >= cursor.topic_name)
+    if cursor.partition_index < 0 or (requested and request.cursor is not None and cursor.topic_name not in requested):
+        return _reject(request)
+    names = sorted(name for name in requested or _all_names(context) if name >= cursor.topic_name)
     hidden = {name for name in names if not context.allows(Operation.DESCRIBE, ResourceType.TOPIC, name)}
     page = _page([name for name in names if name not in hidden], cursor, request.response_partition_limit, context)
-    refused = [_failed(name, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for name in sorted(hidden)] if asked else []
-    return DescribeTopicPartitionsResponse(topics=(*page.topics, *refused), next_cursor=page.next_cursor)
+    unauthorized = [_failed(name, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for name in sorted(hidden)] if requested else []
+    return DescribeTopicPartitionsResponse(topics=(*page.topics, *unauthorized), next_cursor=page.next_cursor)
 
 
 def _all_names(context: RequestContext) -> set[str]:
     return {topic.name for topic in context.broker.topics.topics()}
 
 
-def _refuse(request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse:
+def _reject(request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse:
     return DescribeTopicPartitionsResponse(
         topics=tuple([_failed(topic.name, ErrorCode.INVALID_REQUEST) for topic in request.topics])
     )

@@ -13,7 +13,7 @@ from itertools import groupby
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Gathering, read_when_committed
+from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read_when_committed
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -35,39 +35,39 @@ class _Found(Struct, frozen=True):
 
 async def handle(request: DescribeTransactionsRequest, context: RequestContext) -> None:
     ids = request.transactional_ids
-    refusals = [_refusal(transactional_id, context) for transactional_id in ids]
+    errors = [_precheck(transactional_id, context) for transactional_id in ids]
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> DescribeTransactionsResponse:
         return DescribeTransactionsResponse(
             transaction_states=tuple(
-                _tell(transactional_id, outcome, context)
+                _describe(transactional_id, outcome, context)
                 for transactional_id, outcome in zip(ids, outcomes, strict=True)
             )
         )
 
-    slots = Gathering(len(ids), context, respond).slots
-    for transactional_id, refusal, slot in zip(ids, refusals, slots, strict=True):
-        if refusal is not ErrorCode.NONE:
-            slot.fail(refusal)
+    slots = OutcomeCollector(len(ids), context, respond).slots
+    for transactional_id, error_code, slot in zip(ids, errors, slots, strict=True):
+        if error_code is not ErrorCode.NONE:
+            slot.fail(error_code)
             continue
         runner = await context.broker.transactions.load(transactional_id)
         if isinstance(runner, ErrorCode):
             slot.fail(runner)
         else:
-            read_when_committed(runner, partial(_look, transactional_id), slot)
+            read_when_committed(runner, partial(_read, transactional_id), slot)
 
 
-def _look(transactional_id: str, shard: TransactionShard) -> _Found:
+def _read(transactional_id: str, shard: TransactionShard) -> _Found:
     return _Found(shard.describe(transactional_id))
 
 
-def _refusal(transactional_id: str, context: RequestContext) -> ErrorCode:
+def _precheck(transactional_id: str, context: RequestContext) -> ErrorCode:
     if not context.allows(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, transactional_id):
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     return ErrorCode.NONE if transactional_id else ErrorCode.INVALID_REQUEST
 
 
-def _tell(transactional_id: str, outcome: Struct | ErrorCode, context: RequestContext) -> DescribedTransaction:
+def _describe(transactional_id: str, outcome: Struct | ErrorCode, context: RequestContext) -> DescribedTransaction:
     found = outcome.description if isinstance(outcome, _Found) else None
     if found is None:
         error = outcome if isinstance(outcome, ErrorCode) else ErrorCode.TRANSACTIONAL_ID_NOT_FOUND

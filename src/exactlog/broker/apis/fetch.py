@@ -61,14 +61,14 @@ LEADER_ADDRESS_SINCE = 16
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
 NO_EPOCH = -1
-LETS_OTHERS_WAIT = frozenset(
+NON_URGENT_ERRORS = frozenset(
     {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 )
 """Errors that do not end the wait. They are returned with the other partitions' records."""
 LEADER_HAS_CHANGED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
 
 
-class Asked(Struct, frozen=True):
+class _Resolved(Struct, frozen=True):
     """A requested partition, resolved to its log or to an error."""
 
     key: PartitionKey
@@ -82,25 +82,25 @@ def handle(
 ) -> FetchResponse | Coroutine[None, None, FetchResponse | None] | None:
     """Respond immediately if there is enough data, and otherwise wait for it."""
     if request.isolation_level not in ISOLATION_LEVELS:
-        return _refuse_isolation_level(request, context)
+        return _reject_isolation_level(request, context)
     scope = context.broker.fetch_sessions.take(request, takes_ids=context.api_version >= TOPIC_IDS_SINCE)
     if isinstance(scope, ErrorCode):
         return FetchResponse(error_code=scope)
     fetch = _Fetch(request, context, scope)
-    asked = fetch.look_up()
+    requested = fetch.resolve()
     closed = [
         TopicPartition(part.topic.name, part.request.partition)
-        for part in asked
+        for part in requested
         if part.partition is ErrorCode.LEADER_NOT_AVAILABLE and part.topic is not None
     ]
-    return fetch.carry_out_when_open(closed) if closed else fetch.carry_out(asked)
+    return fetch.execute_when_open(closed) if closed else fetch.execute(requested)
 
 
-def _refuse_isolation_level(request: FetchRequest, context: RequestContext) -> FetchResponse:
+def _reject_isolation_level(request: FetchRequest, context: RequestContext) -> FetchResponse:
     message = f"Invalid isolation level {request.isolation_level}; use 0 or 1."
-    refused = refuse(request, Refusal(ErrorCode.INVALID_REQUEST, message, context.api_version))
-    assert isinstance(refused, FetchResponse)
-    return refused
+    rejection = refuse(request, Refusal(ErrorCode.INVALID_REQUEST, message, context.api_version))
+    assert isinstance(rejection, FetchResponse)
+    return rejection
 
 
 class _Fetch:
@@ -116,9 +116,9 @@ class _Fetch:
 
     # --- resolving partitions ---
 
-    def look_up(self) -> list[Asked]:
+    def resolve(self) -> list[_Resolved]:
         """Resolve the partitions, in read order."""
-        found: list[Asked] = []
+        found: list[_Resolved] = []
         topic: Topic | ErrorCode = ErrorCode.NONE
         current: str | UUID | None = None
         for key, entry in self.scope.partitions.items():
@@ -126,17 +126,17 @@ class _Fetch:
                 current = key[0]
                 topic = self._find_topic(current, entry)
             if isinstance(topic, ErrorCode):
-                found.append(Asked(key, entry.asked, topic, None))
+                found.append(_Resolved(key, entry.requested, topic, None))
                 continue
             if entry.topic_name is None:
                 entry.topic_name = topic.name
-            found.append(Asked(key, entry.asked, self._find_partition(topic, entry.asked), topic))
+            found.append(_Resolved(key, entry.requested, self._find_partition(topic, entry.requested), topic))
         return found
 
-    def _find_topic(self, place: str | UUID, entry: Partition) -> Topic | ErrorCode:
+    def _find_topic(self, topic_key: str | UUID, entry: Partition) -> Topic | ErrorCode:
         topics = self.context.broker.topics
-        by_name = isinstance(place, str)
-        topic = topics.by_name(place) if isinstance(place, str) else topics.by_id(place)
+        by_name = isinstance(topic_key, str)
+        topic = topics.by_name(topic_key) if isinstance(topic_key, str) else topics.by_id(topic_key)
         name = entry.topic_name if topic is None else topic.name
         if name is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
@@ -158,31 +158,31 @@ class _Fetch:
         if isinstance(found, ErrorCode):
             return found
         epoch = part.current_leader_epoch
-        refused = leader_epoch_error(self.context, epoch) if epoch >= 0 else None
-        if refused is not None:
-            return refused
+        rejection = leader_epoch_error(self.context, epoch) if epoch >= 0 else None
+        if rejection is not None:
+            return rejection
         if self.is_replica:
             return ErrorCode.UNKNOWN_LEADER_EPOCH if epoch >= 0 else ErrorCode.NOT_LEADER_OR_FOLLOWER
         return found
 
     # --- reading ---
 
-    async def carry_out_when_open(self, closed: list[TopicPartition]) -> FetchResponse | None:
+    async def execute_when_open(self, closed: list[TopicPartition]) -> FetchResponse | None:
         """Open the closed partitions, then execute the fetch."""
         await open_partitions(self.context.broker.topics, closed)
-        return self.carry_out(self.look_up())
+        return self.execute(self.resolve())
 
-    def carry_out(self, asked: Sequence[Asked]) -> FetchResponse | None:
+    def execute(self, requested: Sequence[_Resolved]) -> FetchResponse | None:
         """Return the response, or return None and respond once there is enough data or the wait has expired."""
         request = self.request
         bytes_wanted = min(request.min_bytes, request.max_bytes)
-        found = self._read(asked)
+        found = self._read(requested)
         if found.bytes_read >= bytes_wanted or found.is_urgent or request.max_wait_ms <= 0:
             return self._response(found)
         is_committed_only = request.isolation_level == READ_COMMITTED
         watched = [
             Watched(part.partition, max(part.request.fetch_offset, part.partition.last_stable_offset))
-            for part in asked
+            for part in requested
             if isinstance(part.partition, PartitionLog)
         ]
         if not watched:
@@ -192,22 +192,22 @@ class _Fetch:
             bytes_wanted=bytes_wanted - found.bytes_read,
             wait_ms=request.max_wait_ms,
             is_committed_only=is_committed_only,
-            then=lambda: self.context.answer(self._response(self._read(self.look_up()))),
+            then=lambda: self.context.answer(self._response(self._read(self.resolve()))),
             context=self.context,
         )
         return None
 
-    def _read(self, asked: Sequence[Asked]) -> "_Found":
+    def _read(self, requested: Sequence[_Resolved]) -> "_ReadResult":
         """Read all partitions within the byte limits of the request and the broker."""
         bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
         bytes_read = 0
         is_urgent = False
         read: list[Read] = []
         unknown: list[Read] = []
-        for part in asked:
+        for part in requested:
             partition = part.partition
             if isinstance(partition, ErrorCode):
-                waits = partition in LETS_OTHERS_WAIT
+                waits = partition in NON_URGENT_ERRORS
                 (unknown if waits else read).append((part.key, self._failed(part.request, partition)))
                 is_urgent = is_urgent or not waits
                 continue
@@ -217,7 +217,7 @@ class _Fetch:
             bytes_left = max(0, bytes_left - size)
             is_urgent = is_urgent or data.error_code != ErrorCode.NONE or data.diverging_epoch.epoch != NO_EPOCH
             read.append((part.key, data))
-        return _Found(read + unknown, bytes_read, is_urgent)
+        return _ReadResult(read + unknown, bytes_read, is_urgent)
 
     def _read_partition(
         self, partition: PartitionLog, part: FetchPartition, *, bytes_left: int, is_first: bool
@@ -290,11 +290,11 @@ class _Fetch:
             last_stable_offset=-1,
             log_start_offset=-1,
             current_leader=leader,
-            aborted_transactions=() if error in LETS_OTHERS_WAIT else None,
+            aborted_transactions=() if error in NON_URGENT_ERRORS else None,
             records=b"",
         )
 
-    def _response(self, found: "_Found") -> FetchResponse:
+    def _response(self, found: "_ReadResult") -> FetchResponse:
         response = self.scope.answer(found.partitions)
         if (
             found.is_urgent
@@ -318,7 +318,7 @@ def _aborted_in(committed: CommittedLog, offset: Offset, records: Buffer) -> tup
     )
 
 
-class _Found(Struct, frozen=True):
+class _ReadResult(Struct, frozen=True):
     """The result of a read. `is_urgent` means that it must be sent without waiting for `min_bytes`."""
 
     partitions: list[Read]

@@ -42,8 +42,8 @@ def handle(
         and shards is not None
         and any(_authorization_error(key, request.key_type, context) is None for key in keys)
     ):
-        return _make_topic_and_answer(shards, request, context)
-    return _answer(request, context)
+        return _create_topic_and_respond(shards, request, context)
+    return _respond(request, context)
 
 
 def _shards(key_type: int, context: RequestContext) -> GroupCoordinator | TransactionCoordinator | None:
@@ -53,27 +53,27 @@ def _shards(key_type: int, context: RequestContext) -> GroupCoordinator | Transa
     return context.broker.transactions if is_transaction else None
 
 
-async def _make_topic_and_answer(
+async def _create_topic_and_respond(
     shards: GroupCoordinator | TransactionCoordinator, request: FindCoordinatorRequest, context: RequestContext
 ) -> FindCoordinatorResponse:
     try:
         await shards.ensure_topic()
     except KafkaError as error:
         _logger.error("cannot create the coordinator's internal topic: %s", error)
-        return _refuse_all(request, context, error)
-    return _answer(request, context)
+        return _reject_all(request, context, error)
+    return _respond(request, context)
 
 
-def _refuse_all(request: FindCoordinatorRequest, context: RequestContext, error: KafkaError) -> FindCoordinatorResponse:
+def _reject_all(request: FindCoordinatorRequest, context: RequestContext, error: KafkaError) -> FindCoordinatorResponse:
     code = ErrorCode.COORDINATOR_NOT_AVAILABLE
     if context.api_version >= SEVERAL_KEYS_SINCE:
         return FindCoordinatorResponse(
-            coordinators=tuple(_refused(key, str(error), code) for key in request.coordinator_keys)
+            coordinators=tuple(_rejected(key, str(error), code) for key in request.coordinator_keys)
         )
     return FindCoordinatorResponse(error_code=code, error_message=str(error), node_id=-1, host="", port=-1)
 
 
-def _answer(request: FindCoordinatorRequest, context: RequestContext) -> FindCoordinatorResponse:
+def _respond(request: FindCoordinatorRequest, context: RequestContext) -> FindCoordinatorResponse:
     if context.api_version >= SEVERAL_KEYS_SINCE:
         return FindCoordinatorResponse(
             coordinators=tuple(_find(key, request.key_type, context) for key in request.coordinator_keys)
@@ -89,19 +89,19 @@ def _answer(request: FindCoordinatorRequest, context: RequestContext) -> FindCoo
 
 
 def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
-    refused = _authorization_error(key, key_type, context)
-    if refused is not None:
-        return _refused(key, "The client is not authorized to describe this key.", refused)
+    denied = _authorization_error(key, key_type, context)
+    if denied is not None:
+        return _rejected(key, "The client is not authorized to describe this key.", denied)
     if key_type not in (GROUP, TRANSACTION):
-        return _refused(key, f"Coordinator type {key_type} is not supported.")
+        return _rejected(key, f"Coordinator type {key_type} is not supported.")
     if key_type == TRANSACTION and not context.broker.transactions.is_enabled:
-        return _refused(
+        return _rejected(
             key,
             "Transactions are disabled on this broker (transactions.enabled=false).",
             ErrorCode.COORDINATOR_NOT_AVAILABLE,
         )
     if not key and key_type == TRANSACTION and context.api_version < SEVERAL_KEYS_SINCE:  # as in Kafka
-        return _refused(key, "The transactional id is empty.")
+        return _rejected(key, "The transactional id is empty.")
     address = context.broker.advertised()
     return Coordinator(
         key=key,
@@ -120,5 +120,5 @@ def _authorization_error(key: str, key_type: int, context: RequestContext) -> Er
     return None
 
 
-def _refused(key: str, reason: str, error_code: ErrorCode = ErrorCode.INVALID_REQUEST) -> Coordinator:
+def _rejected(key: str, reason: str, error_code: ErrorCode = ErrorCode.INVALID_REQUEST) -> Coordinator:
     return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error_code, error_message=reason)

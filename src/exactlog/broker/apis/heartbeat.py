@@ -6,10 +6,10 @@ Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, ILLEGAL
 REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import ErrorAnswer
-from exactlog.core.group.requests import HeartbeatRequest as LifeSign
+from exactlog.core.group.requests import HeartbeatRequest as GroupHeartbeat
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -19,8 +19,8 @@ from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest, Heartbea
 
 def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse | Later:
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
-        return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-    life_sign = LifeSign(
+        return _reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+    heartbeat = GroupHeartbeat(
         group_id=request.group_id,
         generation_id=request.generation_id,
         member_id=request.member_id,
@@ -28,14 +28,14 @@ def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatRespo
     )
 
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
-        return shard.heartbeat(life_sign, waiter, now_ms=now_ms)
+        return shard.heartbeat(heartbeat, waiter, now_ms=now_ms)
 
-    return ask(request.group_id, context, decide, RequestWaiter(context, _respond, _refuse))
+    return submit_to_group(request.group_id, context, decide, RequestWaiter(context, _respond, _reject))
 
 
 def _respond(answer: ErrorAnswer) -> HeartbeatResponse:
     return HeartbeatResponse(error_code=answer.error_code)
 
 
-def _refuse(error_code: ErrorCode) -> HeartbeatResponse:
+def _reject(error_code: ErrorCode) -> HeartbeatResponse:
     return HeartbeatResponse(error_code=error_code)

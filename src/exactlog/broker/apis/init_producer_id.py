@@ -15,7 +15,7 @@ Errors:
 
 import logging
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask_shard
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -32,12 +32,12 @@ FENCED_SINCE = 4
 
 
 async def handle(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse | None:
-    refused = _authorization_error(request, context)
-    if refused is not None:
-        return _refuse(refused)
-    has_half = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH)
-    if has_half or request.transactional_id == "":
-        return _refuse(ErrorCode.INVALID_REQUEST)
+    denied = _authorization_error(request, context)
+    if denied is not None:
+        return _reject(denied)
+    is_incomplete = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH)
+    if is_incomplete or request.transactional_id == "":
+        return _reject(ErrorCode.INVALID_REQUEST)
     try:
         if request.transactional_id is None:
             producer_id = await context.broker.producer_ids.take()
@@ -45,15 +45,15 @@ async def handle(request: InitProducerIdRequest, context: RequestContext) -> Ini
         await context.broker.producer_ids.fill()
     except OSError as error:
         _logger.error("cannot reserve a block of producer ids: %s", error)
-        return _refuse(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-    later = _ask(request.transactional_id, request, context)
+        return _reject(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    later = _submit(request.transactional_id, request, context)
     if later is not None:
         await later
     return None
 
 
-def _ask(transactional_id: str, request: InitProducerIdRequest, context: RequestContext) -> Later:
-    asked = InitRequest(
+def _submit(transactional_id: str, request: InitProducerIdRequest, context: RequestContext) -> Later:
+    init_request = InitRequest(
         transactional_id=transactional_id,
         timeout_ms=request.transaction_timeout_ms,
         producer_id=ProducerId(request.producer_id),
@@ -61,21 +61,21 @@ def _ask(transactional_id: str, request: InitProducerIdRequest, context: Request
     )
 
     def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
-        return shard.init_producer_id(asked, waiter, now_ms=now_ms)
+        return shard.init_producer_id(init_request, waiter, now_ms=now_ms)
 
     def respond(answer: InitAnswer) -> InitProducerIdResponse:
         if answer.error_code is not ErrorCode.NONE:
-            return refuse(answer.error_code)
+            return reject(answer.error_code)
         return InitProducerIdResponse(producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
 
-    def refuse(error: ErrorCode) -> InitProducerIdResponse:
-        return _refuse(in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
+    def reject(error: ErrorCode) -> InitProducerIdResponse:
+        return _reject(in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
 
-    waiter = RequestWaiter(context, respond, refuse)
-    return ask_shard(context.broker.transactions, transactional_id, decide, waiter)
+    waiter = RequestWaiter(context, respond, reject)
+    return submit_to_shard(context.broker.transactions, transactional_id, decide, waiter)
 
 
-def _refuse(error_code: ErrorCode) -> InitProducerIdResponse:
+def _reject(error_code: ErrorCode) -> InitProducerIdResponse:
     return InitProducerIdResponse(error_code=error_code, producer_epoch=NO_PRODUCER_EPOCH)
 
 

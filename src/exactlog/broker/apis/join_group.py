@@ -8,7 +8,7 @@ UNKNOWN_MEMBER_ID, MEMBER_ID_REQUIRED, FENCED_INSTANCE_ID, GROUP_MAX_SIZE_REACHE
 NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import Client, JoinAnswer, JoinRequest
 from exactlog.core.group.shard import GroupShard
@@ -24,18 +24,18 @@ SKIP_ASSIGNMENT_SINCE = 9
 
 def handle(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse | Later:
 
-    def refuse(error_code: ErrorCode) -> JoinGroupResponse:
+    def reject(error_code: ErrorCode) -> JoinGroupResponse:
         return _respond(JoinAnswer(error_code=error_code, member_id=request.member_id), context)
 
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
-        return refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        return reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     join = _join_of(request, context)
 
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.join(join, waiter, now_ms=now_ms)
 
-    return ask(
-        request.group_id, context, decide, RequestWaiter(context, lambda answer: _respond(answer, context), refuse)
+    return submit_to_group(
+        request.group_id, context, decide, RequestWaiter(context, lambda answer: _respond(answer, context), reject)
     )
 
 

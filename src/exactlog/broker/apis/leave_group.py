@@ -7,10 +7,9 @@ Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, FENCED_
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import LeaveAnswer
-from exactlog.core.group.requests import LeaveRequest as Leaving
+from exactlog.core.group.requests import LeaveAnswer, LeaveRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -22,19 +21,19 @@ MANY_MEMBERS_SINCE = 3
 
 def handle(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupResponse | Later:
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
-        return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        return _reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     has_many = context.api_version >= MANY_MEMBERS_SINCE
     members = tuple((member.member_id, member.group_instance_id) for member in request.members)
-    leaving = Leaving(group_id=request.group_id, members=members if has_many else ((request.member_id, None),))
+    leaving = LeaveRequest(group_id=request.group_id, members=members if has_many else ((request.member_id, None),))
 
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.leave(leaving, waiter, now_ms=now_ms)
 
     def respond(answer: LeaveAnswer) -> LeaveGroupResponse:
         if answer.error_code is not ErrorCode.NONE:
-            return _refuse(answer.error_code)
+            return _reject(answer.error_code)
         if not has_many:
-            return _refuse(answer.members[0])
+            return _reject(answer.members[0])
         return LeaveGroupResponse(
             members=tuple(
                 MemberResponse(member_id=member_id, group_instance_id=instance_id, error_code=error_code)
@@ -42,8 +41,8 @@ def handle(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupRes
             )
         )
 
-    return ask(request.group_id, context, decide, RequestWaiter(context, respond, _refuse))
+    return submit_to_group(request.group_id, context, decide, RequestWaiter(context, respond, _reject))
 
 
-def _refuse(error_code: ErrorCode) -> LeaveGroupResponse:
+def _reject(error_code: ErrorCode) -> LeaveGroupResponse:
     return LeaveGroupResponse(error_code=error_code)

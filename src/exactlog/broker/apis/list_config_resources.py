@@ -24,10 +24,10 @@ TYPES_SINCE = 1
 def handle(request: ListConfigResourcesRequest, context: RequestContext) -> ListConfigResourcesResponse:
     if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME):
         return ListConfigResourcesResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    asked = set(request.resource_types) or set(ConfigResourceType)
+    requested = set(request.resource_types) or set(ConfigResourceType)
     if context.api_version < TYPES_SINCE:
-        asked = {ConfigResourceType.CLIENT_METRICS}
-    if not asked <= set(ConfigResourceType):
+        requested = {ConfigResourceType.CLIENT_METRICS}
+    if not requested <= set(ConfigResourceType):
         return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
     broker = context.broker
     names = {
@@ -38,7 +38,7 @@ def handle(request: ListConfigResourcesRequest, context: RequestContext) -> List
         config_resources=tuple(
             ConfigResource(resource_name=name, resource_type=kind)
             for kind, found in names.items()
-            if kind in asked
+            if kind in requested
             for name in found
         )
     )

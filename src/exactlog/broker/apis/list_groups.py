@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Gathering, tell_decided
+from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read_latest
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import GroupOverview
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -30,18 +30,18 @@ async def handle(request: ListGroupsRequest, context: RequestContext) -> ListGro
     runners = await context.broker.groups.load_all()
     if isinstance(runners, ErrorCode):
         return ListGroupsResponse(error_code=runners)
-    slots = Gathering(len(runners), context, lambda outcomes: _list(outcomes, request, context)).slots
+    slots = OutcomeCollector(len(runners), context, lambda outcomes: _list(outcomes, request, context)).slots
     for runner, slot in zip(runners, slots, strict=True):
-        tell_decided(runner, lambda shard: _Found(shard.groups()), slot)
+        read_latest(runner, lambda shard: _Found(shard.groups()), slot)
     return None
 
 
 def _list(
     outcomes: Sequence[Struct | ErrorCode], request: ListGroupsRequest, context: RequestContext
 ) -> ListGroupsResponse:
-    refusal = next((outcome for outcome in outcomes if isinstance(outcome, ErrorCode)), None)
-    if refusal is not None:
-        return ListGroupsResponse(error_code=refusal)
+    error = next((outcome for outcome in outcomes if isinstance(outcome, ErrorCode)), None)
+    if error is not None:
+        return ListGroupsResponse(error_code=error)
     sees_all = context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     states = {state.lower() for state in request.states_filter}
     types = {group_type.lower() for group_type in request.types_filter}

@@ -61,25 +61,25 @@ def handle(
     )
     if closed:
         return _handle_when_open(request, context, closed)
-    return _answer(request, context)
+    return _respond(request, context)
 
 
 async def _handle_when_open(
     request: ListOffsetsRequest, context: RequestContext, closed: list[TopicPartition]
 ) -> ListOffsetsResponse:
     await open_partitions(context.broker.topics, closed)
-    return _answer(request, context)
+    return _respond(request, context)
 
 
-def _answer(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
-    asked = Counter((topic.name, part.partition_index) for topic in request.topics for part in topic.partitions)
+def _respond(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
+    counts = Counter((topic.name, part.partition_index) for topic in request.topics for part in topic.partitions)
     topics = []
     for topic in request.topics:
         partitions = tuple(
             [
-                _look_up(request, context, topic.name, part, is_asked_twice=count > 1)
+                _look_up(request, context, topic.name, part, is_duplicate=count > 1)
                 for part in topic.partitions
-                if (count := asked.pop((topic.name, part.partition_index), 0))  # one entry per partition
+                if (count := counts.pop((topic.name, part.partition_index), 0))  # one entry per partition
             ]
         )
         if partitions:
@@ -93,12 +93,12 @@ def _look_up(
     topic: str,
     part: ListOffsetsPartition,
     *,
-    is_asked_twice: bool,
+    is_duplicate: bool,
 ) -> ListOffsetsPartitionResponse:
     try:
         if not context.allows(Operation.DESCRIBE, ResourceType.TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        if is_asked_twice or request.isolation_level not in ISOLATION_LEVELS:
+        if is_duplicate or request.isolation_level not in ISOLATION_LEVELS:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
         if part.timestamp < 0 and context.api_version < SPECIAL_TIME_SINCE.get(part.timestamp, 2**15):
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
@@ -126,9 +126,9 @@ def _find_partition(context: RequestContext, topic: str, part: ListOffsetsPartit
     found = find_partition(context.broker.topics, topic, part.partition_index)
     if isinstance(found, ErrorCode):
         raise KafkaError(found)
-    refused = leader_epoch_error(context, part.current_leader_epoch)
-    if refused is not None:
-        raise KafkaError(refused)
+    epoch_error = leader_epoch_error(context, part.current_leader_epoch)
+    if epoch_error is not None:
+        raise KafkaError(epoch_error)
     return found
 
 

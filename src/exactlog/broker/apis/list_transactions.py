@@ -45,7 +45,7 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
         for number, found in enumerate(runner.machine.transactions()):
             if number % IDS_PER_TURN == IDS_PER_TURN - 1:
                 await asyncio.sleep(0)
-            if filters.let_pass(found) and context.allows(
+            if filters.match(found) and context.allows(
                 Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, found.transactional_id
             ):
                 listed.append(
@@ -72,7 +72,7 @@ class _Filters:
         self._latest_start_ms = now_ms - request.duration_filter if request.duration_filter >= 0 else None
         self._pattern = pattern
 
-    def let_pass(self, found: TransactionDescription) -> bool:
+    def match(self, found: TransactionDescription) -> bool:
         """Return whether the transaction matches all filters."""
         return (
             (not self._producer_ids or found.producer_id in self._producer_ids)

@@ -47,14 +47,14 @@ def handle(
     if context.api_version < BY_ID_SINCE and any(
         topic.name is None or topic.topic_id != ZERO_UUID for topic in request.topics or ()
     ):
-        return _refuse(request)
+        return _reject(request)
     missing = _names_to_create(request, context)
     if missing:
-        return _create_and_answer(request, context, missing)
-    return _answer(request, context, {})
+        return _create_and_respond(request, context, missing)
+    return _respond(request, context, {})
 
 
-def _refuse(request: MetadataRequest) -> MetadataResponse:
+def _reject(request: MetadataRequest) -> MetadataResponse:
     code = ErrorCode.INVALID_REQUEST
     return MetadataResponse(
         topics=tuple([_unknown(topic.name or "", code, topic.topic_id) for topic in request.topics or ()]),
@@ -62,7 +62,9 @@ def _refuse(request: MetadataRequest) -> MetadataResponse:
     )
 
 
-async def _create_and_answer(request: MetadataRequest, context: RequestContext, missing: list[str]) -> MetadataResponse:
+async def _create_and_respond(
+    request: MetadataRequest, context: RequestContext, missing: list[str]
+) -> MetadataResponse:
     errors: Found = {}
     for name in missing:
         try:
@@ -72,7 +74,7 @@ async def _create_and_answer(request: MetadataRequest, context: RequestContext, 
         except KafkaError as error:
             if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client created it first
                 errors[name] = error.error_code
-    return _answer(request, context, errors)
+    return _respond(request, context, errors)
 
 
 def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[str]:
@@ -81,7 +83,7 @@ def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[
     known = context.broker.topics
     missing = [
         topic.name
-        for topic in _asked(request.topics)
+        for topic in _requested(request.topics)
         if topic.name is not None
         and known.by_name(topic.name) is None
         and reason_name_is_invalid(topic.name) is None
@@ -100,21 +102,21 @@ def _may_describe(name: str, context: RequestContext) -> bool:
     return context.allows(Operation.DESCRIBE, ResourceType.TOPIC, name)
 
 
-def _asked(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTopic]:
+def _requested(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTopic]:
     """Return the requested topics without duplicates. If any has an id, those without one are dropped."""
     named = dict.fromkeys(topics)
     by_id = [topic for topic in named if topic.topic_id != ZERO_UUID]
     return by_id or list(named)
 
 
-def _answer(request: MetadataRequest, context: RequestContext, errors: Found) -> MetadataResponse:
+def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -> MetadataResponse:
     broker = context.broker
     address = broker.advertised()
     if request.topics is None or (context.api_version == 0 and not request.topics):
         found = [topic for topic in broker.topics.topics() if _may_describe(topic.name, context)]
         topics = tuple([_describe(topic, request, context) for topic in found])
     else:
-        topics = tuple([_look_up(asked, request, context, errors) for asked in _asked(request.topics)])
+        topics = tuple([_look_up(requested, request, context, errors) for requested in _requested(request.topics)])
     return MetadataResponse(
         brokers=(MetadataResponseBroker(node_id=broker.node_id, host=address.host, port=address.port),),
         cluster_id=broker.cluster_id,
@@ -127,27 +129,27 @@ def _answer(request: MetadataRequest, context: RequestContext, errors: Found) ->
 
 
 def _look_up(
-    asked: MetadataRequestTopic, request: MetadataRequest, context: RequestContext, errors: Found
+    requested: MetadataRequestTopic, request: MetadataRequest, context: RequestContext, errors: Found
 ) -> MetadataResponseTopic:
     topics = context.broker.topics
-    if asked.topic_id != ZERO_UUID or asked.name is None:
-        topic = topics.by_id(asked.topic_id)
+    if requested.topic_id != ZERO_UUID or requested.name is None:
+        topic = topics.by_id(requested.topic_id)
         if topic is None:
-            return _unknown(None, ErrorCode.UNKNOWN_TOPIC_ID, asked.topic_id)
+            return _unknown(None, ErrorCode.UNKNOWN_TOPIC_ID, requested.topic_id)
         if not _may_describe(topic.name, context):
-            return _unknown(None, ErrorCode.TOPIC_AUTHORIZATION_FAILED, asked.topic_id)
+            return _unknown(None, ErrorCode.TOPIC_AUTHORIZATION_FAILED, requested.topic_id)
         return _describe(topic, request, context)
-    if not _may_describe(asked.name, context):
-        return _unknown(asked.name, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    topic = topics.by_name(asked.name)
+    if not _may_describe(requested.name, context):
+        return _unknown(requested.name, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    topic = topics.by_name(requested.name)
     if topic is not None:
         return _describe(topic, request, context)
-    error = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    if reason_name_is_invalid(asked.name) is not None:
+    error = errors.get(requested.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    if reason_name_is_invalid(requested.name) is not None:
         error = ErrorCode.INVALID_TOPIC_EXCEPTION
-    is_refused = error is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    is_denied = error is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     return _unknown(
-        asked.name, error, operations=NOT_ASKED if is_refused else _operations(asked.name, request, context)
+        requested.name, error, operations=NOT_ASKED if is_denied else _operations(requested.name, request, context)
     )
 
 

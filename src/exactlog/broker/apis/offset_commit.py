@@ -10,8 +10,8 @@ REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_L
 
 from collections.abc import Sequence
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
-from exactlog.broker.handling.offset_lookup import OffsetsAsked
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
+from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, CommitRequest
 from exactlog.core.group.shard import GroupShard
@@ -33,12 +33,12 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
     """Commit the offsets of all valid partitions together. Invalid partitions get their own errors."""
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _respond(request, [[ErrorCode.GROUP_AUTHORIZATION_FAILED] * len(t.partitions) for t in request.topics])
-    asked = OffsetsAsked(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
+    requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
 
     def respond(answer: CommitAnswer) -> OffsetCommitResponse:
-        return _respond(request, asked.merge(answer.errors))
+        return _respond(request, requested.merge(answer.errors))
 
-    if not asked.offsets:
+    if not requested.offsets:
         return respond(CommitAnswer(()))
     commit = CommitRequest(
         group_id=request.group_id,
@@ -47,14 +47,14 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
         group_instance_id=request.group_instance_id,
         retention_ms=request.retention_time_ms if request.retention_time_ms >= 0 else None,
         understands_missing_group=context.api_version >= GROUP_NOT_FOUND_SINCE,
-        offsets=asked.offsets,
+        offsets=requested.offsets,
     )
 
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.commit_offsets(commit, waiter, now_ms=now_ms)
 
-    waiter = RequestWaiter(context, respond, lambda error: respond(CommitAnswer((error,) * len(asked.offsets))))
-    return ask(request.group_id, context, decide, waiter)
+    waiter = RequestWaiter(context, respond, lambda error: respond(CommitAnswer((error,) * len(requested.offsets))))
+    return submit_to_group(request.group_id, context, decide, waiter)
 
 
 def _respond(request: OffsetCommitRequest, errors: Sequence[Sequence[ErrorCode]]) -> OffsetCommitResponse:

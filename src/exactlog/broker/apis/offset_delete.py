@@ -7,7 +7,7 @@ GROUP_SUBSCRIBED_TO_TOPIC, UNKNOWN_TOPIC_OR_PARTITION, NOT_COORDINATOR, COORDINA
 COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import DeleteOffsetsAnswer, DeleteOffsetsRequest
 from exactlog.core.group.shard import GroupShard
@@ -28,12 +28,12 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
         return OffsetDeleteResponse(error_code=ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if not request.group_id:
         return OffsetDeleteResponse(error_code=ErrorCode.INVALID_GROUP_ID)
-    refusals = {
-        TopicPartition(topic.name, part.partition_index): _refusal(topic.name, part.partition_index, context)
+    prechecked = {
+        TopicPartition(topic.name, part.partition_index): _precheck(topic.name, part.partition_index, context)
         for topic in request.topics
         for part in topic.partitions
     }
-    wanted = tuple(key for key, refusal in refusals.items() if refusal is ErrorCode.NONE)
+    wanted = tuple(key for key, error_code in prechecked.items() if error_code is ErrorCode.NONE)
 
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.delete_offsets(DeleteOffsetsRequest(request.group_id, wanted), waiter, now_ms=now_ms)
@@ -41,7 +41,7 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
     def respond(answer: DeleteOffsetsAnswer) -> OffsetDeleteResponse:
         if answer.error_code is not ErrorCode.NONE:
             return OffsetDeleteResponse(error_code=answer.error_code)
-        errors = refusals | dict(zip(wanted, answer.partitions, strict=True))
+        errors = prechecked | dict(zip(wanted, answer.partitions, strict=True))
         return OffsetDeleteResponse(
             topics=tuple(
                 OffsetDeleteResponseTopic(
@@ -60,10 +60,10 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
         )
 
     waiter = RequestWaiter(context, respond, lambda error: OffsetDeleteResponse(error_code=error))
-    return ask(request.group_id, context, decide, waiter)
+    return submit_to_group(request.group_id, context, decide, waiter)
 
 
-def _refusal(name: str, index: int, context: RequestContext) -> ErrorCode:
+def _precheck(name: str, index: int, context: RequestContext) -> ErrorCode:
     if not context.allows(Operation.READ, ResourceType.TOPIC, name):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     topic = context.broker.topics.by_name(name)

@@ -15,7 +15,7 @@ from collections.abc import Set as AbstractSet
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
-from exactlog.broker.handling.coordinator_requests import Gathering, Later, read_when_committed
+from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_when_committed
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import CommittedOffset
@@ -38,7 +38,7 @@ from exactlog.core.protocol.messages.offset_fetch import (
 
 SEVERAL_GROUPS_SINCE = 8
 TOPIC_IDS_SINCE = 10
-ERROR_IN_FRONT_SINCE = 2
+TOP_LEVEL_ERROR_SINCE = 2
 
 _NOTHING = CommittedOffset(Offset(-1), -1, "", -1)
 
@@ -49,7 +49,7 @@ class _Found(Struct, frozen=True):
     offsets: Mapping[TopicPartition, CommittedOffset]
     unstable: AbstractSet[TopicPartition] = frozenset()
 
-    def tell(self, key: TopicPartition) -> tuple[CommittedOffset, ErrorCode]:
+    def lookup(self, key: TopicPartition) -> tuple[CommittedOffset, ErrorCode]:
         """Return the offset and error code for a partition."""
         if key in self.unstable:
             return _NOTHING, ErrorCode.UNSTABLE_OFFSET_COMMIT
@@ -65,7 +65,7 @@ def handle(request: OffsetFetchRequest, context: RequestContext) -> Later:
             return OffsetFetchResponse(groups=tuple(described))
         return _for_one_group(described[0], context)
 
-    slots = Gathering(len(groups), context, respond).slots
+    slots = OutcomeCollector(len(groups), context, respond).slots
     late = [
         (group, slot)
         for group, slot in zip(groups, slots, strict=True)
@@ -127,7 +127,7 @@ def _describe(
     if not isinstance(outcome, _Found):
         assert isinstance(outcome, ErrorCode)
         return OffsetFetchResponseGroup(
-            group_id=group.group_id, topics=_refused_topics(group, outcome), error_code=outcome
+            group_id=group.group_id, topics=_failed_topics(group, outcome), error_code=outcome
         )
     if group.topics is None:
         topics = _all_topics(outcome, context)
@@ -136,7 +136,7 @@ def _describe(
     return OffsetFetchResponseGroup(group_id=group.group_id, topics=topics)
 
 
-def _refused_topics(group: OffsetFetchRequestGroup, error_code: ErrorCode) -> tuple[OffsetFetchResponseTopics, ...]:
+def _failed_topics(group: OffsetFetchRequestGroup, error_code: ErrorCode) -> tuple[OffsetFetchResponseTopics, ...]:
     return tuple(
         OffsetFetchResponseTopics(
             name=topic.name,
@@ -151,8 +151,8 @@ def _all_topics(found_offsets: _Found, context: RequestContext) -> tuple[OffsetF
     by_topic: dict[str, list[OffsetFetchResponsePartitions]] = {}
     for key, offset in found_offsets.offsets.items():
         may_see = context.allows(Operation.DESCRIBE, ResourceType.TOPIC, key.topic)
-        if may_see and not _is_of_another(key, offset, context):
-            by_topic.setdefault(key.topic, []).append(_partition(key.partition, *found_offsets.tell(key)))
+        if may_see and not _belongs_to_other_topic_id(key, offset, context):
+            by_topic.setdefault(key.topic, []).append(_partition(key.partition, *found_offsets.lookup(key)))
     topics = []
     for name, partitions in by_topic.items():
         found = context.broker.topics.by_name(name)
@@ -191,11 +191,11 @@ def _find(
     """Return a partition's offset and error code, ignoring an offset from a deleted topic with the same name."""
     if error_code is not ErrorCode.NONE:
         return _NOTHING, error_code
-    offset, error_code = found_offsets.tell(key)
-    return (_NOTHING if _is_of_another(key, offset, context) else offset), error_code
+    offset, error_code = found_offsets.lookup(key)
+    return (_NOTHING if _belongs_to_other_topic_id(key, offset, context) else offset), error_code
 
 
-def _is_of_another(key: TopicPartition, offset: CommittedOffset, context: RequestContext) -> bool:
+def _belongs_to_other_topic_id(key: TopicPartition, offset: CommittedOffset, context: RequestContext) -> bool:
     """Return whether the offset belongs to a topic that was since deleted and recreated."""
     topic = context.broker.topics.by_name(key.topic)
     return topic is not None and offset.topic_id not in (ZERO_UUID, topic.topic_id)
@@ -213,8 +213,8 @@ def _partition(index: int, offset: CommittedOffset, error_code: ErrorCode) -> Of
 
 def _for_one_group(group: OffsetFetchResponseGroup, context: RequestContext) -> OffsetFetchResponse:
     """Convert a result to the single-group response of versions 0 to 7."""
-    in_front = context.api_version >= ERROR_IN_FRONT_SINCE
-    topics = () if in_front and group.error_code != ErrorCode.NONE else group.topics
+    has_top_level_error = context.api_version >= TOP_LEVEL_ERROR_SINCE
+    topics = () if has_top_level_error and group.error_code != ErrorCode.NONE else group.topics
     return OffsetFetchResponse(
         topics=tuple(
             OffsetFetchResponseTopic(

@@ -33,17 +33,17 @@ def handle(
         context.broker.topics,
         (TopicPartition(topic.topic, part.partition) for topic in request.topics for part in topic.partitions),
     )
-    return _answer_when_open(request, context, closed) if closed else _answer(request, context)
+    return _respond_when_open(request, context, closed) if closed else _respond(request, context)
 
 
-async def _answer_when_open(
+async def _respond_when_open(
     request: OffsetForLeaderEpochRequest, context: RequestContext, closed: list[TopicPartition]
 ) -> OffsetForLeaderEpochResponse:
     await open_partitions(context.broker.topics, closed)
-    return _answer(request, context)
+    return _respond(request, context)
 
 
-def _answer(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
+def _respond(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
     sees_all = context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
     return OffsetForLeaderEpochResponse(
         topics=tuple(
@@ -65,9 +65,9 @@ def _find_end(
     partition = find_partition(context.broker.topics, topic.topic, part.partition)
     if isinstance(partition, ErrorCode):
         return EpochEndOffset(error_code=partition, partition=part.partition)
-    refused = leader_epoch_error(context, part.current_leader_epoch)
-    if refused is not None:
-        return EpochEndOffset(error_code=refused, partition=part.partition)
+    epoch_error = leader_epoch_error(context, part.current_leader_epoch)
+    if epoch_error is not None:
+        return EpochEndOffset(error_code=epoch_error, partition=part.partition)
     end = partition.table.end_offset_for_epoch(
         part.leader_epoch,
         leader_epoch=LeaderEpoch(context.broker.leader_epoch),

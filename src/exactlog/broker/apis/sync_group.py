@@ -8,7 +8,7 @@ REBALANCE_IN_PROGRESS, INCONSISTENT_GROUP_PROTOCOL, NOT_COORDINATOR, COORDINATOR
 COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, ask
+from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import SyncAnswer, SyncRequest
 from exactlog.core.group.shard import GroupShard
@@ -22,10 +22,10 @@ PROTOCOL_NEEDED_SINCE = 5
 
 def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse | Later:
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
-        return _refuse(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        return _reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     lacks_protocol = request.protocol_type is None or request.protocol_name is None
     if context.api_version >= PROTOCOL_NEEDED_SINCE and lacks_protocol:
-        return _refuse(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        return _reject(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     sync = SyncRequest(
         group_id=request.group_id,
         generation_id=request.generation_id,
@@ -39,7 +39,7 @@ def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupRespo
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.sync(sync, waiter, now_ms=now_ms)
 
-    return ask(request.group_id, context, decide, RequestWaiter(context, _respond, _refuse))
+    return submit_to_group(request.group_id, context, decide, RequestWaiter(context, _respond, _reject))
 
 
 def _respond(answer: SyncAnswer) -> SyncGroupResponse:
@@ -51,5 +51,5 @@ def _respond(answer: SyncAnswer) -> SyncGroupResponse:
     )
 
 
-def _refuse(error_code: ErrorCode) -> SyncGroupResponse:
+def _reject(error_code: ErrorCode) -> SyncGroupResponse:
     return SyncGroupResponse(error_code=error_code)

@@ -22,7 +22,7 @@ from msgspec import Struct
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.coordinator.transaction_writes import Writer
 from exactlog.broker.handling.coordinator_requests import Later
-from exactlog.broker.handling.offset_lookup import OffsetsAsked
+from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, TransactionalCommitRequest
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -42,7 +42,7 @@ ADDS_GROUP_SINCE = 5
 TOPIC_IDS_SINCE = 6
 GROUP_NOT_FOUND_SINCE = 6
 
-_IN_WORDS_OF_OFFSETS: Final = {
+_ERROR_MAPPING: Final = {
     ErrorCode.PRODUCER_FENCED: ErrorCode.INVALID_PRODUCER_EPOCH,
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: ErrorCode.COORDINATOR_NOT_AVAILABLE,
 }
@@ -51,15 +51,15 @@ _IN_WORDS_OF_OFFSETS: Final = {
 
 def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse | Later:
     """Commit the offsets of all valid partitions together. Invalid partitions get their own errors."""
-    refusal = _refusal(request, context)
-    if refusal is not ErrorCode.NONE:
-        return _respond(request, [[refusal] * len(topic.partitions) for topic in request.topics])
-    asked = OffsetsAsked(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
+    denied = _precheck(request, context)
+    if denied is not ErrorCode.NONE:
+        return _respond(request, [[denied] * len(topic.partitions) for topic in request.topics])
+    requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
 
     def respond(errors: Sequence[ErrorCode]) -> TxnOffsetCommitResponse:
-        return _respond(request, asked.merge(errors))
+        return _respond(request, requested.merge(errors))
 
-    if not asked.offsets:
+    if not requested.offsets:
         return respond(())
     commit = TransactionalCommitRequest(
         group_id=request.group_id,
@@ -68,7 +68,7 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffse
         member_id=request.member_id,
         group_instance_id=request.group_instance_id,
         understands_missing_group=context.api_version >= GROUP_NOT_FOUND_SINCE,
-        offsets=asked.offsets,
+        offsets=requested.offsets,
     )
     runner = context.broker.groups.find(request.group_id)
     if runner is None:
@@ -80,7 +80,7 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffse
 _Respond = Callable[[Sequence[ErrorCode]], TxnOffsetCommitResponse]
 
 
-def _refusal(request: TxnOffsetCommitRequest, context: RequestContext) -> ErrorCode:
+def _precheck(request: TxnOffsetCommitRequest, context: RequestContext) -> ErrorCode:
     if not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
@@ -112,7 +112,7 @@ async def _write_when_loaded(
 ) -> None:
     runner = await context.broker.groups.load(request.group_id)
     if isinstance(runner, ErrorCode):
-        error = _in_words_of(context.api_version, runner)
+        error = _error_for_version(context.api_version, runner)
         context.finish(lambda: context.answer(respond((error,) * len(commit.offsets))))
     else:
         _write(runner, request, commit, context, respond)
@@ -144,14 +144,14 @@ class _OffsetsInTransaction:
         """The partition that stores the group's offsets."""
         return self._runner.partition
 
-    def go(self) -> None:
+    def append(self) -> None:
         """Write the offsets, now that the coordinator has accepted the partition into the transaction."""
         commit = self._commit
         self._runner.decide(
             lambda shard, now_ms: shard.commit_transactional_offsets(commit, self, now_ms=now_ms), asker=self
         )
 
-    def is_joined(self, error: ErrorCode) -> None:
+    def on_joined(self, error: ErrorCode) -> None:
         """Receive the result of committing the partition's membership in the transaction."""
         self._end_wait(error)
 
@@ -182,13 +182,16 @@ class _OffsetsInTransaction:
     def _errors(self) -> Sequence[ErrorCode]:
         if self._error is ErrorCode.NONE:
             return self._outcome
-        return (_in_words_of(self._context.api_version, self._error),) * len(self._commit.offsets)
+        return (_error_for_version(self._context.api_version, self._error),) * len(self._commit.offsets)
+
+    go = append
+    is_joined = on_joined
 
 
-def _in_words_of(version: int, error: ErrorCode) -> ErrorCode:
+def _error_for_version(version: int, error: ErrorCode) -> ErrorCode:
     if error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
         return ErrorCode.INVALID_TXN_STATE
-    return _IN_WORDS_OF_OFFSETS.get(error, error)
+    return _ERROR_MAPPING.get(error, error)
 
 
 def _respond(request: TxnOffsetCommitRequest, errors: Sequence[Sequence[ErrorCode]]) -> TxnOffsetCommitResponse:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Gathering
+from exactlog.broker.handling.coordinator_requests import OutcomeCollector
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import ProducerIdentity
@@ -32,18 +32,18 @@ from exactlog.core.record.control_record_format import TransactionMarker
 
 async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> WriteTxnMarkersResponse | None:
     """Append all markers in one event loop iteration, and respond when they are committed."""
-    places = [
+    targets = [
         (marker, TopicPartition(topic.name, index))
         for marker in request.markers
         for topic in marker.topics
         for index in topic.partition_indexes
     ]
     if not _may_write(context):
-        return _respond(request, [ErrorCode.CLUSTER_AUTHORIZATION_FAILED] * len(places))
+        return _respond(request, [ErrorCode.CLUSTER_AUTHORIZATION_FAILED] * len(targets))
     writer = context.broker.transactions.markers
-    await writer.make_ready([partition for _, partition in places])
-    slots = Gathering(len(places), context, lambda outcomes: _respond(request, outcomes)).slots
-    for (marker, partition), slot in zip(places, slots, strict=True):
+    await writer.make_ready([partition for _, partition in targets])
+    slots = OutcomeCollector(len(targets), context, lambda outcomes: _respond(request, outcomes)).slots
+    for (marker, partition), slot in zip(targets, slots, strict=True):
         if marker.producer_id < 0 or marker.producer_epoch < 0:
             slot.fail(ErrorCode.INVALID_REQUEST)
             continue

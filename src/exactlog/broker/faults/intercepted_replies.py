@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from exactlog.broker.request_context import AnswerSlot
+from exactlog.broker.request_context import ResponseSlot
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.network import Connection
@@ -12,7 +12,7 @@ CLOSED_BY_FAULT: Final = "ordered-fault"
 """The reason recorded when an injected fault closes a connection."""
 
 
-class NoAnswer:
+class DroppedResponse:
     """Closes the connection instead of sending the response."""
 
     def __init__(self, connection: Connection) -> None:
@@ -25,7 +25,7 @@ class NoAnswer:
         self._connection.close(CLOSED_BY_FAULT)
 
 
-class OtherAnswer(NoAnswer):
+class ReplacedResponse(DroppedResponse):
     """Sends a different response. If the request has none (acks=0), it closes the connection, as Kafka does."""
 
     def __init__(self, connection: Connection, send_other: Callable[[], None]) -> None:
@@ -36,47 +36,47 @@ class OtherAnswer(NoAnswer):
         self._send_other()
 
 
-class LateAnswer:
+class DelayedResponse:
     """Holds the response until a deadline on the broker's clock, or until it is released."""
 
     def __init__(
         self,
-        slot: AnswerSlot,
+        slot: ResponseSlot,
         broker: BrokerServices,
         *,
         delay_ms: int,
-        when_gone: Callable[["LateAnswer"], object],
+        on_released: Callable[["DelayedResponse"], object],
     ) -> None:
         self._slot = slot
         self._broker = broker
         self._due_ms = broker.clock.monotonic_ms() + delay_ms
-        self._when_gone = when_gone
-        self._leave: Callable[[], None] | None = None
+        self._on_released = on_released
+        self._deliver: Callable[[], None] | None = None
 
     def send(self, parts: Sequence[Buffer]) -> None:
         """Send the response at the deadline."""
-        self._leave_when_due(lambda: self._slot.send(parts))
+        self._deliver_when_due(lambda: self._slot.send(parts))
 
     def skip(self) -> None:
         """Complete the request without a response at the deadline."""
-        self._leave_when_due(self._slot.skip)
+        self._deliver_when_due(self._slot.skip)
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """End the delay early."""
         self._due_ms = 0
-        if self._leave is not None:
-            self._leave_when_due(self._leave)
+        if self._deliver is not None:
+            self._deliver_when_due(self._deliver)
 
-    def _leave_when_due(self, leave: Callable[[], None]) -> None:
-        self._leave = leave
+    def _deliver_when_due(self, deliver: Callable[[], None]) -> None:
+        self._deliver = deliver
         left_ms = self._due_ms - self._broker.clock.monotonic_ms()
         if left_ms > 0:
-            self._broker.timers.set(self, left_ms, self._go)
+            self._broker.timers.set(self, left_ms, self._fire)
         else:
             self._broker.timers.cancel(self)
-            self._go()
+            self._fire()
 
-    def _go(self) -> None:
-        self._when_gone(self)
-        if self._leave is not None:
-            self._leave()
+    def _fire(self) -> None:
+        self._on_released(self)
+        if self._deliver is not None:
+            self._deliver()

@@ -13,7 +13,7 @@ from exactlog.core.config.definition import ConfigResourceType
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 
-Place: TypeAlias = str | UUID
+TopicKey: TypeAlias = str | UUID
 """A topic, by its name or by its id."""
 
 _GROUPS: Final = frozenset({"group_id", "groups", "groups_names"})
@@ -26,8 +26,8 @@ _KEY_OF_GROUP, _KEY_OF_TRANSACTION = 0, 1  # the key types of FindCoordinator
 class RequestNames(Struct):
     """The resources that a request refers to."""
 
-    topics: set[Place] = field(default_factory=set)
-    partitions: set[tuple[Place, int]] = field(default_factory=set)
+    topics: set[TopicKey] = field(default_factory=set)
+    partitions: set[tuple[TopicKey, int]] = field(default_factory=set)
     groups: set[str] = field(default_factory=set)
     transactional_ids: set[str] = field(default_factory=set)
 
@@ -35,7 +35,7 @@ class RequestNames(Struct):
 def names_of(request: Message) -> RequestNames:
     """Collect the resources that a request refers to. The forgotten partitions of a Fetch are ignored."""
     names = RequestNames()
-    _gather(request, names, array="")
+    _collect(request, names, array="")
     if isinstance(request, FindCoordinatorRequest):
         keys = {request.key, *request.coordinator_keys} - {""}
         if request.key_type == _KEY_OF_GROUP:
@@ -45,13 +45,13 @@ def names_of(request: Message) -> RequestNames:
     return names
 
 
-def _gather(structure: Structure, names: RequestNames, *, array: str) -> None:
+def _collect(structure: Structure, names: RequestNames, *, array: str) -> None:
     """Add the resources of a structure to `names`. `array` is the name of the field that contains the structure."""
     values: dict[str, Any] = {
         declared.name: getattr(structure, declared.name) for declared in fields_of(type(structure))
     }
-    places = _places(values, array=array)
-    names.topics |= places
+    topic_keys = _topic_keys(values, array=array)
+    names.topics |= topic_keys
     for name, value in values.items():
         if not value or name == "forgotten_topics_data":
             continue
@@ -64,15 +64,15 @@ def _gather(structure: Structure, names: RequestNames, *, array: str) -> None:
         elif name == "topic_names":
             names.topics |= plain
         elif name in _PARTITIONS:
-            names.partitions |= {(place, _index(entry)) for place in places for entry in entries}
+            names.partitions |= {(topic_key, _index(entry)) for topic_key in topic_keys for entry in entries}
         for entry in entries:
             if isinstance(entry, Structure):
-                _gather(entry, names, array=name)
+                _collect(entry, names, array=name)
     if values.get("resource_type") == ConfigResourceType.GROUP:
         names.groups.add(values["resource_name"])
 
 
-def _places(values: dict[str, Any], *, array: str) -> set[Place]:
+def _topic_keys(values: dict[str, Any], *, array: str) -> set[TopicKey]:
     """Return the name and id of the topic that an entry refers to, if it has them."""
     names = ["topic", "topic_id"]
     if "topic" in array:

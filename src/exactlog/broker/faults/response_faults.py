@@ -15,10 +15,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.broker.api_table import API_TABLE
-from exactlog.broker.faults.intercepted_replies import LateAnswer, NoAnswer, OtherAnswer
-from exactlog.broker.faults.request_names import Place, names_of
+from exactlog.broker.faults.intercepted_replies import DelayedResponse, DroppedResponse, ReplacedResponse
+from exactlog.broker.faults.request_names import TopicKey, names_of
 from exactlog.broker.refusal import Refusal, refuse
-from exactlog.broker.request_context import AnswerForm, AnswerSlot, context_of
+from exactlog.broker.request_context import ResponseFormat, ResponseSlot, context_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.config.definition import nearest_name_hint
@@ -93,8 +93,8 @@ class Call(Struct, frozen=True):
 
     header: RequestHeader
     request: Message
-    slot: AnswerSlot
-    form: AnswerForm
+    slot: ResponseSlot
+    form: ResponseFormat
     connection: Connection
     broker: BrokerServices
 
@@ -140,14 +140,14 @@ class Fault:
 
     # --- for the broker -----------------------------------------------------------------------------------------
 
-    def is_about(self, call: Call) -> bool:
+    def matches(self, call: Call) -> bool:
         """Return whether the fault applies to a request."""
         wanted = self._selection
         return (
             self.api == call.header.api_key
             and not self.is_done
             and ("client_id" not in wanted or wanted["client_id"] == call.header.client_id)
-            and _names_what_is_wanted(call, wanted)
+            and _matches_resources(call, wanted)
             and ("when" not in wanted or wanted["when"](call.request))
         )
 
@@ -174,7 +174,7 @@ class AnswerFaults:
         self.orders: tuple[Fault, ...] = ()
         self._guard = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._late: dict[LateAnswer, Fault] = {}
+        self._delayed_responses: dict[DelayedResponse, Fault] = {}
 
     # --- for tests ----------------------------------------------------------------------------------------------
 
@@ -192,19 +192,19 @@ class AnswerFaults:
         Raises:
             ConfigError: the API is unknown, or `times` is less than 1.
         """
-        return self._order(api, Fail(error_code), only)
+        return self._add(api, Fail(error_code), only)
 
     def fail_after(self, api: str | ApiKey, error_code: ErrorCode, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, then respond with an error. See `fail` for the arguments."""
-        return self._order(api, FailAfter(error_code), only)
+        return self._add(api, FailAfter(error_code), only)
 
     def drop(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
         """Close the connection instead of executing requests of an API. See `fail` for the arguments."""
-        return self._order(api, Drop(), only)
+        return self._add(api, Drop(), only)
 
     def drop_answer(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, then close the connection without responding. See `fail` for the arguments."""
-        return self._order(api, DropAnswer(), only)
+        return self._add(api, DropAnswer(), only)
 
     def delay(self, api: str | ApiKey, delay_ms: int, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, but respond no sooner than `delay_ms` after they arrive.
@@ -216,20 +216,20 @@ class AnswerFaults:
         """
         if delay_ms < 0:
             raise ConfigError(f"delay_ms must be 0 or more, not {delay_ms}")
-        return self._order(api, Delay(delay_ms), only)
+        return self._add(api, Delay(delay_ms), only)
 
     def clear(self) -> None:
         """Remove all faults and release the responses that they delay."""
         with self._guard:
             self.orders = ()
-        self._let_go_soon(None)
+        self._release_soon(None)
 
     def remove(self, fault: Fault) -> None:
         """Remove a fault and release the responses that it delays."""
-        self._drop_orders({fault})
-        self._let_go_soon(fault)
+        self._discard({fault})
+        self._release_soon(fault)
 
-    def _order(self, api: str | ApiKey, action: Outcome | Delay, only: Selection) -> Fault:
+    def _add(self, api: str | ApiKey, action: Outcome | Delay, only: Selection) -> Fault:
         if only.get("times", 1) < 1:
             raise ConfigError(f"a fault must apply at least once, not {only['times']} times")
         fault = Fault(self, _find_api(api), action, only)
@@ -237,33 +237,33 @@ class AnswerFaults:
             self.orders = (*self.orders, fault)
         return fault
 
-    def _drop_orders(self, done: set[Fault]) -> None:
+    def _discard(self, done: set[Fault]) -> None:
         with self._guard:
             self.orders = tuple(fault for fault in self.orders if fault not in done)
 
-    def _let_go_soon(self, fault: Fault | None) -> None:
+    def _release_soon(self, fault: Fault | None) -> None:
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed, and so are all connections
                 self._loop.call_soon_threadsafe(self.let_go, fault)
 
     # --- for the broker, on its event loop ------------------------------------------------------------------------
 
-    def meet(self, call: Call) -> AnswerSlot | None:
+    def apply(self, call: Call) -> ResponseSlot | None:
         """Apply the matching faults. Return the slot for the response, or None if the request must not run."""
         if isinstance(call.request, FetchRequest):  # an incremental fetch lists only changed partitions
-            call = replace(call, request=call.broker.fetch_sessions.in_full(call.request))
+            call = replace(call, request=call.broker.fetch_sessions.expand(call.request))
         outcome: Outcome | None = None
         delays = []
         for fault in self.orders:
             is_delay = isinstance(fault.action, Delay)
-            if (is_delay or outcome is None) and fault.is_about(call):
+            if (is_delay or outcome is None) and fault.matches(call):
                 if isinstance(fault.action, Delay):
                     delays.append((fault, fault.action.delay_ms))
                 else:
                     outcome = fault.action
                 fault.hit()
-        self._drop_orders({fault for fault in self.orders if fault.is_done})
-        slot = _end_of(call, outcome)
+        self._discard({fault for fault in self.orders if fault.is_done})
+        slot = _slot_for(call, outcome)
         for fault, delay_ms in delays:
             slot = self._delayed(slot, call, fault, delay_ms)
         if not isinstance(outcome, Fail | Drop):
@@ -274,56 +274,59 @@ class AnswerFaults:
             slot.send(())
         return None
 
-    def _delayed(self, slot: AnswerSlot, call: Call, fault: Fault, delay_ms: int) -> LateAnswer:
+    def _delayed(self, slot: ResponseSlot, call: Call, fault: Fault, delay_ms: int) -> DelayedResponse:
         self._loop = asyncio.get_running_loop()
-        late = LateAnswer(slot, call.broker, delay_ms=delay_ms, when_gone=self._late.pop)
-        self._late[late] = fault
+        late = DelayedResponse(slot, call.broker, delay_ms=delay_ms, on_released=self._delayed_responses.pop)
+        self._delayed_responses[late] = fault
         return late
 
     def let_go(self, fault: Fault | None = None) -> None:
         """Release the responses that `fault` delays, or all delayed responses if it is None."""
-        for late, held_by in list(self._late.items()):
+        for late, held_by in list(self._delayed_responses.items()):
             if fault is None or held_by is fault:
-                late.let_go()
+                late.release()
 
 
-def _end_of(call: Call, outcome: Outcome | None) -> AnswerSlot:
+def _slot_for(call: Call, outcome: Outcome | None) -> ResponseSlot:
     """Return the response slot that implements an outcome."""
     match outcome:
         case None:
             return call.slot
         case Drop() | DropAnswer():
-            return NoAnswer(call.connection)
+            return DroppedResponse(call.connection)
         case Fail(error_code) | FailAfter(error_code):
             context = context_of(call.header, call.broker, call.connection, call.slot, call.form)
-            return OtherAnswer(call.connection, lambda: context.answer(_refused(call, error_code)))
+            return ReplacedResponse(call.connection, lambda: context.answer(_error_response(call, error_code)))
         case _:
             assert_never(outcome)
 
 
-def _refused(call: Call, error_code: ErrorCode) -> Message:
-    refused = refuse(call.request, Refusal(error_code, _MESSAGE, call.header.api_version))
-    if isinstance(refused, MetadataResponse):  # include the broker, so that the client knows where to retry
+def _error_response(call: Call, error_code: ErrorCode) -> Message:
+    response = refuse(call.request, Refusal(error_code, _MESSAGE, call.header.api_version))
+    if isinstance(response, MetadataResponse):  # include the broker, so that the client knows where to retry
         address = call.broker.advertised()
-        self_told = MetadataResponseBroker(node_id=call.broker.node_id, host=address.host, port=address.port)
+        this_broker = MetadataResponseBroker(node_id=call.broker.node_id, host=address.host, port=address.port)
         return replace(
-            refused, brokers=(self_told,), cluster_id=call.broker.cluster_id, controller_id=call.broker.node_id
+            response, brokers=(this_broker,), cluster_id=call.broker.cluster_id, controller_id=call.broker.node_id
         )
-    return refused
+    return response
 
 
-def _names_what_is_wanted(call: Call, wanted: Selection) -> bool:
+def _matches_resources(call: Call, wanted: Selection) -> bool:
     """Return whether a request matches the topic, partition, group and transactional id filters."""
     if not wanted.keys() & {"topic", "partition", "group_id", "transactional_id"}:
         return True
     names = names_of(call.request)
-    places: set[Place] = names.topics
+    topic_keys: set[TopicKey] = names.topics
     if "topic" in wanted:
         topic = call.broker.topics.by_name(wanted["topic"])
-        places = names.topics & {wanted["topic"], *([] if topic is None else [topic.topic_id])}
+        topic_keys = names.topics & {wanted["topic"], *([] if topic is None else [topic.topic_id])}
     return (
-        ("topic" not in wanted or bool(places))
-        and ("partition" not in wanted or any((place, wanted["partition"]) in names.partitions for place in places))
+        ("topic" not in wanted or bool(topic_keys))
+        and (
+            "partition" not in wanted
+            or any((topic_key, wanted["partition"]) in names.partitions for topic_key in topic_keys)
+        )
         and ("group_id" not in wanted or wanted["group_id"] in names.groups)
         and ("transactional_id" not in wanted or wanted["transactional_id"] in names.transactional_ids)
     )

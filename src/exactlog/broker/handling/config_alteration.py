@@ -43,7 +43,7 @@ async def alter_all(
 ) -> list[KafkaError | None]:
     """Change the resources in request order. Return each one's error, or None if it succeeded."""
     times = Counter(alteration.resource for alteration in alterations)
-    refusals: list[KafkaError | None] = []
+    errors: list[KafkaError | None] = []
     for alteration in alterations:
         try:
             if times[alteration.resource] > 1:
@@ -51,10 +51,10 @@ async def alter_all(
             check_changes(alteration.changes)
             await _alter(alteration, context, validate_only=validate_only)
         except KafkaError as error:
-            refusals.append(error)
+            errors.append(error)
         else:
-            refusals.append(None)
-    return refusals
+            errors.append(None)
+    return errors
 
 
 async def _alter(alteration: Alteration, context: RequestContext, *, validate_only: bool) -> None:

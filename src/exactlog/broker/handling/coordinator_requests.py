@@ -27,7 +27,7 @@ class RequestWaiter(Struct, eq=False):
 
     _context: RequestContext
     _respond: Callable[[Any], Message]
-    _refuse: Callable[[ErrorCode], Message]
+    _reject: Callable[[ErrorCode], Message]
 
     def answer(self, outcome: Struct) -> None:
         """Send the response."""
@@ -35,24 +35,24 @@ class RequestWaiter(Struct, eq=False):
 
     def fail(self, error_code: ErrorCode) -> None:
         """Send an error response."""
-        self._context.finish(lambda: self._context.answer(self._refuse(error_code)))
+        self._context.finish(lambda: self._context.answer(self._reject(error_code)))
 
 
-def ask(group_id: str, context: RequestContext, decide: Decide[GroupShard], waiter: Waiter) -> Later:
-    """Submit a request to the group's shard, as `ask_shard` does."""
-    return ask_shard(context.broker.groups, group_id, decide, waiter)
+def submit_to_group(group_id: str, context: RequestContext, decide: Decide[GroupShard], waiter: Waiter) -> Later:
+    """Submit a request to the group's shard, as `submit_to_shard` does."""
+    return submit_to_shard(context.broker.groups, group_id, decide, waiter)
 
 
-def ask_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> Later:
+def submit_to_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> Later:
     """Submit a request to the shard that owns `key`. If the shard is not loaded, return a coroutine that does so."""
     runner = shards.find(key)
     if runner is None:
-        return _ask_when_loaded(shards, key, decide, waiter)
+        return _submit_when_loaded(shards, key, decide, waiter)
     runner.decide(lambda machine, now_ms: decide(machine, waiter, now_ms), asker=waiter)
     return None
 
 
-async def _ask_when_loaded(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> None:
+async def _submit_when_loaded(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMachine], waiter: Waiter) -> None:
     runner = await shards.load(key)
     if isinstance(runner, ErrorCode):
         waiter.fail(runner)
@@ -63,18 +63,18 @@ async def _ask_when_loaded(shards: Shards[AnyMachine], key: str, decide: Decide[
 class Slot:
     """One of several outcomes that a request waits for."""
 
-    def __init__(self, gathering: "Gathering", index: int) -> None:
-        self._gathering = gathering
+    def __init__(self, collector: "OutcomeCollector", index: int) -> None:
+        self._collector = collector
         self._index = index
 
     def answer(self, outcome: Struct) -> None:
-        self._gathering.put(self._index, outcome)
+        self._collector.put(self._index, outcome)
 
     def fail(self, error_code: ErrorCode) -> None:
-        self._gathering.put(self._index, error_code)
+        self._collector.put(self._index, error_code)
 
 
-class Gathering:
+class OutcomeCollector:
     """Collects several outcomes, each a value or an error code, and responds when all have arrived."""
 
     def __init__(
@@ -96,18 +96,18 @@ class Gathering:
             self._context.finish(lambda: self._context.answer(self._respond(self._outcomes)))
 
 
-def tell_decided(runner: Runner, look: Callable[[GroupShard], Struct], waiter: Waiter) -> None:
+def read_latest(runner: Runner, read: Callable[[GroupShard], Struct], waiter: Waiter) -> None:
     """Read the shard's latest state now, and respond once that state is committed."""
-    runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, look(shard)),)), asker=waiter)
+    runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, read(shard)),)), asker=waiter)
 
 
 def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter) -> None:
     """Wait until all earlier writes are committed, then read the committed state."""
 
-    def look(error: ErrorCode) -> None:
+    def on_committed(error: ErrorCode) -> None:
         if error is ErrorCode.NONE:
             waiter.answer(read(runner.machine))
         else:
             waiter.fail(error)
 
-    runner.when_committed(look)
+    runner.when_committed(on_committed)

@@ -40,14 +40,14 @@ class DelayedFetch:
         self._count = self._count_stable if is_committed_only else self._count_committed
         self._then = then
         self._context = context
-        context.broker.timers.set(self, wait_ms, self._go_off)
+        context.broker.timers.set(self, wait_ms, self._complete)
         for each in watched:
-            each.partition.committed.watch(self._look)
+            each.partition.committed.watch(self._check)
         context.when_abandoned(self._stop_waiting)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         if any(each.partition.failure for each in self._watched) or self._count() >= self._bytes_wanted:
-            self._go_off()
+            self._complete()
 
     def _count_committed(self) -> int:
         return sum(each.partition.committed.size_bytes for each in self._watched) - self._bytes_before
@@ -67,12 +67,12 @@ class DelayedFetch:
                 return self._bytes_wanted
         return size
 
-    def _go_off(self) -> None:
+    def _complete(self) -> None:
         self._stop_waiting()
         self._context.finish(self._then)
 
     def _stop_waiting(self) -> None:
         self._context.broker.timers.cancel(self)
         for each in self._watched:
-            each.partition.committed.unwatch(self._look)
+            each.partition.committed.unwatch(self._check)
         self._context.forget_abandoned(self._stop_waiting)

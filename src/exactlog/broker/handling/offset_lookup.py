@@ -11,17 +11,17 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequestTopic
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestTopic
 
-AskedTopic: TypeAlias = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
+RequestedTopic: TypeAlias = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
 
 
-class OffsetsAsked:
+class RequestedOffsets:
     """The offsets of one request, split into those to commit and those that have an error.
 
     Attributes:
         offsets: the offsets to commit, in request order.
     """
 
-    def __init__(self, topics: Sequence[AskedTopic], context: RequestContext, *, by_id: bool) -> None:
+    def __init__(self, topics: Sequence[RequestedTopic], context: RequestContext, *, by_id: bool) -> None:
         self._found = [list(_look_up(topic, context, by_id=by_id)) for topic in topics]
         self.offsets = tuple(found for of_topic in self._found for found in of_topic if isinstance(found, NewOffset))
 
@@ -33,18 +33,18 @@ class OffsetsAsked:
         ]
 
 
-def _look_up(topic: AskedTopic, context: RequestContext, *, by_id: bool) -> Iterator[NewOffset | ErrorCode]:
+def _look_up(topic: RequestedTopic, context: RequestContext, *, by_id: bool) -> Iterator[NewOffset | ErrorCode]:
     topics = context.broker.topics
     known = topics.by_id(topic.topic_id) if by_id else topics.by_name(topic.name)
     name = known.name if known is not None else topic.name
-    refusal = ErrorCode.NONE
+    error = ErrorCode.NONE
     if by_id and known is None:
-        refusal = ErrorCode.UNKNOWN_TOPIC_ID
+        error = ErrorCode.UNKNOWN_TOPIC_ID
     elif not context.allows(Operation.READ, ResourceType.TOPIC, name):
-        refusal = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
     for part in topic.partitions:
-        if refusal is not ErrorCode.NONE:
-            yield refusal
+        if error is not ErrorCode.NONE:
+            yield error
         elif known is None or not 0 <= part.partition_index < known.partition_count:
             yield ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         else:

@@ -33,11 +33,11 @@ def check_replicas(broker_ids: Sequence[int], *, node_id: int) -> None:
         KafkaError: INVALID_REPLICA_ASSIGNMENT.
     """
     reason = None
-    strangers = [broker_id for broker_id in broker_ids if broker_id != node_id]
+    unknown_ids = [broker_id for broker_id in broker_ids if broker_id != node_id]
     if not broker_ids:
         reason = "includes an empty replica list."
-    elif strangers:
-        reason = f"includes broker {strangers[0]}, but no such broker is registered."
+    elif unknown_ids:
+        reason = f"includes broker {unknown_ids[0]}, but no such broker is registered."
     elif len(broker_ids) > 1:
         reason = f"includes the broker {node_id} more than once."
     if reason is not None:

@@ -15,8 +15,8 @@ from exactlog.core.log.fetch_session import (
     FetchSession,
     FetchSessions,
     PartitionKey,
+    SentOffsets,
     SessionPartition,
-    Told,
 )
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
@@ -45,84 +45,86 @@ class Sessions:
     def __init__(self, topics: TopicRegistry, clock: Clock, metrics: Registry, *, sessions_max: int) -> None:
         self._topics = topics
         self._clock = clock
-        self._kept: FetchSessions[FetchPartition] = FetchSessions(
+        self._cache: FetchSessions[FetchPartition] = FetchSessions(
             sessions_max=sessions_max,
             partitions_max=FETCH_SESSION_PARTITIONS_MAX,
             new_id=lambda: 1 + secrets.randbelow(2**31 - 1),
         )
-        metrics.gauge("exactlog_fetch_sessions", "Fetch sessions that are open.", read=lambda: len(self._kept))
+        metrics.gauge("exactlog_fetch_sessions", "Fetch sessions that are open.", read=lambda: len(self._cache))
         metrics.gauge(
             "exactlog_fetch_session_partitions",
             "Partitions in open fetch sessions.",
-            read=lambda: self._kept.partition_count,
+            read=lambda: self._cache.partition_count,
         )
         metrics.gauge(
             "exactlog_fetch_session_evictions",
             "Fetch sessions evicted to make room for others.",
-            read=lambda: self._kept.evictions,
+            read=lambda: self._cache.evictions,
         )
 
     def take(self, request: FetchRequest, *, takes_ids: bool) -> "FetchScope | ErrorCode":
         """Apply a request to its session, and return the partitions to read or a session error."""
-        asked = self._asked(request, takes_ids=takes_ids)
+        requested = self._requested(request, takes_ids=takes_ids)
         if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
             if request.session_id != NO_SESSION_ID:
-                self._kept.end(request.session_id)
+                self._cache.end(request.session_id)
             if request.session_epoch == FINAL_EPOCH:
-                return FetchScope(asked)
-            return NewSessionScope(asked, self, takes_ids=takes_ids)
-        session = self._kept.resume(
+                return FetchScope(requested)
+            return NewSessionScope(requested, self, takes_ids=takes_ids)
+        session = self._cache.resume(
             request.session_id,
             request.session_epoch,
             takes_ids=takes_ids,
-            asked=asked,
+            requested=requested,
             forgotten=_forgotten(request, takes_ids=takes_ids),
             now_ms=self._clock.now_ms(),
         )
         if session is None:
-            return FetchScope(asked)
+            return FetchScope(requested)
         return session if isinstance(session, ErrorCode) else SessionScope(session)
 
-    def in_full(self, request: FetchRequest) -> FetchRequest:
+    def expand(self, request: FetchRequest) -> FetchRequest:
         """Expand an incremental request to all partitions of its session, without changing the session."""
-        session = self._kept.find(request.session_id) if request.session_epoch > INITIAL_EPOCH else None
+        session = self._cache.find(request.session_id) if request.session_epoch > INITIAL_EPOCH else None
         if session is None:
             return request
-        asked = {key: partition.asked for key, partition in session.partitions.items()}
-        asked |= {key: partition.asked for key, partition in self._asked(request, takes_ids=session.takes_ids).items()}
+        requested = {key: partition.requested for key, partition in session.partitions.items()}
+        requested |= {
+            key: partition.requested for key, partition in self._requested(request, takes_ids=session.takes_ids).items()
+        }
         for key in _forgotten(request, takes_ids=session.takes_ids):
-            asked.pop(key, None)
+            requested.pop(key, None)
         topics: dict[str | UUID, list[FetchPartition]] = {}
-        for (place, _), part in asked.items():
-            topics.setdefault(place, []).append(part)
+        for (topic_key, _), part in requested.items():
+            topics.setdefault(topic_key, []).append(part)
         return replace(
             request,
             topics=tuple(
-                FetchTopic(topic=place, partitions=tuple(parts))
-                if isinstance(place, str)
-                else FetchTopic(topic_id=place, partitions=tuple(parts))
-                for place, parts in topics.items()
+                FetchTopic(topic=topic_key, partitions=tuple(parts))
+                if isinstance(topic_key, str)
+                else FetchTopic(topic_id=topic_key, partitions=tuple(parts))
+                for topic_key, parts in topics.items()
             ),
         )
 
     def open(self, partitions: Partitions, *, takes_ids: bool) -> int:
         """Open a session for the partitions of a full response. Return its id, or 0 if there is no room."""
-        session = self._kept.open(partitions, takes_ids=takes_ids, now_ms=self._clock.now_ms())
+        session = self._cache.open(partitions, takes_ids=takes_ids, now_ms=self._clock.now_ms())
         return NO_SESSION_ID if session is None else session.session_id
 
-    def _asked(self, request: FetchRequest, *, takes_ids: bool) -> Partitions:
+    def _requested(self, request: FetchRequest, *, takes_ids: bool) -> Partitions:
         """Return the partitions that a request lists. For a duplicate, the last entry wins."""
-        asked: Partitions = {}
+        requested: Partitions = {}
         for topic in request.topics:
             if takes_ids:
                 known = self._topics.by_id(topic.topic_id)
-                place: str | UUID = topic.topic_id
+                topic_key: str | UUID = topic.topic_id
                 name = None if known is None else known.name
             else:
-                place = name = topic.topic
+                topic_key = name = topic.topic
             for part in topic.partitions:
-                asked[place, part.partition] = SessionPartition(part, name)
-        return asked
+                requested[topic_key, part.partition] = SessionPartition(part, name)
+        return requested
 
 
 class FetchScope:
@@ -154,7 +156,7 @@ class NewSessionScope(FetchScope):
 
     def answer(self, found: Sequence[Read]) -> FetchResponse:
         for key, data in found:
-            self.partitions[key].told = _told(data)
+            self.partitions[key].last_sent = _sent_offsets(data)
         return _response(found, session_id=self._sessions.open(self.partitions, takes_ids=self._takes_ids))
 
 
@@ -172,17 +174,17 @@ class SessionScope(FetchScope):
         session = self._session
         if session.epoch != self._epoch:  # the client sent a newer request while this one was waiting
             return FetchResponse(error_code=ErrorCode.INVALID_FETCH_SESSION_EPOCH, session_id=session.session_id)
-        news = [
+        changed = [
             (key, data)
             for key, data in found
-            if session.tell(
+            if session.should_include(
                 key,
-                _told(data),
+                _sent_offsets(data),
                 has_records=bool(data.records),
-                must_tell=data.error_code != ErrorCode.NONE or data.diverging_epoch.epoch != NO_EPOCH_END,
+                force=data.error_code != ErrorCode.NONE or data.diverging_epoch.epoch != NO_EPOCH_END,
             )
         ]
-        return _response(news, session_id=session.session_id)
+        return _response(changed, session_id=session.session_id)
 
 
 def _forgotten(request: FetchRequest, *, takes_ids: bool) -> list[PartitionKey]:
@@ -193,8 +195,8 @@ def _forgotten(request: FetchRequest, *, takes_ids: bool) -> list[PartitionKey]:
     ]
 
 
-def _told(data: PartitionData) -> Told:
-    return Told(data.high_watermark, data.last_stable_offset, data.log_start_offset)
+def _sent_offsets(data: PartitionData) -> SentOffsets:
+    return SentOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
 
 
 def _response(found: Sequence[Read], *, session_id: int) -> FetchResponse:

@@ -130,7 +130,7 @@ class TopicRegistry:
         for entry in self._catalog.topics():
             if entry.state is TopicState.LIVE:
                 topic = self._topic_of(entry)
-                self._enter(topic)
+                self._register(topic)
                 if entry.topic_id in plans:
                     self._undo_growth(topic, plans[entry.topic_id])
             else:
@@ -157,11 +157,13 @@ class TopicRegistry:
         Raises:
             KafkaError: TOPIC_ALREADY_EXISTS, or INVALID_TOPIC_EXCEPTION if the name collides with another.
         """
-        rival = self._names_taken.get(collision_key(name))
-        if rival == name:
+        existing = self._names_taken.get(collision_key(name))
+        if existing == name:
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
-        if rival is not None:
-            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {rival}")
+        if existing is not None:
+            raise KafkaError(
+                ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {existing}"
+            )
 
     # --- partitions -------------------------------------------------------------------------------------------
 
@@ -261,7 +263,7 @@ class TopicRegistry:
                     ErrorCode.KAFKA_STORAGE_ERROR, f"topic {name} could not be created: {error}"
                 ) from error
             topic = Topic(name, topic_id, partition_count, config.overrides, config)
-            self._enter(topic)
+            self._register(topic)
             return topic
 
     async def grow(self, topic: Topic, partition_count: int) -> None:
@@ -272,7 +274,7 @@ class TopicRegistry:
                 KAFKA_STORAGE_ERROR for a disk error. The topic is then unchanged.
         """
         async with self._changing:
-            now = self._still(topic)
+            now = self._current(topic)
             if partition_count <= now.partition_count:
                 raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {now.partition_count} partition(s).")
             try:
@@ -283,7 +285,7 @@ class TopicRegistry:
                 raise KafkaError(
                     ErrorCode.KAFKA_STORAGE_ERROR, f"partitions of topic {topic.name} could not be created: {error}"
                 ) from error
-            self._enter(replace(now, partition_count=partition_count))
+            self._register(replace(now, partition_count=partition_count))
 
     async def alter_config(self, topic: Topic, change: Callable[[Topic], TopicConfig]) -> None:
         """Change a topic's configuration. The change is durable and in effect on return.
@@ -296,14 +298,14 @@ class TopicRegistry:
                 The topic is then unchanged.
         """
         async with self._changing:
-            config = change(self._still(topic))
+            config = change(self._current(topic))
             try:
                 await self._on_catalog_thread(partial(self._catalog.set_topic_config, topic.topic_id, config.overrides))
             except OSError as error:
                 raise KafkaError(
                     ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be changed: {error}"
                 ) from error
-            await self._apply(replace(self._still(topic), overrides=config.overrides, config=config))
+            await self._apply(replace(self._current(topic), overrides=config.overrides, config=config))
 
     async def set_defaults(self, defaults: TopicConfig) -> None:
         """Change the topic defaults, and apply them to existing topics that do not override them."""
@@ -314,7 +316,7 @@ class TopicRegistry:
 
     async def _apply(self, topic: Topic) -> None:
         """Apply a topic's new configuration, and wait until its open partitions have published it."""
-        self._enter(topic)
+        self._register(topic)
         published = []
         for index in range(topic.partition_count):
             found = self._partitions.get((topic.name, index))
@@ -329,7 +331,7 @@ class TopicRegistry:
                     error.name,
                 )
 
-    def _still(self, topic: Topic) -> Topic:
+    def _current(self, topic: Topic) -> Topic:
         """Return the topic's current state, or raise `KafkaError` if it was deleted."""
         now = self._by_id.get(topic.topic_id)
         if now is None:
@@ -344,7 +346,7 @@ class TopicRegistry:
                 The topic is then unchanged.
         """
         async with self._changing:
-            topic = self._still(topic)
+            topic = self._current(topic)
             deletion = partial(self._catalog.set_topic_state, topic.topic_id, TopicState.DELETING)
             try:
                 await self._on_catalog_thread(deletion)
@@ -402,7 +404,7 @@ class TopicRegistry:
             )
 
     def _undo_growth(self, topic: Topic, planned_count: int) -> None:
-        self._take_files_away(topic.name, topic.topic_id, range(topic.partition_count, planned_count))
+        self._discard_partitions(topic.name, topic.topic_id, range(topic.partition_count, planned_count))
         self._catalog.drop_plan(topic.topic_id)
 
     def _remove_or_leave_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
@@ -413,10 +415,10 @@ class TopicRegistry:
 
     def _remove_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
         planned_count = self._catalog.partition_plans().get(topic_id, 0)
-        self._take_files_away(name, topic_id, range(max(partition_count, planned_count)))
+        self._discard_partitions(name, topic_id, range(max(partition_count, planned_count)))
         self._catalog.remove_topic(topic_id)
 
-    def _take_files_away(self, name: str, topic_id: UUID, indexes: Iterable[int]) -> None:
+    def _discard_partitions(self, name: str, topic_id: UUID, indexes: Iterable[int]) -> None:
         due_ms = self._clock.now_ms() + self._defaults.file_delete_delay_ms
         for index in indexes:
             directory = self._store.remove(TopicPartition(name, index), topic_id)
@@ -437,7 +439,7 @@ class TopicRegistry:
         except OSError as error:  # the directory was already moved away, so it blocks nothing
             _logger.error("cannot remove %s; the next startup retries: %s", directory, error)
 
-    def _enter(self, topic: Topic) -> None:
+    def _register(self, topic: Topic) -> None:
         self._by_name[topic.name] = topic
         self._by_id[topic.topic_id] = topic
         self._names_taken[collision_key(topic.name)] = topic.name

@@ -49,7 +49,7 @@ _SIZE: Final = struct.Struct(">i")
 # The maximum expansion ratios. They follow from the longest match in deflate and lz4, and from zstd's encoding of a 128
 # KiB block in four bytes.
 _EXPANSION_MAX: Final = {Compression.GZIP: 1_032, Compression.LZ4: 255, Compression.ZSTD: 32 * 1024}
-_ROOM_BYTES_MIN: Final = 4 * 1024
+_CAPACITY_BYTES_MIN: Final = 4 * 1024
 
 
 def compression_of_attributes(attributes: int) -> Compression:
@@ -105,19 +105,19 @@ def _decompress_within(
 ) -> bytes:
     # The output size is unknown, and cramjam raises the same exception for a short buffer as for malformed input. So
     # retry with a larger buffer until it would be large enough for any valid input of this length.
-    room_max = min(bytes_max, len(compressed) * _EXPANSION_MAX[codec])
-    room = min(room_max, max(_ROOM_BYTES_MIN, 8 * len(compressed)))
+    capacity_max = min(bytes_max, len(compressed) * _EXPANSION_MAX[codec])
+    capacity = min(capacity_max, max(_CAPACITY_BYTES_MIN, 8 * len(compressed)))
     while True:
-        content = bytearray(room)
+        content = bytearray(capacity)
         try:
             size = decompress_into(compressed, content)
         except cramjam.DecompressionError as error:
-            if room == room_max:
+            if capacity == capacity_max:
                 name = codec.name.lower()
                 raise DecodeError(
-                    f"{name} data is malformed, or decompresses to more than {room_max} bytes: {error}"
+                    f"{name} data is malformed, or decompresses to more than {capacity_max} bytes: {error}"
                 ) from error
-            room = min(room_max, 8 * room)
+            capacity = min(capacity_max, 8 * capacity)
         else:
             return bytes(memoryview(content)[:size])
 

@@ -68,8 +68,8 @@ class _DecoderWriter(SourceWriter):
         self._from_view = from_view
         # Consecutive fixed-size values. They are unpacked together when the first of them is needed.
         self._run: list[tuple[Fixed, str]] = []
-        # The read position is the value of the variable named by `_place`, plus `_ahead` bytes.
-        self._place = "offset"
+        # The read position is the value of the variable named by `_base`, plus `_ahead` bytes.
+        self._base = "offset"
         self._ahead = 0
         self.constant("_DecodeError", DecodeError)
         self.constant("_bad_size", bad_size)
@@ -127,7 +127,7 @@ class _DecoderWriter(SourceWriter):
             count = f"buffer[{self._position}]"
             self._ahead += 1
         with self.block(f"if {count}:"):
-            place, ahead = self._place, self._ahead
+            base, ahead = self._base, self._ahead
             if fields:
                 self._known_tagged_fields(fields, count, path)
             else:
@@ -135,14 +135,14 @@ class _DecoderWriter(SourceWriter):
                 self.line(f"offset = _skip_tagged_fields(buffer, {self._position}, {count})")
             # Adjust the variable so that the position expression is the same as in the common case without tagged
             # fields.
-            self._place, self._ahead = place, ahead
-            self.line(f"offset -= {ahead}" if place == "offset" else f"{place} = offset - {ahead}")
+            self._base, self._ahead = base, ahead
+            self.line(f"offset -= {ahead}" if base == "offset" else f"{base} = offset - {ahead}")
 
     def _known_tagged_fields(self, fields: dict[str, FieldSchema], count: str, path: str) -> None:
         remaining = self.variable("tags")
         self.line(f"{remaining} = {count}")
         self._continue_uvarint(remaining)
-        self._settle()
+        self._store_position()
         with self.block(f"for _ in range({remaining}):"):
             tag = self._uvarint("tag")
             size = self._uvarint("size")
@@ -150,10 +150,10 @@ class _DecoderWriter(SourceWriter):
             self.line(f"{end} = {self._position} + {size}")
             with self.block(f"if {end} > limit:"):
                 self._raise_bad_size(f"{path}(tagged field)", size)
-            content = self._place, self._ahead
+            content = self._base, self._ahead
             keyword = "if"
             for variable, field in fields.items():
-                self._place, self._ahead = content
+                self._base, self._ahead = content
                 with self.block(f"{keyword} {tag} == {field.tag}:"):
                     self._field(field, variable, path)
                     self._flush()
@@ -180,7 +180,7 @@ class _DecoderWriter(SourceWriter):
                     self._sized(wire_type, variable, size, end, path)
             case ArrayOf(element):
                 count = self._size(wire_type, path)
-                self._settle()
+                self._store_position()
                 with self._unless_null(count, variable, None, path, is_nullable=is_nullable):
                     self._array(element, variable, count, path)
             case StructureOf(structure):
@@ -225,7 +225,7 @@ class _DecoderWriter(SourceWriter):
 
     def _sized(self, wire_type: Sized, variable: str, size: str, end: str, path: str) -> None:
         if self.is_flexible:
-            self.line(f"{end} = {self._behind(-1)} + {size}")
+            self.line(f"{end} = {self._position_plus(-1)} + {size}")
             too_long, length = f"{end} > limit", f"{size} - 1"
         else:
             self.line(f"{end} = {self._position} + {size}")
@@ -240,21 +240,23 @@ class _DecoderWriter(SourceWriter):
             self.line(f"{variable} = bytes(buffer{content})")
         else:
             self.line(f"{variable} = view{content}")
-        self._place, self._ahead = end, 0
+        self._base, self._ahead = end, 0
 
     def _array(self, element: WireType, variable: str, count: str, path: str) -> None:
         smallest = max(1, _size_min(element, self.version, is_flexible=self.is_flexible))
-        claim = f"{count} * {smallest}" if smallest > 1 else count
+        needed_bytes = f"{count} * {smallest}" if smallest > 1 else count
         if self.is_flexible:
             self.line(f"{count} -= 1")
         with self.block(
-            f"if {claim} > limit - offset:" if self.is_flexible else f"if not 0 <= {claim} <= limit - offset:"
+            f"if {needed_bytes} > limit - offset:"
+            if self.is_flexible
+            else f"if not 0 <= {needed_bytes} <= limit - offset:"
         ):
             self._raise_bad_size(path, count)
         if isinstance(element, Fixed) and element.name != "uuid":
             self.constant("_array_layout", array_layout)
             self.line(f"{variable} = _array_layout({element.code!r}, {count}).unpack_from(buffer, offset)")
-            self.line(f"offset += {claim}")
+            self.line(f"offset += {needed_bytes}")
             return
         elements = self.variable(f"{variable}_list")
         self.line(f"{elements} = []")
@@ -268,18 +270,18 @@ class _DecoderWriter(SourceWriter):
                 self._value(element, item, is_nullable=False, path=path)
                 self._flush()
             self.line(f"{elements}.append({item})")
-            self._settle()
+            self._store_position()
         self.line(f"{variable} = tuple({elements})")
 
     def _nullable_structure(self, structure: type[Structure], variable: str, path: str) -> None:
         presence = self._fixed("b", "presence")
         self._flush()
-        self._settle()
+        self._store_position()
         with self.block(f"if {presence} == -1:"):
             self.line(f"{variable} = None")
         with self.block(f"elif {presence} == 1:"):
             self.line(f"{variable} = {self._structure(structure, f'{path}.')}")
-            self._settle()
+            self._store_position()
         with self.block("else:"):
             self._raise(f": {path} has the invalid presence byte {{{presence}}}")
 
@@ -308,31 +310,31 @@ class _DecoderWriter(SourceWriter):
             second = self.variable("second")
             self.line(f"{second} = buffer[{self._position}]")
             with self.block(f"if {second} > 127:"):
-                self.line(f"{variable}, {self._place} = _continue_uvarint(buffer, {self._position}, {variable})")
-                self.line(f"{self._place} -= {self._ahead}")
+                self.line(f"{variable}, {self._base} = _continue_uvarint(buffer, {self._position}, {variable})")
+                self.line(f"{self._base} -= {self._ahead}")
             with self.block("else:"):
                 self.line(f"{variable} += {second} - 1 << 7")
-                self.line(f"{self._place} += 1")
+                self.line(f"{self._base} += 1")
             yield
 
     # --- read position ---
 
     @property
     def _position(self) -> str:
-        return self._behind(0)
+        return self._position_plus(0)
 
-    def _behind(self, byte_count: int) -> str:
+    def _position_plus(self, byte_count: int) -> str:
         """Return the expression for the read position plus `byte_count`."""
         distance = self._ahead + byte_count
-        return f"{self._place} + {distance}" if distance else self._place
+        return f"{self._base} + {distance}" if distance else self._base
 
-    def _settle(self) -> None:
+    def _store_position(self) -> None:
         """Emit code that stores the read position in `offset`."""
-        if self._place != "offset":
+        if self._base != "offset":
             self.line(f"offset = {self._position}")
         elif self._ahead:
             self.line(f"offset += {self._ahead}")
-        self._place, self._ahead = "offset", 0
+        self._base, self._ahead = "offset", 0
 
     def _flush(self) -> None:
         """Emit code that unpacks the queued fixed-size values."""
@@ -358,7 +360,7 @@ class _DecoderWriter(SourceWriter):
         self.line(f"raise _DecodeError(f{self.subject + text!r}){f' from {cause}' if cause else ''}")
 
     def _raise_bad_size(self, path: str, size: str) -> None:
-        left = f"limit - {self._place}{f' - {self._ahead}' if self._ahead else ''}"
+        left = f"limit - {self._base}{f' - {self._ahead}' if self._ahead else ''}"
         self.line(f"raise _bad_size({f'{self.subject}: {path}'!r}, {size}, {left})")
 
 

@@ -137,7 +137,7 @@ class _EncoderWriter(SourceWriter):
         tagged = self.variable("tagged")
         self.line(f"{tagged} = ()")
         for field in sorted(fields, key=lambda field: field.tag or 0):
-            with self.block(f"if {self._differs_from_default(field, owner)}:"), self._parts_of_its_own() as parts:
+            with self.block(f"if {self._differs_from_default(field, owner)}:"), self._separate_parts() as parts:
                 self.line(f"{parts} = []")
                 self._field(field, owner, path)
                 self._flush()
@@ -149,7 +149,7 @@ class _EncoderWriter(SourceWriter):
         self._piece(f'(_encode_tagged_section({tagged}) if {tagged} else b"\\x00")')
 
     @contextmanager
-    def _parts_of_its_own(self) -> Iterator[str]:
+    def _separate_parts(self) -> Iterator[str]:
         outer = self._parts, self._pieces, self._run
         self._parts, self._pieces, self._run = self.variable("payload_parts"), [], []
         yield self._parts

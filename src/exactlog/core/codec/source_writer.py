@@ -55,21 +55,21 @@ class SourceWriter:
         yield
         self._depth -= 1
 
-    def variable(self, wish: str) -> str:
+    def variable(self, preferred: str) -> str:
         """Reserve a unique variable name, adding a numeric suffix if necessary."""
-        name, number = wish, 1
+        name, number = preferred, 1
         while name in self._taken:
             number += 1
-            name = f"{wish}_{number}"
+            name = f"{preferred}_{number}"
         self._taken.add(name)
         return name
 
-    def constant(self, wish: str, value: object) -> str:
+    def constant(self, preferred: str, value: object) -> str:
         """Add `value` to the function's globals and return its name, which must start with a capital or underscore."""
-        name, number = wish, 1
+        name, number = preferred, 1
         while self.namespace.get(name, value) is not value:
             number += 1
-            name = f"{wish}_{number}"
+            name = f"{preferred}_{number}"
         self.namespace[name] = value
         return name
 

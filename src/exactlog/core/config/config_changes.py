@@ -61,48 +61,50 @@ def check_changes(changes: Sequence[ConfigChange]) -> None:
 
 
 def change_topic_config(
-    set_before: Mapping[str, str], changes: Sequence[ConfigChange], *, defaults: TopicConfig
+    overrides: Mapping[str, str], changes: Sequence[ConfigChange], *, defaults: TopicConfig
 ) -> dict[str, str]:
     """Return the topic's overrides after the changes. The caller must still validate them together.
 
     Args:
-        set_before: the topic's current overrides.
+        overrides: the topic's current overrides.
         defaults: the broker's topic defaults. APPEND and SUBTRACT start from these if the list has no override.
 
     Raises:
         KafkaError: INVALID_CONFIG for APPEND or SUBTRACT on a key that is not a list.
     """
 
-    def list_now(key: ConfigKey) -> str:
-        return set_before.get(key.name, format_config_value(getattr(defaults, key.attribute)))
+    def current_list(key: ConfigKey) -> str:
+        return overrides.get(key.name, format_config_value(getattr(defaults, key.attribute)))
 
-    return _apply(set_before, changes, find_key=find_topic_config_key, list_now=list_now)
+    return _apply(overrides, changes, find_key=find_topic_config_key, current_list=current_list)
 
 
 def change_broker_config(
-    set_before: Mapping[str, str], changes: Sequence[ConfigChange], *, is_replacing: bool = False
+    overrides: Mapping[str, str], changes: Sequence[ConfigChange], *, is_replacing: bool = False
 ) -> dict[str, str]:
     """Return the broker's dynamic overrides after the changes, with aliases resolved to canonical names.
 
     Raises:
         KafkaError: INVALID_REQUEST for a key that needs a restart, or INVALID_CONFIG for an unknown key.
     """
-    fixed = []
+    static_keys = []
     for change in changes:
         key = find_broker_config_key(change.name)
         if isinstance(key, UnknownConfig):
             unknown = InvalidConfig(f"Unknown broker config name: {change.name}", (change.name,), key.hint)
             raise KafkaError(ErrorCode.INVALID_CONFIG, str(unknown))
         if not key.is_dynamic and change.operation != ConfigOperation.DELETE:
-            fixed.append(change.name)
-    if fixed:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"Cannot update these configs dynamically: [{', '.join(fixed)}]")
-    renamed = [ConfigChange(_own_name(change.name), change.operation, change.value) for change in changes]
+            static_keys.append(change.name)
+    if static_keys:
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, f"Cannot update these configs dynamically: [{', '.join(static_keys)}]"
+        )
+    renamed = [ConfigChange(_canonical_name(change.name), change.operation, change.value) for change in changes]
     check_changes(renamed)
-    return _apply({} if is_replacing else set_before, renamed, find_key=_find_broker_key, list_now=lambda _: "")
+    return _apply({} if is_replacing else overrides, renamed, find_key=_find_broker_key, current_list=lambda _: "")
 
 
-def _own_name(name: str) -> str:
+def _canonical_name(name: str) -> str:
     key = _find_broker_key(name)
     return name if key is None else key.name
 
@@ -113,13 +115,13 @@ def _find_broker_key(name: str) -> ConfigKey | None:
 
 
 def _apply(
-    set_before: Mapping[str, str],
+    overrides: Mapping[str, str],
     changes: Sequence[ConfigChange],
     *,
     find_key: Callable[[str], ConfigKey | None],
-    list_now: Callable[[ConfigKey], str],
+    current_list: Callable[[ConfigKey], str],
 ) -> dict[str, str]:
-    values = dict(set_before)
+    values = dict(overrides)
     for change in changes:
         match ConfigOperation(change.operation):
             case ConfigOperation.SET:
@@ -133,7 +135,7 @@ def _apply(
                         ErrorCode.INVALID_CONFIG,
                         f"Can't {operation.name} to key {change.name} because its type is not LIST.",
                     )
-                values[change.name] = _combine(operation, _members(list_now(key)), _members(change.value or ""))
+                values[change.name] = _combine(operation, _members(current_list(key)), _members(change.value or ""))
     return values
 
 
@@ -141,7 +143,7 @@ def _members(text: str) -> list[str]:
     return [member.strip() for member in text.split(",")] if text.strip() else []
 
 
-def _combine(operation: ConfigOperation, now: list[str], given: list[str]) -> str:
+def _combine(operation: ConfigOperation, current: list[str], operand: list[str]) -> str:
     if operation is ConfigOperation.SUBTRACT:
-        return ",".join(member for member in now if member not in given)
-    return ",".join(dict.fromkeys([*now, *given]))
+        return ",".join(member for member in current if member not in operand)
+    return ",".join(dict.fromkeys([*current, *operand]))

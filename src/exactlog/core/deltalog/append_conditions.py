@@ -113,10 +113,10 @@ class DecidedIds:
             closed_version: the newest version that accepts no more appends.
             is_forming: whether a later version is being formed. If so, any `expected_version` conflicts with it.
         """
-        refusal = self._find_fault(terms)
-        if refusal is not None:
-            return TermsRefused(refusal)
-        first = self._first_result(terms)
+        error = self._validate(terms)
+        if error is not None:
+            return TermsRefused(error)
+        first = self._earlier_result(terms)
         if first is not None:
             return first
         if terms.expected_version is not None and (is_forming or terms.expected_version != closed_version):
@@ -153,7 +153,7 @@ class DecidedIds:
         self._txn_ids = {key: entry for key, entry in self._txn_ids.items() if entry.version > version}
         self._origins = {key: entry for key, entry in self._origins.items() if entry.version > version}
 
-    def _find_fault(self, terms: AppendTerms) -> str | None:
+    def _validate(self, terms: AppendTerms) -> str | None:
         if terms.txn_id is not None and not 0 < len(terms.txn_id) <= TXN_ID_LENGTH_MAX:
             return f"txn_id must have 1 to {TXN_ID_LENGTH_MAX} characters, not {len(terms.txn_id)}"
         if terms.payload_crc is None and (terms.txn_id is not None or terms.origin_seq is not None):
@@ -174,16 +174,16 @@ class DecidedIds:
             )
         return None
 
-    def _first_result(self, terms: AppendTerms) -> Committed | Superseded | PayloadDiffers | None:
+    def _earlier_result(self, terms: AppendTerms) -> Committed | Superseded | PayloadDiffers | None:
         """Return the outcome of an earlier attempt with the same key, if there was one."""
         if terms.txn_id is not None:
             entry = self._txn_ids.get(terms.txn_id) or self._table.txn_ids.get(terms.txn_id)
             if entry is not None:
-                return _repeat(entry, terms, f"txn_id {terms.txn_id!r}")
+                return _result_of_retry(entry, terms, f"txn_id {terms.txn_id!r}")
         if terms.origin_id is not None and terms.origin_seq is not None:
             last = self._origin(terms.origin_id)
             if last is not None and terms.origin_seq == last.last_seq:
-                return _repeat(last, terms, f"sequence {terms.origin_seq} of origin {terms.origin_id}")
+                return _result_of_retry(last, terms, f"sequence {terms.origin_seq} of origin {terms.origin_id}")
             if last is not None and terms.origin_seq < last.last_seq:
                 return Superseded(terms.origin_id, terms.origin_seq, last.last_seq)
         return None
@@ -196,7 +196,7 @@ class DecidedIds:
         return NO_ORIGIN_SEQ if last is None else last.last_seq
 
 
-def _repeat(entry: TxnIdEntry | OriginEntry, terms: AppendTerms, what: str) -> Committed | PayloadDiffers:
+def _result_of_retry(entry: TxnIdEntry | OriginEntry, terms: AppendTerms, what: str) -> Committed | PayloadDiffers:
     if entry.payload_crc is not UNSET and entry.payload_crc != terms.payload_crc:
         return PayloadDiffers(
             f"{what} was already used for a different payload (CRC {entry.payload_crc}, now {terms.payload_crc}) in "

@@ -89,12 +89,12 @@ def decode_document(
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         pass  # the slow path reports the error
     try:
-        return _decode_freely_spelled(document, layout, path_hint=path_hint)
+        return _decode_non_canonical(document, layout, path_hint=path_hint)
     except RecursionError as error:
         raise DamageError(f"{path_hint}: nested too deeply") from error
 
 
-def _decode_freely_spelled(document: bytes, layout: type[_Document], *, path_hint: str) -> _Document:
+def _decode_non_canonical(document: bytes, layout: type[_Document], *, path_hint: str) -> _Document:
     if not document:
         raise DamageError(f"{path_hint}: the file is empty")
     try:
@@ -109,7 +109,7 @@ def _decode_freely_spelled(document: bytes, layout: type[_Document], *, path_hin
         raise DamageError(f"{path_hint}: the crc key is missing")
     stated_crc = found.pop("crc")
     try:
-        value = msgspec.convert(_set_unknown_apart(found, layout), layout)
+        value = msgspec.convert(_extract_unknown(found, layout), layout)
     except msgspec.ValidationError as error:
         raise DamageError(f"{path_hint}: {error}") from error
     crc = print_crc(compute_crc(value))
@@ -146,20 +146,20 @@ def _inline_unknown(found: object, layout: type[JsonObject], *, crc: str | None 
     return flat | found.get(_UNKNOWN_KEY, {})
 
 
-def _set_unknown_apart(found: object, layout: type[JsonObject]) -> object:
+def _extract_unknown(found: object, layout: type[JsonObject]) -> object:
     """Move unknown keys into the placeholder, recursively. Values of the wrong type are left for validation."""
     if isinstance(found, list):
-        return [_set_unknown_apart(item, layout) for item in found]
+        return [_extract_unknown(item, layout) for item in found]
     if not isinstance(found, dict):
         return found
     nested = layout.nested
     known = [name for name in layout.__struct_encode_fields__ if name != _UNKNOWN_KEY]
-    apart: dict[str, object] = {
-        name: _set_unknown_apart(found[name], nested[name]) if name in nested else found[name]
+    extracted: dict[str, object] = {
+        name: _extract_unknown(found[name], nested[name]) if name in nested else found[name]
         for name in known
         if name in found
     }
-    unknown = {key: value for key, value in found.items() if key not in apart}
+    unknown = {key: value for key, value in found.items() if key not in extracted}
     if unknown:
-        apart[_UNKNOWN_KEY] = unknown
-    return apart
+        extracted[_UNKNOWN_KEY] = unknown
+    return extracted

@@ -17,25 +17,25 @@ _NO_COORDINATOR_EPOCH: Final = -1
 _SHOWN_MAX: Final = 200  # characters of a value in a message
 
 
-def find_table_difference(told: TableSnapshot, replayed: TableSnapshot) -> str | None:
+def find_table_difference(stored: TableSnapshot, replayed: TableSnapshot) -> str | None:
     """Describe the first table field in which the checkpoint differs from the replay, or return None."""
     for name in TableSnapshot.__struct_fields__:
-        theirs, ours = getattr(told, name), getattr(replayed, name)
-        if theirs != ours:
-            return f"its {name} differs from the replayed delta commits: {_shorten(theirs)}, not {_shorten(ours)}"
+        stored_value, replayed_value = getattr(stored, name), getattr(replayed, name)
+        if stored_value != replayed_value:
+            return f"its {name} differs from the replayed commits: {_shorten(stored_value)}, not {_shorten(replayed_value)}"
     return None
 
 
 def find_producers_difference(
-    told: Iterable[ProducerEntry], open_transactions: Sequence[OpenTransactionEntry], replayed: ProducerStates
+    stored: Iterable[ProducerEntry], open_transactions: Sequence[OpenTransactionEntry], replayed: ProducerStates
 ) -> str | None:
     """Describe the first difference in producer state that expiry cannot explain, or return None."""
     known: dict[ProducerId, Offset | None] = {}
-    for entry in told:
+    for entry in stored:
         expected = replayed.get(entry.producer_id)
         if expected is None:
             return f"it lists producer {entry.producer_id}, which has written nothing"
-        if not _may_be_kept_of(entry, expected):
+        if not _matches_after_expiry(entry, expected):
             return f"its state of producer {entry.producer_id} does not match the producer's batches"
         known[entry.producer_id] = entry.txn_start_offset
     for expected in replayed.snapshot():
@@ -51,15 +51,15 @@ def find_producers_difference(
     return None
 
 
-def _may_be_kept_of(told: ProducerEntry, expected: ProducerEntry) -> bool:
+def _matches_after_expiry(stored: ProducerEntry, expected: ProducerEntry) -> bool:
     """Return whether the entries match, allowing for history that was lost when the producer expired."""
-    kept = len(told.batches)
+    kept = len(stored.batches)
     return (
-        told.producer_epoch == expected.producer_epoch
-        and told.last_timestamp == expected.last_timestamp
-        and told.txn_start_offset == expected.txn_start_offset
-        and told.coordinator_epoch in {_NO_COORDINATOR_EPOCH, expected.coordinator_epoch}
-        and told.batches == expected.batches[len(expected.batches) - kept :]
+        stored.producer_epoch == expected.producer_epoch
+        and stored.last_timestamp == expected.last_timestamp
+        and stored.txn_start_offset == expected.txn_start_offset
+        and stored.coordinator_epoch in {_NO_COORDINATOR_EPOCH, expected.coordinator_epoch}
+        and stored.batches == expected.batches[len(expected.batches) - kept :]
     )
 
 

@@ -210,18 +210,18 @@ def scan_rounds(read: ReadBytes, size_bytes: int, header: FileHeader) -> Iterato
     while (found := _find_round(read, size_bytes, position, sequence, header.salt)) is not None:
         yield found
         position, sequence = found.end, sequence + 1
-    for behind in _find_bytes(read, position + ALIGNMENT, size_bytes - _RECORD.size + 1):
-        later: int = _RECORD.unpack(read(_RECORD.size, behind))[2]
+    for candidate in _candidate_positions(read, position + ALIGNMENT, size_bytes - _RECORD.size + 1):
+        later: int = _RECORD.unpack(read(_RECORD.size, candidate))[2]
         # Each record takes at least `ALIGNMENT` bytes, which bounds the sequence of a record at this position.
-        is_possible = sequence < later <= sequence + (behind - position) // ALIGNMENT
-        if is_possible and _find_round(read, size_bytes, behind, later, header.salt) is not None:
+        is_possible = sequence < later <= sequence + (candidate - position) // ALIGNMENT
+        if is_possible and _find_round(read, size_bytes, candidate, later, header.salt) is not None:
             raise DamageError(
-                f"record {sequence} at byte {position} is corrupt, but record {later} at byte {behind} is intact",
+                f"record {sequence} at byte {position} is corrupt, but record {later} at byte {candidate} is intact",
                 hint="restore the file from a backup, because acknowledged writes are missing",
             )
 
 
-def _find_bytes(read: ReadBytes, start: int, end: int) -> Iterator[int]:
+def _candidate_positions(read: ReadBytes, start: int, end: int) -> Iterator[int]:
     """Yield the aligned positions at which a record could start, skipping blocks of zeros."""
     for block in range(start, end, _BLOCK_BYTES):
         block_end = min(block + _BLOCK_BYTES, end)

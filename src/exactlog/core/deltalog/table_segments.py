@@ -52,7 +52,7 @@ def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Oper
                 raise DamageError(f"it rewrites {operation.segment}, which is not in the table")
             if removed.name == active:
                 raise DamageError(f"it rewrites {active}, the active segment")
-            check_is_whole(operation, removed)
+            check_removes_whole_segment(operation, removed)
     added = [_added_by(operation) for operation in operations if operation.type == "add"]
     for segment in added:
         if by_name.setdefault(segment.name, segment) is not segment:
@@ -66,10 +66,10 @@ def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Oper
     return rewritten
 
 
-def check_is_whole(operation: Operation, segment: TableSegment) -> None:
+def check_removes_whole_segment(operation: Operation, segment: TableSegment) -> None:
     """Raise `DamageError` unless the operation removes the entire segment."""
-    told = operation.offset_start, operation.offset_end + 1, operation.position, operation.size
-    if told != (segment.base, segment.next_offset, 0, segment.size):
+    removed_range = operation.offset_start, operation.offset_end + 1, operation.position, operation.size
+    if removed_range != (segment.base, segment.next_offset, 0, segment.size):
         raise DamageError(f"it removes only part of {segment.name}")
 
 

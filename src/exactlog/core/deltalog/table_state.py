@@ -27,7 +27,7 @@ from exactlog.core.deltalog.checkpoint_format import (
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, Operation, TableMetadata
 from exactlog.core.deltalog.leader_epochs import EpochEnd, begin_epoch, find_epoch_end, trim_epochs
 from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name
-from exactlog.core.deltalog.table_segments import TableSegment, check_is_whole, rewrite_segments
+from exactlog.core.deltalog.table_segments import TableSegment, check_removes_whole_segment, rewrite_segments
 from exactlog.core.model.errors import DamageError, InvariantError
 from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset, TimestampMs
 from exactlog.core.model.limits import TXN_IDS_REMEMBERED
@@ -366,7 +366,7 @@ class TableState:
         if oldest is None or operation.segment != oldest.name:
             raise self._damage(commit, f"it removes {operation.segment}, which is not the oldest segment")
         try:
-            check_is_whole(operation, oldest)
+            check_removes_whole_segment(operation, oldest)
         except DamageError as error:
             raise self._damage(commit, str(error)) from None
         del self.segments[0]

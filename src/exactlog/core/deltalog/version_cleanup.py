@@ -180,9 +180,10 @@ def plan_vacuum(
 
 def count_expired(plan: VacuumPlan, *, commits: Sequence[DeltaVersion], packs: Sequence[CompactedName]) -> int:
     """Return the number of versions that executing the plan would delete."""
-    gone, gone_packs = set(plan.commits), set(plan.packs)
+    expired, expired_packs = set(plan.commits), set(plan.packs)
     left = VersionRanges(
-        (version for version in commits if version not in gone), (pack for pack in packs if pack not in gone_packs)
+        (version for version in commits if version not in expired),
+        (pack for pack in packs if pack not in expired_packs),
     )
     return len(VersionRanges(commits, packs)) - len(left)
 

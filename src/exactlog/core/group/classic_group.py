@@ -156,19 +156,19 @@ class ClassicGroup:
 
     # --- protocols ----------------------------------------------------------------------------------------------
 
-    def can_work_with(self, protocol_type: str, protocol_names: frozenset[str]) -> bool:
+    def is_compatible(self, protocol_type: str, protocol_names: frozenset[str]) -> bool:
         """Return whether a joining member supports a protocol that all current members support."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type and protocol_names)
-        return protocol_type == self.protocol_type and any(self._suits_all(name) for name in protocol_names)
+        return protocol_type == self.protocol_type and any(self._is_supported_by_all(name) for name in protocol_names)
 
     def select_protocol(self) -> str:
         """Select the protocol with the most votes among those that all members support."""
-        candidates = {name for name in self._support if self._suits_all(name)}
+        candidates = {name for name in self._support if self._is_supported_by_all(name)}
         votes = Counter(member.vote(candidates) for member in self.members.values())
         return votes.most_common(1)[0][0]
 
-    def _suits_all(self, protocol_name: str) -> bool:
+    def _is_supported_by_all(self, protocol_name: str) -> bool:
         return self._support[protocol_name] == len(self.members)
 
     def _count(self, member: Member) -> None:

@@ -32,9 +32,9 @@ _NO_LEADER_EPOCH: Final = -1
 
 def commit_offsets(group: ClassicGroup | None, request: CommitRequest, draft: Draft) -> tuple[ErrorCode, ...]:
     """Commit the offsets of a current member, or of a non-member if the group is empty (KIP-211)."""
-    refusal = _check_committer(group, request)
-    if refusal is not ErrorCode.NONE:
-        return (refusal,) * len(request.offsets)
+    error = _check_committer(group, request)
+    if error is not ErrorCode.NONE:
+        return (error,) * len(request.offsets)
     if group is not None and group.state in {GroupState.STABLE, GroupState.PREPARING_REBALANCE}:
         restart_session(group, group.members[request.member_id], draft)
     retention_ms = request.retention_ms
@@ -48,12 +48,12 @@ def commit_transactional_offsets(
 
     If pending offsets would exceed their memory limit, the client gets a retriable error.
     """
-    refusal = _check_transactional_committer(group, request)
+    error = _check_transactional_committer(group, request)
     size_bytes = pending_bytes_now + sum(pending_bytes(new.metadata) for new in request.offsets)
-    if refusal is ErrorCode.NONE and size_bytes > PENDING_OFFSETS_BYTES_MAX:
-        refusal = ErrorCode.COORDINATOR_NOT_AVAILABLE
-    if refusal is not ErrorCode.NONE:
-        return (refusal,) * len(request.offsets)
+    if error is ErrorCode.NONE and size_bytes > PENDING_OFFSETS_BYTES_MAX:
+        error = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    if error is not ErrorCode.NONE:
+        return (error,) * len(request.offsets)
     return tuple(_commit_one(request.group_id, new, draft) for new in request.offsets)
 
 
@@ -103,7 +103,9 @@ def expire_offsets(group: ClassicGroup, offsets: Offsets, pending: Collection[To
     expired = [
         topic_partition
         for topic_partition, committed in offsets.items()
-        if topic_partition.topic not in in_use and topic_partition not in pending and _is_over(group, committed, draft)
+        if topic_partition.topic not in in_use
+        and topic_partition not in pending
+        and _is_expired(group, committed, draft)
     ]
     for topic_partition in expired:
         draft.record(OffsetCommitRecord(group.group_id, topic_partition, None))
@@ -120,9 +122,9 @@ def _check_committer(group: ClassicGroup | None, request: CommitRequest) -> Erro
         return ErrorCode.NONE
     if not is_of_generation and not request.member_id and request.group_instance_id is None:
         return ErrorCode.UNKNOWN_MEMBER_ID
-    refusal = group.check_member(request.member_id, request.group_instance_id)
-    if refusal is not ErrorCode.NONE:
-        return refusal
+    error = group.check_member(request.member_id, request.group_instance_id)
+    if error is not ErrorCode.NONE:
+        return error
     if request.generation_id != group.generation_id:
         return ErrorCode.ILLEGAL_GENERATION
     is_completing = group.state is GroupState.COMPLETING_REBALANCE
@@ -144,10 +146,10 @@ def _check_transactional_committer(group: ClassicGroup | None, request: Transact
     names_member = bool(request.member_id) or request.group_instance_id is not None
     if not is_of_generation and (group.state is GroupState.EMPTY or not names_member):
         return ErrorCode.NONE
-    refusal = group.check_member(request.member_id, request.group_instance_id)
-    if refusal is ErrorCode.NONE and request.generation_id != group.generation_id:
-        refusal = ErrorCode.ILLEGAL_GENERATION
-    return refusal
+    error = group.check_member(request.member_id, request.group_instance_id)
+    if error is ErrorCode.NONE and request.generation_id != group.generation_id:
+        error = ErrorCode.ILLEGAL_GENERATION
+    return error
 
 
 def _commit_one(group_id: str, new: NewOffset, draft: Draft, *, retention_ms: int | None = None) -> ErrorCode:
@@ -175,10 +177,10 @@ def _may_expire(group: ClassicGroup) -> bool:
     return group.state is GroupState.STABLE and group.subscribed_topics() is not None
 
 
-def _is_over(group: ClassicGroup, committed: CommittedOffset, draft: Draft) -> bool:
+def _is_expired(group: ClassicGroup, committed: CommittedOffset, draft: Draft) -> bool:
     if committed.expire_timestamp_ms != NO_EXPIRY:
         return draft.now_ms >= committed.expire_timestamp_ms
-    was_left = group.protocol_type is not None and group.state is GroupState.EMPTY
-    is_known = was_left and group.state_timestamp_ms != NO_TIMESTAMP
+    became_empty = group.protocol_type is not None and group.state is GroupState.EMPTY
+    is_known = became_empty and group.state_timestamp_ms != NO_TIMESTAMP
     begin_ms = group.state_timestamp_ms if is_known else committed.commit_timestamp_ms
     return draft.now_ms - begin_ms >= draft.limits.offsets_retention_ms

@@ -51,19 +51,19 @@ class GroupTable:
 
     def end_transaction(self, producer_id: ProducerId, *, is_commit: bool) -> list[str]:
         """Apply or discard a producer's pending offsets, and return the groups whose offsets changed."""
-        won = self.pending.end(producer_id, is_commit=is_commit)
-        for group_id, topic_partition, committed in won:
+        applied = self.pending.end(producer_id, is_commit=is_commit)
+        for group_id, topic_partition, committed in applied:
             self._offsets.setdefault(group_id, {})[topic_partition] = committed
-        return [group_id for group_id, _, _ in won]
+        return [group_id for group_id, _, _ in applied]
 
     def copy(self) -> "GroupTable":
         """Return a copy that can be modified independently."""
-        twin = GroupTable()
-        twin.pending = self.pending.copy()
-        twin._metadata = dict(self._metadata)
-        twin._offsets = {group_id: dict(offsets) for group_id, offsets in self._offsets.items()}
-        twin._unknown = dict(self._unknown)
-        return twin
+        copy = GroupTable()
+        copy.pending = self.pending.copy()
+        copy._metadata = dict(self._metadata)
+        copy._offsets = {group_id: dict(offsets) for group_id, offsets in self._offsets.items()}
+        copy._unknown = dict(self._unknown)
+        return copy
 
     def offsets(self, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
         """Return a group's offsets. An unknown group has none."""

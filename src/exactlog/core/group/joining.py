@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.limits import GroupLimits
-from exactlog.core.group.member import joined_member, own_bytes
-from exactlog.core.group.rebalancing import dismiss, go_on, restart_session
+from exactlog.core.group.member import joined_member, member_size_bytes
+from exactlog.core.group.rebalancing import advance_rebalance, remove_member, restart_session
 from exactlog.core.group.requests import JoinAnswer, JoinRequest, SyncAnswer
 from exactlog.core.group.timer_keys import SessionTimer
 from exactlog.core.model.decisions import Waiter
@@ -39,20 +39,20 @@ def join(
     draft: Draft,
 ) -> None:
     """Handle a JoinGroup: respond immediately, or make the request wait for a rebalance."""
-    refusal = _check_request(request, draft.limits)
+    error = _check_request(request, draft.limits)
     group = groups.get(request.group_id)
-    if refusal is ErrorCode.NONE and group is None and request.member_id:
-        refusal = ErrorCode.UNKNOWN_MEMBER_ID
-    if refusal is not ErrorCode.NONE:
-        draft.answer(waiter, JoinAnswer(error_code=refusal, member_id=request.member_id))
+    if error is ErrorCode.NONE and group is None and request.member_id:
+        error = ErrorCode.UNKNOWN_MEMBER_ID
+    if error is not ErrorCode.NONE:
+        draft.answer(waiter, JoinAnswer(error_code=error, member_id=request.member_id))
         return
     group = group or ClassicGroup(request.group_id)
     if not _has_room(group, request, draft.limits.members_max):
-        _turn_away(group, request.member_id, draft)
+        _remove_rejected(group, request.member_id, draft)
         draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED))
-    elif not group.can_work_with(request.protocol_type, frozenset(name for name, _ in request.protocols)):
-        refused = JoinAnswer(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id)
-        draft.answer(waiter, refused)
+    elif not group.is_compatible(request.protocol_type, frozenset(name for name, _ in request.protocols)):
+        rejected = JoinAnswer(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id)
+        draft.answer(waiter, rejected)
     elif request.member_id:
         _join_again(group, request, waiter, draft)
     else:
@@ -77,7 +77,7 @@ def _has_room(group: ClassicGroup, request: JoinRequest, members_max: int) -> bo
     """Check the group's size limits. If the group is already too large, the last members to rejoin are rejected."""
     member_id = request.member_id
     known = group.members.get(member_id or group.static_members.get(request.group_instance_id or "", ""))
-    size_bytes = own_bytes(request.client, request.group_instance_id, request.protocols)
+    size_bytes = member_size_bytes(request.client, request.group_instance_id, request.protocols)
     if group.size_bytes - (known.size_bytes if known is not None else 0) + size_bytes > GROUP_METADATA_BYTES_MAX:
         return False
     match group.state:
@@ -89,11 +89,11 @@ def _has_room(group: ClassicGroup, request: JoinRequest, members_max: int) -> bo
             return member_id in group.members or len(group.members) < members_max
 
 
-def _turn_away(group: ClassicGroup, member_id: str, draft: Draft) -> None:
+def _remove_rejected(group: ClassicGroup, member_id: str, draft: Draft) -> None:
     if member_id in group.members or member_id in group.pending:
-        dismiss(group, member_id, draft)
+        remove_member(group, member_id, draft)
         if group.state is GroupState.PREPARING_REBALANCE:
-            go_on(group, draft)
+            advance_rebalance(group, draft)
 
 
 # --- without a member id ------------------------------------------------------------------------------------------
@@ -102,14 +102,14 @@ def _turn_away(group: ClassicGroup, member_id: str, draft: Draft) -> None:
 def _join_first(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
     instance_id = request.group_instance_id
     if instance_id is not None and instance_id in group.static_members:
-        _come_back(group, request, waiter, member_id, draft)
+        _rejoin_static(group, request, waiter, member_id, draft)
     elif instance_id is None and request.needs_member_id:
-        _send_back(group, request, waiter, member_id, draft)
+        _require_member_id(group, request, waiter, member_id, draft)
     else:
         _add(group, request, waiter, member_id, draft)
 
 
-def _send_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
+def _require_member_id(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
     if len(group.pending) >= PENDING_MEMBERS_PER_GROUP_MAX:
         draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED))
         return
@@ -126,10 +126,10 @@ def _add(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: s
     group.newcomers.add(member_id)
     group.has_more_members = True
     draft.set_timer(SessionTimer(group.group_id, member_id), NEW_MEMBER_JOIN_TIMEOUT_MS)
-    go_on(group, draft)
+    advance_rebalance(group, draft)
 
 
-def _come_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
+def _rejoin_static(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
     """Handle a static member that returns without its member id. It gets a new id and keeps its assignment."""
     old_leader_id = group.leader_id
     old = group.members[group.static_members[request.group_instance_id or ""]]
@@ -152,7 +152,7 @@ def _come_back(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member
             draft.answer(waiter, group.join_answer(member_id, leader=old_leader_id))
     else:
         group.joins[member_id] = waiter
-        go_on(group, draft)
+        advance_rebalance(group, draft)
 
 
 def _fence(group: ClassicGroup, member_id: str, draft: Draft) -> None:
@@ -174,9 +174,9 @@ def _join_again(group: ClassicGroup, request: JoinRequest, waiter: Waiter, draft
     if member_id in group.pending and request.group_instance_id is None:
         _add(group, request, waiter, member_id, draft)
         return
-    refusal = group.check_member(member_id, request.group_instance_id)
-    if refusal is not ErrorCode.NONE:
-        draft.answer(waiter, JoinAnswer(error_code=refusal, member_id=member_id))
+    error = group.check_member(member_id, request.group_instance_id)
+    if error is not ErrorCode.NONE:
+        draft.answer(waiter, JoinAnswer(error_code=error, member_id=member_id))
     elif _needs_no_rebalance(group, request):
         draft.answer(waiter, group.join_answer(member_id))
     else:
@@ -210,4 +210,4 @@ def _rejoin(group: ClassicGroup, request: JoinRequest, waiter: Waiter, draft: Dr
         )
     )
     group.joins[member_id] = waiter
-    go_on(group, draft)
+    advance_rebalance(group, draft)

@@ -31,7 +31,7 @@ class Member(Struct, frozen=True, kw_only=True):
     @property
     def size_bytes(self) -> int:
         """The member's contribution to the group's metadata size. The assignment is not counted."""
-        return own_bytes(self.client, self.group_instance_id, self.protocols)
+        return member_size_bytes(self.client, self.group_instance_id, self.protocols)
 
     def metadata_for(self, protocol_name: str | None) -> bytes | None:
         """Return the member's metadata for a protocol, or None if it does not support that protocol."""
@@ -73,7 +73,7 @@ class Member(Struct, frozen=True, kw_only=True):
         )
 
 
-def own_bytes(client: Client, group_instance_id: str | None, protocols: Protocols) -> int:
+def member_size_bytes(client: Client, group_instance_id: str | None, protocols: Protocols) -> int:
     """Estimate the size of a member's names and metadata, counting each character as one byte."""
     names = len(client.client_id) + len(client.host) + len(group_instance_id or "")
     return names + sum(len(name) + len(metadata) for name, metadata in protocols)

@@ -2,7 +2,7 @@
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.draft import Draft
-from exactlog.core.group.rebalancing import dismiss, go_on, restart_session
+from exactlog.core.group.rebalancing import advance_rebalance, remove_member, restart_session
 from exactlog.core.group.requests import HeartbeatRequest, LeaveRequest, SyncAnswer, SyncRequest
 from exactlog.core.group.timer_keys import SyncTimer
 from exactlog.core.model.decisions import Waiter
@@ -17,9 +17,9 @@ def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft
 
     The leader's assignments are written as a record, and all waiting members get their responses when it is committed.
     """
-    refusal = _check_sync(group, request)
-    if refusal is not ErrorCode.NONE:
-        draft.answer(waiter, SyncAnswer(error_code=refusal))
+    error = _check_sync(group, request)
+    if error is not ErrorCode.NONE:
+        draft.answer(waiter, SyncAnswer(error_code=error))
         return
     member_id = request.member_id
     group.unsynced.discard(member_id)
@@ -38,9 +38,9 @@ def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft
 
 def heartbeat(group: ClassicGroup, request: HeartbeatRequest, draft: Draft) -> ErrorCode:
     """Extend a member's session. REBALANCE_IN_PROGRESS makes the member rejoin."""
-    refusal = group.check_member(request.member_id, request.group_instance_id)
-    if refusal is not ErrorCode.NONE:
-        return refusal
+    error = group.check_member(request.member_id, request.group_instance_id)
+    if error is not ErrorCode.NONE:
+        return error
     if request.generation_id != group.generation_id:
         return ErrorCode.ILLEGAL_GENERATION
     restart_session(group, group.members[request.member_id], draft)
@@ -53,14 +53,14 @@ def leave(group: ClassicGroup, request: LeaveRequest, draft: Draft) -> tuple[Err
     count_before = len(group.members)
     errors = tuple(_leave_one(group, member_id, instance_id, draft) for member_id, instance_id in request.members)
     if len(group.members) < count_before or group.state is GroupState.PREPARING_REBALANCE:
-        go_on(group, draft)
+        advance_rebalance(group, draft)
     return errors
 
 
 def _check_sync(group: ClassicGroup, request: SyncRequest) -> ErrorCode:
-    refusal = group.check_member(request.member_id, request.group_instance_id)
-    if refusal is not ErrorCode.NONE:
-        return refusal
+    error = group.check_member(request.member_id, request.group_instance_id)
+    if error is not ErrorCode.NONE:
+        return error
     if request.generation_id != group.generation_id:
         return ErrorCode.ILLEGAL_GENERATION
     if _contradicts(request.protocol_type, group.protocol_type) or _contradicts(
@@ -97,5 +97,5 @@ def _leave_one(group: ClassicGroup, member_id: str, instance_id: str | None, dra
     else:
         error = group.check_member(member_id, instance_id)
     if error is ErrorCode.NONE:
-        dismiss(group, member_id, draft)
+        remove_member(group, member_id, draft)
     return error

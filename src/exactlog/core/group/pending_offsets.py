@@ -42,10 +42,10 @@ class PendingOffsets:
         self.size_bytes = 0
         self._groups: dict[str, dict[TopicPartition, dict[ProducerId, PendingOffset]]] = {}
         """Contains only groups and partitions that have a pending offset."""
-        self._places: dict[ProducerId, dict[tuple[str, TopicPartition], None]] = {}
+        self._keys_by_producer: dict[ProducerId, dict[tuple[str, TopicPartition], None]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._places)
+        return bool(self._keys_by_producer)
 
     def groups(self) -> list[str]:
         """Return the groups that have pending offsets."""
@@ -62,7 +62,7 @@ class PendingOffsets:
         of_partition = self._groups.setdefault(group_id, {}).setdefault(topic_partition, {})
         known = of_partition.get(producer_id)
         if known is None:
-            self._places.setdefault(producer_id, {})[group_id, topic_partition] = None
+            self._keys_by_producer.setdefault(producer_id, {})[group_id, topic_partition] = None
         elif known.committed != committed:
             del of_partition[producer_id]
         self.size_bytes += pending_bytes(committed.metadata)
@@ -80,15 +80,15 @@ class PendingOffsets:
         """Discard the partition's pending offsets, because the group's offset there was deleted."""
         for producer_id in list(self._groups.get(group_id, {}).get(topic_partition, ())):
             self._remove(producer_id, group_id, topic_partition)
-            places = self._places[producer_id]
-            del places[group_id, topic_partition]
-            if not places:
-                del self._places[producer_id]
+            keys = self._keys_by_producer[producer_id]
+            del keys[group_id, topic_partition]
+            if not keys:
+                del self._keys_by_producer[producer_id]
 
     def end(self, producer_id: ProducerId, *, is_commit: bool) -> list[tuple[str, TopicPartition, CommittedOffset]]:
         """End the producer's transaction, and return the offsets that take effect."""
         winners = []
-        for group_id, topic_partition in self._places.pop(producer_id, {}):
+        for group_id, topic_partition in self._keys_by_producer.pop(producer_id, {}):
             pending = self._groups[group_id][topic_partition][producer_id]
             if is_commit and not pending.is_superseded:
                 winners.append((group_id, topic_partition, pending.committed))
@@ -102,8 +102,8 @@ class PendingOffsets:
         Superseded offsets are omitted. Records are grouped by producer. If several producers have an offset in one
         partition, those are yielded in write order instead, so that the same one wins.
         """
-        for places in self._places.values():
-            for group_id, topic_partition in places:
+        for keys in self._keys_by_producer.values():
+            for group_id, topic_partition in keys:
                 of_partition = self._groups[group_id][topic_partition]
                 if len(of_partition) == 1:
                     yield from _records(group_id, topic_partition, of_partition)
@@ -114,14 +114,14 @@ class PendingOffsets:
 
     def copy(self) -> "PendingOffsets":
         """Return a copy that can be modified independently. The immutable values are shared."""
-        twin = PendingOffsets()
-        twin.size_bytes = self.size_bytes
-        twin._groups = {
+        copy = PendingOffsets()
+        copy.size_bytes = self.size_bytes
+        copy._groups = {
             group_id: {topic_partition: dict(of_partition) for topic_partition, of_partition in of_group.items()}
             for group_id, of_group in self._groups.items()
         }
-        twin._places = {producer_id: dict(places) for producer_id, places in self._places.items()}
-        return twin
+        copy._keys_by_producer = {producer_id: dict(keys) for producer_id, keys in self._keys_by_producer.items()}
+        return copy
 
     def _supersede_before(self, producer_id: ProducerId, of_partition: dict[ProducerId, PendingOffset]) -> None:
         for earlier, pending in of_partition.items():

@@ -40,7 +40,7 @@ def start_rebalance(group: ClassicGroup, draft: Draft) -> None:
         draft.set_timer(JoinTimer(group.group_id), group.rebalance_timeout_ms)
 
 
-def go_on(group: ClassicGroup, draft: Draft) -> None:
+def advance_rebalance(group: ClassicGroup, draft: Draft) -> None:
     """Handle a membership change: start a rebalance, or complete the current one if all members have joined."""
     if group.state is not GroupState.PREPARING_REBALANCE:
         start_rebalance(group, draft)
@@ -85,7 +85,7 @@ def sync_timed_out(group: ClassicGroup, draft: Draft) -> None:
     if group.state is GroupState.PREPARING_REBALANCE or not group.unsynced:
         return
     for member_id in list(group.unsynced):
-        dismiss(group, member_id, draft)
+        remove_member(group, member_id, draft)
     start_rebalance(group, draft)
 
 
@@ -95,13 +95,13 @@ def session_timed_out(group: ClassicGroup, member_id: str, draft: Draft) -> None
     if member_id in group.pending:
         group.remove(member_id)
         if group.state is GroupState.PREPARING_REBALANCE:
-            go_on(group, draft)
+            advance_rebalance(group, draft)
     elif member_id in group.members and (not waits or member_id in group.newcomers):
-        dismiss(group, member_id, draft)
-        go_on(group, draft)
+        remove_member(group, member_id, draft)
+        advance_rebalance(group, draft)
 
 
-def dismiss(group: ClassicGroup, member_id: str, draft: Draft) -> None:
+def remove_member(group: ClassicGroup, member_id: str, draft: Draft) -> None:
     """Remove a member, and fail its waiting requests with UNKNOWN_MEMBER_ID so that it rejoins if it is alive."""
     join = group.joins.pop(member_id, None)
     if join is not None:

@@ -65,7 +65,7 @@ class GroupShard:
     def __init__(self, limits: GroupLimits, *, new_id: Callable[[], str]) -> None:
         self._limits = limits
         self._new_id = new_id
-        self._head = GroupTable()
+        self._latest = GroupTable()
         self._committed = GroupTable()
         self._groups: dict[str, ClassicGroup] = {}
 
@@ -118,7 +118,7 @@ class GroupShard:
     ) -> Decision:
         """Handle TxnOffsetCommit. The waiter gets a `CommitAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
-        pending_bytes = self._head.pending.size_bytes
+        pending_bytes = self._latest.pending.size_bytes
         group = self._groups.get(request.group_id)
         errors = commit_transactional_offsets(group, request, draft, pending_bytes_now=pending_bytes)
         draft.answer(waiter, CommitAnswer(errors))
@@ -129,14 +129,14 @@ class GroupShard:
     def delete_offsets(self, request: DeleteOffsetsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle OffsetDelete. The waiter gets a `DeleteOffsetsAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        known = self._head.partitions(request.group_id)
+        known = self._latest.partitions(request.group_id)
         draft.answer(waiter, delete_offsets(self._groups.get(request.group_id), known, request, draft))
         return draft.decision()
 
     def delete_group(self, group_id: str, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle DeleteGroups for one group. The waiter gets an `ErrorAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        error = delete_group(self._groups.get(group_id), self._head.partitions(group_id), draft)
+        error = delete_group(self._groups.get(group_id), self._latest.partitions(group_id), draft)
         draft.answer(waiter, ErrorAnswer(error))
         return draft.decision()
 
@@ -167,24 +167,26 @@ class GroupShard:
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
             group_id = group.group_id
-            expire_offsets(group, self._head.offsets(group_id), self._head.pending.of_group(group_id), draft)
+            expire_offsets(group, self._latest.offsets(group_id), self._latest.pending.of_group(group_id), draft)
         return draft.decision()
 
     def delete_topic(self, topic: str, *, topic_id: UUID = ZERO_UUID, now_ms: int) -> Decision:
         """Delete all offsets in a deleted topic. Offsets with the id of a recreated topic are kept."""
         draft = Draft(self._limits, now_ms=now_ms)
-        for group_id in self._head.groups_with_offsets():
-            for topic_partition in self._head.partitions(group_id):
-                if topic_partition.topic == topic and not self._is_of_another(group_id, topic_partition, topic_id):
+        for group_id in self._latest.groups_with_offsets():
+            for topic_partition in self._latest.partitions(group_id):
+                if topic_partition.topic == topic and not self._belongs_to_other_topic_id(
+                    group_id, topic_partition, topic_id
+                ):
                     draft.record(OffsetCommitRecord(group_id, topic_partition, None))
         return draft.decision()
 
-    def _is_of_another(self, group_id: str, topic_partition: TopicPartition, topic_id: UUID) -> bool:
+    def _belongs_to_other_topic_id(self, group_id: str, topic_partition: TopicPartition, topic_id: UUID) -> bool:
         """Return whether a committed or pending offset of the partition has a different topic id."""
         if topic_id == ZERO_UUID:
             return False
-        stored = self._head.offsets(group_id).get(topic_partition)
-        pending = self._head.pending.of_group(group_id).get(topic_partition, {}).values()
+        stored = self._latest.offsets(group_id).get(topic_partition)
+        pending = self._latest.pending.of_group(group_id).get(topic_partition, {}).values()
         known = [of_producer.committed for of_producer in pending] + ([stored] if stored is not None else [])
         return any(committed.topic_id not in {topic_id, ZERO_UUID} for committed in known)
 
@@ -231,9 +233,9 @@ class GroupShard:
 
     def replay(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
         """Apply a record to the latest state. With a producer id, it belongs to that producer's transaction."""
-        decided = _group_record(record)
-        self._head.replay(decided, producer_id=producer_id)
-        self._replay_group(decided)
+        group_record = _group_record(record)
+        self._latest.replay(group_record, producer_id=producer_id)
+        self._replay_group(group_record)
 
     def replay_committed(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
         """Apply a record to the committed state."""
@@ -241,7 +243,7 @@ class GroupShard:
 
     def replay_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
         """Apply a transaction marker to the latest state, which applies or discards its offsets."""
-        for group_id in self._head.end_transaction(producer_id, is_commit=is_commit):
+        for group_id in self._latest.end_transaction(producer_id, is_commit=is_commit):
             self._group(group_id)
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
@@ -250,11 +252,11 @@ class GroupShard:
 
     def live_records(self) -> Iterator[CoordinatorRecord]:
         """Yield the latest value of each key. Rewriting them makes older records obsolete, except pending ones."""
-        return self._head.live_records()
+        return self._latest.live_records()
 
     def pending_records(self) -> Iterator[tuple[ProducerId, CoordinatorRecord]]:
         """Yield the pending offsets that must be rewritten after `live_records`."""
-        return self._head.pending.records()
+        return self._latest.pending.records()
 
     def loaded(self, *, now_ms: int) -> Decision:
         """Start the members' session timers after the log has been loaded.
@@ -274,10 +276,10 @@ class GroupShard:
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
             _abandon(group, draft)
-        self._head, self._groups = self._committed.copy(), {}
-        for record in self._head.live_records():
+        self._latest, self._groups = self._committed.copy(), {}
+        for record in self._latest.live_records():
             self._replay_group(record)
-        for group_id in self._head.groups_with_offsets():
+        for group_id in self._latest.groups_with_offsets():
             self._group(group_id)
         for group in self._groups.values():
             for member in group.members.values():

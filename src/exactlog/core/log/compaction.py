@@ -154,7 +154,9 @@ class BatchJudge:
         self._last_batches = last_batches
         self._now_ms = now_ms
         self._horizon_ms = now_ms + delete_retention_ms
-        self._left: set[ProducerId] = set()  # producers whose current transaction has a retained batch
+        self._producers_with_kept_data: set[ProducerId] = (
+            set()
+        )  # producers whose current transaction has a retained batch
 
     def judge(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool = False) -> Judgement:
         """Decide what to keep of the next batch in the log.
@@ -166,19 +168,19 @@ class BatchJudge:
                 batches and other control records.
         """
         if header.is_control:
-            return self._judge_control(header, read, is_end_of_transaction=is_end_of_transaction)
-        judgement = self._judge_data(header, read)
+            return self._decide_control(header, read, is_end_of_transaction=is_end_of_transaction)
+        judgement = self._decide_data(header, read)
         if header.is_transactional and judgement.fate is not Fate.GONE:
-            self._left.add(header.producer_id)
+            self._producers_with_kept_data.add(header.producer_id)
         return judgement
 
-    def _judge_control(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool) -> Judgement:
+    def _decide_control(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool) -> Judgement:
         if not header.record_count:
             return _AS_IS if self._is_last_of_producer(header) else _GONE
         if not is_end_of_transaction:
             return _AS_IS
-        has_data = header.producer_id in self._left
-        self._left.discard(header.producer_id)
+        has_data = header.producer_id in self._producers_with_kept_data
+        self._producers_with_kept_data.discard(header.producer_id)
         if has_data:
             return _AS_IS
         if not header.attributes & DELETE_HORIZON_BIT:
@@ -187,7 +189,7 @@ class BatchJudge:
         is_due = self._now_ms >= header.base_timestamp
         return _GONE if is_due and not self._is_last_of_producer(header) else _AS_IS
 
-    def _judge_data(self, header: BatchHeader, read: ReadRecords) -> Judgement:
+    def _decide_data(self, header: BatchHeader, read: ReadRecords) -> Judgement:
         if self._aborted.has(header) or not header.record_count:
             return self._without_records(header)
         if header.base_offset >= self._keys.end_offset:
@@ -195,7 +197,7 @@ class BatchJudge:
         stored = read()
         has_horizon = bool(header.attributes & DELETE_HORIZON_BIT)
         keeps_tombstones = not has_horizon or self._now_ms < header.base_timestamp
-        kept = [span for span in stored.spans if self._stays(span, keeps_tombstones=keeps_tombstones)]
+        kept = [span for span in stored.spans if self._is_kept(span, keeps_tombstones=keeps_tombstones)]
         if not kept:
             return self._without_records(header)
         needs_horizon = not has_horizon and any(span.is_tombstone for span in kept)
@@ -203,7 +205,7 @@ class BatchJudge:
             return _AS_IS
         return Judgement(Fate.WITH_RECORDS, stored, kept, self._horizon_ms if needs_horizon else None)
 
-    def _stays(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
+    def _is_kept(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
         if span.key is None or (span.is_tombstone and not keeps_tombstones):
             return False
         return not self._keys.has_newer(span.key, span.offset)

@@ -35,10 +35,10 @@ _EPOCH_MAX: Final = 2**31 - 1
 PartitionKey: TypeAlias = tuple[str | UUID, int]
 """A topic, by its name or by its id, and the index of a partition."""
 
-Asked = TypeVar("Asked")
+FetchParams = TypeVar("FetchParams")
 
 
-class Told(NamedTuple):
+class SentOffsets(NamedTuple):
     """The offsets last sent to the client for a partition. They are -1 after an error."""
 
     high_watermark: int
@@ -46,27 +46,27 @@ class Told(NamedTuple):
     log_start_offset: int
 
 
-NOTHING_TOLD: Final = Told(-1, -1, -1)
+NOTHING_SENT: Final = SentOffsets(-1, -1, -1)
 
 
-class SessionPartition(Generic[Asked]):
+class SessionPartition(Generic[FetchParams]):
     """One partition of a session.
 
     Attributes:
-        asked: the client's latest fetch parameters.
+        requested: the client's latest fetch parameters.
         topic_name: the topic's name when it was first resolved, or None until then.
-        told: the offsets last sent to the client.
+        last_sent: the offsets last sent to the client.
     """
 
-    __slots__ = ("asked", "told", "topic_name")
+    __slots__ = ("last_sent", "requested", "topic_name")
 
-    def __init__(self, asked: Asked, topic_name: str | None) -> None:
-        self.asked = asked
+    def __init__(self, requested: FetchParams, topic_name: str | None) -> None:
+        self.requested = requested
         self.topic_name = topic_name
-        self.told = NOTHING_TOLD
+        self.last_sent = NOTHING_SENT
 
 
-Partitions: TypeAlias = dict[PartitionKey, SessionPartition[Asked]]
+Partitions: TypeAlias = dict[PartitionKey, SessionPartition[FetchParams]]
 
 
 def next_epoch(epoch: int) -> int:
@@ -79,7 +79,7 @@ def _has_oversized_name(partitions: Iterable[PartitionKey]) -> bool:
     return any(isinstance(topic, str) and len(topic) > TOPIC_NAME_LENGTH_MAX for topic, _ in partitions)
 
 
-class FetchSession(Generic[Asked]):
+class FetchSession(Generic[FetchParams]):
     """One fetch session.
 
     Attributes:
@@ -91,7 +91,7 @@ class FetchSession(Generic[Asked]):
 
     __slots__ = ("created_ms", "epoch", "partitions", "session_id", "takes_ids", "used_ms")
 
-    def __init__(self, session_id: int, partitions: Partitions[Asked], *, takes_ids: bool, now_ms: int) -> None:
+    def __init__(self, session_id: int, partitions: Partitions[FetchParams], *, takes_ids: bool, now_ms: int) -> None:
         self.session_id = session_id
         self.epoch = next_epoch(INITIAL_EPOCH)
         self.takes_ids = takes_ids
@@ -99,40 +99,42 @@ class FetchSession(Generic[Asked]):
         self.created_ms = now_ms
         self.used_ms = now_ms
 
-    def change(self, asked: Mapping[PartitionKey, SessionPartition[Asked]], forgotten: Iterable[PartitionKey]) -> None:
+    def change(
+        self, requested: Mapping[PartitionKey, SessionPartition[FetchParams]], forgotten: Iterable[PartitionKey]
+    ) -> None:
         """Add or update the requested partitions, then remove the forgotten ones."""
-        for key, partition in asked.items():
+        for key, partition in requested.items():
             known = self.partitions.get(key)
             if known is None:
                 self.partitions[key] = partition
             else:
-                known.asked = partition.asked
+                known.requested = partition.requested
         for key in forgotten:
             self.partitions.pop(key, None)
 
-    def tell(self, key: PartitionKey, now: Told, *, has_records: bool, must_tell: bool) -> bool:
-        """Return whether the response must include a partition, and if so record `now` as sent.
+    def should_include(self, key: PartitionKey, offsets: SentOffsets, *, has_records: bool, force: bool) -> bool:
+        """Return whether the response must include a partition, and if so record `offsets` as sent.
 
         A partition that returns records moves to the end of the read order, so that no partition starves under a byte
         limit.
 
         Args:
-            now: the partition's current offsets.
+            offsets: the partition's current offsets.
             has_records: whether the response has records for it.
-            must_tell: whether to include it even if it is unchanged, for example to report an error.
+            force: whether to include it even if it is unchanged, for example to report an error.
         """
         partition = self.partitions.get(key)
         if partition is None:
             return False
         if has_records:
             self.partitions[key] = self.partitions.pop(key)
-        elif now == partition.told and not must_tell:
+        elif offsets == partition.last_sent and not force:
             return False
-        partition.told = now
+        partition.last_sent = offsets
         return True
 
 
-class FetchSessions(Generic[Asked]):
+class FetchSessions(Generic[FetchParams]):
     """The broker's session cache, which limits both the sessions and their total number of partitions.
 
     Args:
@@ -145,14 +147,16 @@ class FetchSessions(Generic[Asked]):
         self._sessions_max = sessions_max
         self._partitions_max = partitions_max
         self._new_id = new_id
-        self._sessions: dict[int, FetchSession[Asked]] = {}  # least recently used first
+        self._sessions: dict[int, FetchSession[FetchParams]] = {}  # least recently used first
         self.partition_count = 0
         self.evictions = 0
 
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def open(self, partitions: Partitions[Asked], *, takes_ids: bool, now_ms: int) -> FetchSession[Asked] | None:
+    def open(
+        self, partitions: Partitions[FetchParams], *, takes_ids: bool, now_ms: int
+    ) -> FetchSession[FetchParams] | None:
         """Open a session, or return None if there is no room for it."""
         if _has_oversized_name(partitions) or not self._make_room(len(partitions), now_ms=now_ms):
             return None
@@ -170,10 +174,10 @@ class FetchSessions(Generic[Asked]):
         epoch: int,
         *,
         takes_ids: bool,
-        asked: Mapping[PartitionKey, SessionPartition[Asked]],
+        requested: Mapping[PartitionKey, SessionPartition[FetchParams]],
         forgotten: Iterable[PartitionKey],
         now_ms: int,
-    ) -> FetchSession[Asked] | ErrorCode | None:
+    ) -> FetchSession[FetchParams] | ErrorCode | None:
         """Apply an incremental request. Return None if the session became empty and was closed."""
         session = self._sessions.get(session_id)
         if session is None:
@@ -182,11 +186,11 @@ class FetchSessions(Generic[Asked]):
             return ErrorCode.INVALID_FETCH_SESSION_EPOCH
         if takes_ids != session.takes_ids:
             return ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR
-        if _has_oversized_name(asked):
+        if _has_oversized_name(requested):
             self.end(session_id)
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
         count = len(session.partitions)
-        session.change(asked, forgotten)
+        session.change(requested, forgotten)
         self.partition_count += len(session.partitions) - count
         if not session.partitions:
             self.end(session_id)
@@ -199,7 +203,7 @@ class FetchSessions(Generic[Asked]):
         self._sessions[session_id] = self._sessions.pop(session_id)
         return session
 
-    def find(self, session_id: int) -> FetchSession[Asked] | None:
+    def find(self, session_id: int) -> FetchSession[FetchParams] | None:
         """Look up a session without marking it as used."""
         return self._sessions.get(session_id)
 
@@ -220,7 +224,7 @@ class FetchSessions(Generic[Asked]):
             self.evictions += 1
         return True
 
-    def _find_victim(self, size: int, *, now_ms: int) -> FetchSession[Asked] | None:
+    def _find_victim(self, size: int, *, now_ms: int) -> FetchSession[FetchParams] | None:
         oldest = next(iter(self._sessions.values()), None)
         if oldest is not None and now_ms - oldest.used_ms > FETCH_SESSION_IDLE_MS:
             return oldest

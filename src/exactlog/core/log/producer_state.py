@@ -116,7 +116,7 @@ Decision: TypeAlias = Fresh | Duplicate | Refused
 FRESH: Final = Fresh()
 
 _EPOCH_BUMP: Final = 2  # from this transaction version on, ending a transaction bumps the epoch (KIP-890)
-_FORGOTTEN_SHARE: Final = 8
+_EVICTION_DIVISOR: Final = 8
 
 
 class KnownProducers:
@@ -172,9 +172,9 @@ class KnownProducers:
         """
         if len(self._entries) < PRODUCERS_PER_PARTITION_MAX:
             return
-        silent = [entry for entry in self._entries.values() if entry.txn_start_offset is None]
-        silent.sort(key=lambda entry: (entry.last_timestamp, entry.producer_id))
-        for entry in silent[: PRODUCERS_PER_PARTITION_MAX // _FORGOTTEN_SHARE]:
+        evictable = [entry for entry in self._entries.values() if entry.txn_start_offset is None]
+        evictable.sort(key=lambda entry: (entry.last_timestamp, entry.producer_id))
+        for entry in evictable[: PRODUCERS_PER_PARTITION_MAX // _EVICTION_DIVISOR]:
             del self._entries[entry.producer_id]
 
 
@@ -229,10 +229,10 @@ class ProducerStates(KnownProducers):
         if entry is not None and is_client and _is_in_order(header, entry):  # fast path for nearly every batch
             is_in_transaction = entry.txn_start_offset is not None
             if not header.attributes & TRANSACTIONAL_BIT:
-                return _refuse_outside(header, entry) if is_in_transaction else FRESH
+                return _reject_non_transactional(header, entry) if is_in_transaction else FRESH
             if is_in_transaction and header.producer_epoch == entry.producer_epoch:
                 return FRESH
-            return self._judge_beginning(header, is_verified=is_verified) or FRESH
+            return self._check_transaction_start(header, is_verified=is_verified) or FRESH
         sequence_max = 0 if log_is_empty_forever else first_sequence_max
         return self._decide_by_rule(
             header, entry, is_client=is_client, is_verified=is_verified, first_sequence_max=sequence_max
@@ -254,20 +254,20 @@ class ProducerStates(KnownProducers):
                     return Duplicate(batch)
         is_transactional = header.attributes & TRANSACTIONAL_BIT != 0
         if is_transactional and not self.has_open_transaction(header.producer_id, header.producer_epoch):
-            refusal = self._judge_beginning(header, is_verified=is_verified)
-            if refusal is not None:
-                return refusal
+            rejection = self._check_transaction_start(header, is_verified=is_verified)
+            if rejection is not None:
+                return rejection
         if entry is None:
-            refusal = _judge_unknown_producer(header, first_sequence_max) if is_client else None
-            return refusal or FRESH
-        refusal = _judge_epoch(header, entry)
-        if refusal is None and is_client:
-            refusal = _judge_sequence(header, entry)
-        if refusal is None and entry.txn_start_offset is not None and not is_transactional:
-            refusal = _refuse_outside(header, entry)
-        return refusal or FRESH
+            rejection = _check_unknown_producer(header, first_sequence_max) if is_client else None
+            return rejection or FRESH
+        rejection = _check_epoch(header, entry)
+        if rejection is None and is_client:
+            rejection = _check_sequence(header, entry)
+        if rejection is None and entry.txn_start_offset is not None and not is_transactional:
+            rejection = _reject_non_transactional(header, entry)
+        return rejection or FRESH
 
-    def _judge_beginning(self, header: BatchHeader, *, is_verified: bool) -> Refused | None:
+    def _check_transaction_start(self, header: BatchHeader, *, is_verified: bool) -> Refused | None:
         """Check that the batch may start a transaction. An unverified one would never get a marker and would hang."""
         if not is_verified:
             return Refused(
@@ -392,12 +392,12 @@ def _open_transactions(entries: Iterable[ProducerEntry]) -> list[tuple[ProducerI
 
 
 def _remember(header: BatchHeader) -> RememberedBatch:
-    first_sequence, count_behind_it = header.base_sequence, header.last_offset_delta
+    first_sequence, delta = header.base_sequence, header.last_offset_delta
     return RememberedBatch(
         first_sequence,
-        add_to_sequence(first_sequence, count_behind_it),
+        add_to_sequence(first_sequence, delta),
         header.base_offset,
-        Offset(header.base_offset + count_behind_it),
+        Offset(header.base_offset + delta),
         header.max_timestamp,
     )
 
@@ -417,7 +417,7 @@ def _is_resend(header: BatchHeader, entry: ProducerEntry, batch: RememberedBatch
     )
 
 
-def _judge_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Refused | None:
+def _check_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Refused | None:
     if sequence_max is None or header.base_sequence <= sequence_max:
         return None
     return Refused(
@@ -427,7 +427,7 @@ def _judge_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Re
     )
 
 
-def _judge_epoch(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
+def _check_epoch(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
     if header.producer_epoch >= entry.producer_epoch:
         return None
     return Refused(
@@ -437,7 +437,7 @@ def _judge_epoch(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
     )
 
 
-def _judge_sequence(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
+def _check_sequence(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
     is_same_epoch = header.producer_epoch == entry.producer_epoch
     expected = entry.next_sequence if is_same_epoch else 0
     if header.base_sequence == expected:
@@ -449,7 +449,7 @@ def _judge_sequence(header: BatchHeader, entry: ProducerEntry) -> Refused | None
     )
 
 
-def _refuse_outside(header: BatchHeader, entry: ProducerEntry) -> Refused:
+def _reject_non_transactional(header: BatchHeader, entry: ProducerEntry) -> Refused:
     return Refused(
         ErrorCode.INVALID_TXN_STATE,
         f"producer {header.producer_id} sent a non-transactional batch, but has had a transaction open since offset "

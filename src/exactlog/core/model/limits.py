@@ -39,7 +39,7 @@ FETCH_SESSION_PARTITIONS_MAX: Final = 200_000  # across all sessions; about 500 
 FETCH_SESSION_IDLE_MS: Final = 120_000  # as in Kafka, a session that is idle for this long may be evicted
 OPEN_FILES_MAX: Final = 512  # open segment files; leaves room for sockets under the usual soft limit of 1,024
 # Partitions that retention adds to one group commit; about 10 ms of event loop time.
-UPKEEP_PARTITIONS_AT_ONCE_MAX: Final = 32
+MAINTENANCE_PARTITIONS_PER_COMMIT_MAX: Final = 32
 FETCH_BYTES_IN_FLIGHT_MAX: Final = 64 * 1024 * 1024  # fetched but not yet written to a socket
 
 # --- delta log -----------------------------------------------------------------------------------------------

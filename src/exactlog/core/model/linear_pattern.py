@@ -39,12 +39,12 @@ class _Step(Struct):
 
     Attributes:
         test: the predicate for the next character, or None if the state consumes no input.
-        place: `start` or `end` if the state is an anchor.
+        anchor: `start` or `end` if the state is an anchor.
         next_steps: the successor states.
     """
 
     test: _Test | None = None
-    place: str = ""
+    anchor: str = ""
     next_steps: list[int] = []
 
 
@@ -70,7 +70,7 @@ class LinearPattern:
 
     def matches(self, text: str) -> bool:
         """Return whether the whole text matches."""
-        at = self._close([self._first], is_start=True, is_end=not text)
+        at = self._closure([self._first], is_start=True, is_end=not text)
         for index, character in enumerate(text):
             reached = [
                 step_after
@@ -80,22 +80,22 @@ class LinearPattern:
             ]
             if not reached:
                 return False
-            at = self._close(reached, is_start=False, is_end=index == len(text) - 1)
+            at = self._closure(reached, is_start=False, is_end=index == len(text) - 1)
         return self._last in at
 
-    def _close(self, numbers: list[int], *, is_start: bool, is_end: bool) -> set[int]:
+    def _closure(self, numbers: list[int], *, is_start: bool, is_end: bool) -> set[int]:
         """Return the states reachable from `numbers` without consuming input (the epsilon closure)."""
         closed: set[int] = set()
-        waiting = list(numbers)
-        while waiting:
-            number = waiting.pop()
+        stack = list(numbers)
+        while stack:
+            number = stack.pop()
             if number in closed:
                 continue
             closed.add(number)
             step = self._steps[number]
-            holds = (step.place != "start" or is_start) and (step.place != "end" or is_end)
+            holds = (step.anchor != "start" or is_start) and (step.anchor != "end" or is_end)
             if step.test is None and holds:
-                waiting += step.next_steps
+                stack += step.next_steps
         return closed
 
 
@@ -116,17 +116,17 @@ class _Parser:
 
     # --- steps --------------------------------------------------------------------------------------------------
 
-    def _step(self, test: _Test | None = None, place: str = "") -> int:
+    def _step(self, test: _Test | None = None, anchor: str = "") -> int:
         if len(self.steps) >= PATTERN_STEPS_MAX:
             raise _Malformed(f"it needs more than {PATTERN_STEPS_MAX} automaton states")
-        self.steps.append(_Step(test, place, []))
+        self.steps.append(_Step(test, anchor, []))
         return len(self.steps) - 1
 
     def _link(self, *numbers: int) -> None:
         for before, after in pairwise(numbers):
             self.steps[before].next_steps.append(after)
 
-    def _taking(self, test: _Test) -> tuple[int, int]:
+    def _consuming(self, test: _Test) -> tuple[int, int]:
         first, last = self._step(test), self._step()
         self._link(first, last)
         return first, last
@@ -171,7 +171,7 @@ class _Parser:
             self._at += 1
         if self._quantifier() is not None or self._peek() in {"*", "+"}:
             raise _Malformed("a quantifier has nothing to repeat")
-        behind, (least, most) = self._at, bounds
+        resume_at, (least, most) = self._at, bounds
         first = last = self._step()
         for count in range(most if most is not None else max(least, 1)):
             if count:
@@ -185,7 +185,7 @@ class _Parser:
             if most is None and count + 1 >= least:
                 self._link(after, fragment[0])
             last = after
-        self._at = behind
+        self._at = resume_at
         return first, last
 
     def _quantifier(self) -> tuple[int, int | None] | None:
@@ -214,18 +214,18 @@ class _Parser:
             case "(":
                 return self._group()
             case "[":
-                return self._taking(self._character_class())
+                return self._consuming(self._character_class())
             case ".":
-                return self._taking(lambda taken: taken != "\n")
+                return self._consuming(lambda char: char != "\n")
             case "^" | "$":
-                step = self._step(place="start" if character == "^" else "end")
+                step = self._step(anchor="start" if character == "^" else "end")
                 return step, step
             case "\\":
-                return self._taking(self._escape())
+                return self._consuming(self._escape())
             case "*" | "+" | "?":
                 raise _Malformed(f"{character} has nothing to repeat")
             case _:
-                return self._taking(partial(str.__eq__, character))
+                return self._consuming(partial(str.__eq__, character))
 
     def _group(self) -> tuple[int, int]:
         if self._peek() == "?":
@@ -258,7 +258,7 @@ class _Parser:
         while self._peek() != "]" or not tests:
             tests.append(self._class_member())
         self._at += 1
-        return lambda taken: any(test(taken) for test in tests) != is_negated
+        return lambda char: any(test(char) for test in tests) != is_negated
 
     def _class_member(self) -> _Test:
         low = self._take()
@@ -280,7 +280,7 @@ class _Parser:
             high = test.args[0]
         if high < low:
             raise _Malformed(f"the range {low}-{high} is empty")
-        return lambda taken: low <= taken <= high
+        return lambda char: low <= char <= high
 
 
 _DEPTH_MAX: Final = 50
@@ -293,7 +293,7 @@ _CLASSES: Final[dict[str, _Test]] = {
     "w": _WORD.__contains__,
     "s": _SPACE.__contains__,
     "d": _DIGIT.__contains__,
-    "W": lambda taken: taken not in _WORD,
-    "S": lambda taken: taken not in _SPACE,
-    "D": lambda taken: taken not in _DIGIT,
+    "W": lambda char: char not in _WORD,
+    "S": lambda char: char not in _SPACE,
+    "D": lambda char: char not in _DIGIT,
 }

@@ -42,7 +42,7 @@ class _PartitionsOfTopic(Structure):
     partitions: tuple[Int32, ...] = ()
 
 
-class _SubscriptionBeginning(Message):
+class _SubscriptionPrefix(Message):
     """The prefix that all versions of a subscription share."""
 
     versions = "0"
@@ -114,14 +114,14 @@ def decode_subscribed_topics(metadata: bytes) -> frozenset[str]:
         raise DecodeError(
             f"invalid consumer protocol subscription: its version is {metadata[: _VERSION.size].hex() or 'missing'}"
         )
-    return frozenset(decode(_SubscriptionBeginning, 0, metadata, _VERSION.size).topics)
+    return frozenset(decode(_SubscriptionPrefix, 0, metadata, _VERSION.size).topics)
 
 
-def encode_assignment(places: Iterable[TopicPartition]) -> bytes:
+def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     """Encode the assignment that the leader sends to one member."""
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
-    for place in places:
-        by_topic[place.topic].append(place.partition)
+    for topic_partition in partitions:
+        by_topic[topic_partition.topic].append(topic_partition.partition)
     assigned = tuple(_PartitionsOfTopic(topic=topic, partitions=tuple(found)) for topic, found in by_topic.items())
     message = _AssignmentMessage(assigned_partitions=assigned)
     return _VERSION.pack(WRITTEN_VERSION) + encode_bytes(message, WRITTEN_VERSION)

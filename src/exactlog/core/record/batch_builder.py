@@ -79,7 +79,7 @@ def build_batch(
     size_bytes = BATCH_OVERHEAD + len(content)
     bits = LOG_APPEND_TIME_BIT * (append_time_ms is not None)
     bits |= TRANSACTIONAL_BIT * is_transactional | CONTROL_BIT * is_control
-    youngest = max([record.timestamp_ms for record in records]) if append_time_ms is None else append_time_ms
+    max_timestamp = max([record.timestamp_ms for record in records]) if append_time_ms is None else append_time_ms
     try:
         head = HEADER.pack(
             base_offset,
@@ -90,7 +90,7 @@ def build_batch(
             compression | bits,
             len(records) - 1,
             base_timestamp,
-            youngest,
+            max_timestamp,
             producer_id,
             producer_epoch,
             base_sequence,

@@ -63,7 +63,7 @@ BASE_TIMESTAMP_POSITION: Final = 27
 MAX_TIMESTAMP_POSITION: Final = 35
 PRODUCER_POSITION: Final = 43
 
-PLACE: Final = struct.Struct(">qii")
+OFFSET_LENGTH_EPOCH: Final = struct.Struct(">qii")
 """The first three header fields: base offset, batch length and leader epoch."""
 CRC: Final = struct.Struct(">I")
 PRODUCER: Final = struct.Struct(">qh")
@@ -215,7 +215,7 @@ def place(
 
     The CRC covers neither field, so it stays valid.
     """
-    PLACE.pack_into(batch, 0, base_offset, header.batch_length, leader_epoch)
+    OFFSET_LENGTH_EPOCH.pack_into(batch, 0, base_offset, header.batch_length, leader_epoch)
     return BatchHeader(
         base_offset,
         header.batch_length,

@@ -47,7 +47,7 @@ class RecordSpan(NamedTuple):
         is_tombstone: whether the value is null.
         start: the position of the length prefix.
         body: the position of the attributes, which follow the length prefix.
-        behind_timestamp: the position after the timestamp delta.
+        timestamp_end: the position after the timestamp delta.
         end: the position after the record.
     """
 
@@ -57,7 +57,7 @@ class RecordSpan(NamedTuple):
     is_tombstone: bool
     start: int
     body: int
-    behind_timestamp: int
+    timestamp_end: int
     end: int
 
 
@@ -162,8 +162,8 @@ def is_filler(header: BatchHeader) -> bool:
 def _find_span(content: bytes, start: int, base_offset: int) -> RecordSpan:
     length, body = decode_varint(content, start)
     end = body + length
-    timestamp_delta, behind_timestamp = decode_varlong(content, body + _ATTRIBUTES_SIZE)
-    offset_delta, at = decode_varint(content, behind_timestamp)
+    timestamp_delta, timestamp_end = decode_varlong(content, body + _ATTRIBUTES_SIZE)
+    offset_delta, at = decode_varint(content, timestamp_end)
     key_length, at = decode_varint(content, at)
     key = None if key_length < 0 else content[at : at + key_length]
     at += max(0, key_length)
@@ -171,7 +171,7 @@ def _find_span(content: bytes, start: int, base_offset: int) -> RecordSpan:
     if not body < at + max(0, value_length) <= end <= len(content):
         raise DecodeError(f"the record with offset delta {offset_delta} does not match its declared length")
     offset = Offset(base_offset + offset_delta)
-    return RecordSpan(offset, timestamp_delta, key, value_length < 0, start, body, behind_timestamp, end)
+    return RecordSpan(offset, timestamp_delta, key, value_length < 0, start, body, timestamp_end, end)
 
 
 def _shift_time(content: bytes, span: RecordSpan, shift: int) -> bytes:
@@ -179,7 +179,7 @@ def _shift_time(content: bytes, span: RecordSpan, shift: int) -> bytes:
     body = (
         content[span.body : span.body + _ATTRIBUTES_SIZE]
         + encode_varlong(span.timestamp_delta + shift)
-        + content[span.behind_timestamp : span.end]
+        + content[span.timestamp_end : span.end]
     )
     return encode_varint(len(body)) + body
 

@@ -83,13 +83,13 @@ def validate_produced(
         return _no_single_batch(size_bytes, records)
     codec = header.attributes & COMPRESSION_MASK
     if codec >= _ZSTD and not (is_zstd_known and codec == _ZSTD):
-        return _refuse_codec(codec)
-    fault = _find_envelope_fault(header, records, batch_bytes_max)
-    if fault is None:
-        fault = _find_field_fault(header)
-    if fault is None and is_compacted:
-        fault = _find_missing_key(header, records)
-    return ValidRecords(header) if fault is None else fault
+        return _reject_codec(codec)
+    error = _check_envelope(header, records, batch_bytes_max)
+    if error is None:
+        error = _check_fields(header)
+    if error is None and is_compacted:
+        error = _find_missing_key(header, records)
+    return ValidRecords(header) if error is None else error
 
 
 def _no_batch(records: Buffer) -> InvalidRecords:
@@ -109,16 +109,16 @@ def _no_single_batch(size_bytes: int, records: Buffer) -> InvalidRecords:
         return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, message)
     if size_bytes > len(records):
         return _invalid(f"the batch declares {size_bytes} bytes, but only {len(records)} were sent")
-    behind = len(records) - size_bytes
-    return _invalid(f"the records of a partition must be exactly one batch; {behind} bytes follow it")
+    trailing = len(records) - size_bytes
+    return _invalid(f"the records of a partition must be exactly one batch; {trailing} bytes follow it")
 
 
-def _refuse_codec(codec: int) -> InvalidRecords:
+def _reject_codec(codec: int) -> InvalidRecords:
     message = "zstd needs Produce version 7 or later" if codec == _ZSTD else f"compression codec {codec} is unknown"
     return InvalidRecords(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message)
 
 
-def _find_envelope_fault(header: BatchHeader, records: Buffer, batch_bytes_max: int) -> InvalidRecords | None:
+def _check_envelope(header: BatchHeader, records: Buffer, batch_bytes_max: int) -> InvalidRecords | None:
     """Check the base offset, the size and the CRC."""
     if header.base_offset != 0:
         return _invalid(f"the base offset of a produced batch must be 0, not {header.base_offset}")
@@ -131,7 +131,7 @@ def _find_envelope_fault(header: BatchHeader, records: Buffer, batch_bytes_max: 
     return None
 
 
-def _find_field_fault(header: BatchHeader) -> InvalidRecords | None:
+def _check_fields(header: BatchHeader) -> InvalidRecords | None:
     """Check for header values that a producer may not send."""
     if header.record_count <= 0:
         return _invalid(f"the batch declares {header.record_count} records")

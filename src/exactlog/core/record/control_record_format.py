@@ -33,7 +33,7 @@ from exactlog.core.record.batch_format import (
     CRC_POSITION,
     HEADER,
     LENGTH_OVERHEAD,
-    PLACE,
+    OFFSET_LENGTH_EPOCH,
     BatchHeader,
     checksum,
 )
@@ -98,7 +98,7 @@ def build_marker(
     """Return the batch that `build_marker_batch` builds, together with its header."""
     batch = bytearray(_template(marker.is_commit, marker.coordinator_epoch))
     size_bytes = len(batch)
-    PLACE.pack_into(batch, 0, base_offset, size_bytes - LENGTH_OVERHEAD, leader_epoch)
+    OFFSET_LENGTH_EPOCH.pack_into(batch, 0, base_offset, size_bytes - LENGTH_OVERHEAD, leader_epoch)
     _TIMES_AND_PRODUCER.pack_into(
         batch, BASE_TIMESTAMP_POSITION, timestamp_ms, timestamp_ms, producer_id, producer_epoch
     )

@@ -432,5 +432,5 @@ def test_what_has_ended_takes_no_room(after):
     for number in range(4):
         group.end_transaction(number, is_commit=number > 2)
     after(group)
-    assert group.shard._head.pending.size_bytes == group.shard._committed.pending.size_bytes == 0
-    assert not group.shard._head.pending
+    assert group.shard._latest.pending.size_bytes == group.shard._committed.pending.size_bytes == 0
+    assert not group.shard._latest.pending

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from exactlog.core.log.fetch_session import FetchSessions, SessionPartition, Told, next_epoch
+from exactlog.core.log.fetch_session import FetchSessions, SentOffsets, SessionPartition, next_epoch
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import FETCH_SESSION_IDLE_MS
 
@@ -26,20 +26,20 @@ def numbered(count):
     return asking(*(("t", index) for index in range(count)))
 
 
-def resume(kept, session, *, asked=None, forgotten=(), now_ms=NOW, **changed):
+def resume(kept, session, *, requested=None, forgotten=(), now_ms=NOW, **changed):
     taken = {"session_id": session.session_id, "epoch": session.epoch, "takes_ids": session.takes_ids} | changed
     return kept.resume(
         taken["session_id"],
         taken["epoch"],
         takes_ids=taken["takes_ids"],
-        asked=asked or {},
+        requested=requested or {},
         forgotten=forgotten,
         now_ms=now_ms,
     )
 
 
-def tell(session, key, end, *, has_records=False, must_tell=False):
-    return session.tell(key, Told(end, end, 0), has_records=has_records, must_tell=must_tell)
+def tell(session, key, end, *, has_records=False, force=False):
+    return session.should_include(key, SentOffsets(end, end, 0), has_records=has_records, force=force)
 
 
 # --- requests -----------------------------------------------------------------------------------------------------
@@ -88,9 +88,9 @@ def test_partitions_are_added_changed_and_forgotten():
     kept = sessions()
     session = kept.open(asking(A, B), takes_ids=False, now_ms=NOW)
 
-    resume(kept, session, asked=asking(C) | asking(B, offset=5), forgotten=[A])
+    resume(kept, session, requested=asking(C) | asking(B, offset=5), forgotten=[A])
 
-    assert [(key, part.asked) for key, part in session.partitions.items()] == [(B, 5), (C, 0)]
+    assert [(key, part.requested) for key, part in session.partitions.items()] == [(B, 5), (C, 0)]
     assert kept.partition_count == 2
 
 
@@ -98,7 +98,7 @@ def test_what_is_asked_for_and_forgotten_at_once_is_forgotten():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
 
-    resume(kept, session, asked=asking(B), forgotten=[B])
+    resume(kept, session, requested=asking(B), forgotten=[B])
 
     assert list(session.partitions) == [A]
 
@@ -116,7 +116,7 @@ def test_a_partition_that_is_asked_again_keeps_what_it_was_told():
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
     tell(session, A, 7)
 
-    resume(kept, session, asked=asking(A, offset=7))
+    resume(kept, session, requested=asking(A, offset=7))
 
     assert not tell(session, A, 7)
 
@@ -140,12 +140,12 @@ def test_only_what_is_new_is_told():
     assert told == [True, False, True]
 
 
-@pytest.mark.parametrize("changed", [Told(5, 4, 0), Told(4, 5, 0), Told(4, 4, 1)])
+@pytest.mark.parametrize("changed", [SentOffsets(5, 4, 0), SentOffsets(4, 5, 0), SentOffsets(4, 4, 1)])
 def test_each_of_the_three_offsets_is_news(changed):
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
-    session.tell(A, Told(4, 4, 0), has_records=False, must_tell=False)
+    session.should_include(A, SentOffsets(4, 4, 0), has_records=False, force=False)
 
-    assert session.tell(A, changed, has_records=False, must_tell=False)
+    assert session.should_include(A, changed, has_records=False, force=False)
 
 
 def test_records_are_told_each_time_they_are_there():
@@ -158,7 +158,7 @@ def test_an_error_is_told_each_time_and_so_is_its_end():
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
     tell(session, A, 4)
 
-    told = [tell(session, A, -1, must_tell=True), tell(session, A, -1, must_tell=True), tell(session, A, 4)]
+    told = [tell(session, A, -1, force=True), tell(session, A, -1, force=True), tell(session, A, 4)]
 
     assert told == [True, True, True]
 
@@ -232,7 +232,7 @@ def test_a_session_that_grows_beyond_the_room_ends_as_if_it_had_been_evicted():
     kept = sessions(partitions_max=3)
     session = kept.open(numbered(2), takes_ids=False, now_ms=NOW)
 
-    assert resume(kept, session, asked=numbered(4)) is ErrorCode.FETCH_SESSION_ID_NOT_FOUND
+    assert resume(kept, session, requested=numbered(4)) is ErrorCode.FETCH_SESSION_ID_NOT_FOUND
     assert kept.partition_count == 0
     assert kept.open(numbered(3), takes_ids=False, now_ms=NOW) is not None
 
@@ -247,5 +247,5 @@ def test_a_name_that_no_topic_can_have_is_not_kept():
 
     assert kept.open(oversized, takes_ids=False, now_ms=NOW) is None
     session = kept.open(asking(("x" * 249, 0)), takes_ids=False, now_ms=NOW)
-    assert resume(kept, session, asked=oversized) is ErrorCode.FETCH_SESSION_ID_NOT_FOUND
+    assert resume(kept, session, requested=oversized) is ErrorCode.FETCH_SESSION_ID_NOT_FOUND
     assert (len(kept), kept.partition_count) == (0, 0)
