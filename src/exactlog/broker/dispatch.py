@@ -14,6 +14,7 @@ from msgspec import Struct
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Answer, Handler
 from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import AnswerFaults, Call
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder
@@ -83,10 +84,10 @@ class Dispatcher:
                 reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
                 return
             if len(frame) > route.bytes_max:
-                raise DecodeError(
-                    f"the request has {len(frame)} bytes, and the limit for a request without records is "
-                    f"{route.bytes_max}"
-                )
+                reason = f"it has {len(frame)} bytes, and the limit for a request without records is {route.bytes_max}"
+                log_rejection(APIS[header.api_key].name, "connection closed", f"{connection.peer}: {reason}")
+                connection.close("malformed-request")
+                return
             request, _ = route.decode(frame, body)
         except DecodeError as error:
             _logger.info("%s: closing the connection: %s", connection.peer, error)

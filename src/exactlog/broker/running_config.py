@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from exactlog.broker.rejection_log import logged_error
 from exactlog.core.config.broker_configs import BrokerConfig, LayeredBrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.model.error_code import ErrorCode
@@ -64,8 +65,10 @@ class RunningConfig:
             try:
                 await asyncio.get_running_loop().run_in_executor(self._executor, write)
             except OSError as error:
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"cannot store the broker configuration: {error}"
+                raise logged_error(
+                    "a configuration change",
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"cannot store the broker configuration: {error}",
                 ) from error
             self.layers, self.current = layers, current
             for callback in self._on_changed:

@@ -1,6 +1,6 @@
 """Seed 004: its configuration (TransactionTimeoutConfig), persistence, APIs and error codes, a test a row or sentence.
 
-Where ours is otherwise than the seed, docs/differences.md says why.
+Where ours is otherwise than the seed, docs/compatibility.md says why.
 """
 
 import json

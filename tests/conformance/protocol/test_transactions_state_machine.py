@@ -1,6 +1,6 @@
 """Seed 001: its state machine, its structures (数据结构), its requests and its error codes, a test a sentence or row.
 
-Where Kafka is otherwise than the seed, Kafka holds: docs/differences.md lists it.
+Where Kafka is otherwise than the seed, Kafka holds: docs/compatibility.md lists it.
 """
 
 import struct

@@ -7,10 +7,10 @@ INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED (INVALID_PRODUCER_EPOCH before vers
 previous transaction is still completing), COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
 """
 
-import logging
-
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.limit_rejections import log_transaction_rejection
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -20,8 +20,6 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 from exactlog.core.transaction.requests import AddPartitionsRequest, ErrorAnswer
 from exactlog.core.transaction.shard import TransactionShard
-
-_logger = logging.getLogger(__name__)
 
 FENCED_SINCE = 2
 
@@ -37,7 +35,8 @@ async def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> Ad
         # Open the partition first, to discover any transaction that was left open in it.
         partition = await context.broker.groups.open_partition_of(request.group_id)
     except KafkaError as error:
-        _logger.error("cannot open the offsets partition of group %s: %s", request.group_id, error)
+        reason = f"cannot open the offsets partition of group {request.group_id!r}: {error}"
+        log_rejection("AddOffsetsToTxn", ErrorCode.COORDINATOR_NOT_AVAILABLE, reason)
         return AddOffsetsToTxnResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
     later = _submit(request, partition, context)
     if later is not None:
@@ -61,6 +60,7 @@ def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context:
         return error_response(answer.error_code)
 
     def error_response(error: ErrorCode) -> AddOffsetsToTxnResponse:
+        log_transaction_rejection("AddOffsetsToTxn", request.transactional_id, error, context)
         return AddOffsetsToTxnResponse(error_code=in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
 
     waiter = RequestWaiter(context, respond, error_response)

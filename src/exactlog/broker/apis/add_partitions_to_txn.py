@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -59,7 +60,7 @@ async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) ->
     await _open([key for shard_request in shard_requests for key in shard_request.partitions], context)
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
-        answers = iter([_error_of(outcome, context.api_version) for outcome in outcomes])
+        answers = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
         results = []
         for transaction, rejected in zip(transactions, precheck_errors, strict=True):
             errors = rejected or _errors_by_partition(transaction, answers)
@@ -161,11 +162,19 @@ def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, answers: It
     return dict.fromkeys(names, next(answers))
 
 
-def _error_of(outcome: Struct | ErrorCode, version: int) -> ErrorCode:
+def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, context: RequestContext) -> ErrorCode:
     error = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
     if isinstance(outcome, ErrorCode):
         error = outcome
-    return in_words_of(version, error, fenced_since=FENCED_SINCE)
+    log_transaction_rejection(
+        "AddPartitionsToTxn",
+        request.transactional_id,
+        error,
+        context,
+        may_add=not request.verify_only,
+        partition_count=len(request.partitions),
+    )
+    return in_words_of(context.api_version, error, fenced_since=FENCED_SINCE)
 
 
 def _result(transaction: AddPartitionsToTxnTransaction, errors: _Errors) -> AddPartitionsToTxnResult:

@@ -9,6 +9,7 @@ POLICY_VIOLATION (too many partitions in one request), KAFKA_STORAGE_ERROR, TOPI
 """
 
 from exactlog.broker.handling.topic_creation import check_is_not_internal, check_replicas
+from exactlog.broker.rejection_log import log_rejection, logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -35,6 +36,8 @@ async def handle(request: CreatePartitionsRequest, context: RequestContext) -> C
             if len(entries) > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
             if additional > PARTITIONS_CREATED_PER_REQUEST_MAX:
+                reason = f"one request can add {PARTITIONS_CREATED_PER_REQUEST_MAX} partitions, not {additional}"
+                log_rejection("CreatePartitions", ErrorCode.POLICY_VIOLATION, reason)
                 raise KafkaError(
                     ErrorCode.POLICY_VIOLATION, "Excessively large number of additional partitions per request."
                 )
@@ -82,6 +85,8 @@ def _check_count(requested: CreatePartitionsTopic, topic: Topic) -> None:
             "be an increase.",
         )
     if requested.count > PARTITIONS_PER_TOPIC_MAX:
-        raise KafkaError(
-            ErrorCode.INVALID_PARTITIONS, f"A topic can have at most {PARTITIONS_PER_TOPIC_MAX} partitions."
+        raise logged_error(
+            "CreatePartitions",
+            ErrorCode.INVALID_PARTITIONS,
+            f"A topic can have at most {PARTITIONS_PER_TOPIC_MAX} partitions.",
         )

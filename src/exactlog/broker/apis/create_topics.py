@@ -16,6 +16,7 @@ from exactlog.broker.handling.topic_creation import (
     config_of_new_topic,
     create_topic,
 )
+from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.broker_configs import describe_broker_config
 from exactlog.core.config.topic_configs import TopicConfig, describe_topic_config
@@ -45,7 +46,8 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
     for name, topics in named.items():
         try:
             if partitions > PARTITIONS_CREATED_PER_REQUEST_MAX:
-                raise KafkaError(
+                raise logged_error(
+                    "CreateTopics",
                     ErrorCode.POLICY_VIOLATION,
                     f"Excessively large number of partitions per request: {partitions} were requested, and the limit "
                     f"is {PARTITIONS_CREATED_PER_REQUEST_MAX}.",
@@ -102,7 +104,8 @@ def _partition_count(topic: CreatableTopic, context: RequestContext) -> int:
     if count < 1:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value.")
     if count > PARTITIONS_PER_TOPIC_MAX:
-        raise KafkaError(
+        raise logged_error(
+            "CreateTopics",
             ErrorCode.INVALID_PARTITIONS,
             f"Number of partitions was set to {count}; it can be 1 to {PARTITIONS_PER_TOPIC_MAX}.",
         )

@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Coroutine, Iterable
 from pathlib import Path
 
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -77,7 +78,8 @@ def _directory(path: Path | None, topics: tuple[DescribeLogDirsTopic, ...]) -> D
         )
     try:
         disk = shutil.disk_usage(path)
-    except OSError:
+    except OSError as error:
+        log_rejection("DescribeLogDirs", ErrorCode.KAFKA_STORAGE_ERROR, f"cannot read the disk usage: {error}")
         return DescribeLogDirsResult(error_code=ErrorCode.KAFKA_STORAGE_ERROR, log_dir=str(path.absolute()))
     return DescribeLogDirsResult(
         log_dir=str(path.absolute()), topics=topics, total_bytes=disk.total, usable_bytes=disk.free

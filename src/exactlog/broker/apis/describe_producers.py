@@ -10,7 +10,7 @@ LEADER_NOT_AVAILABLE.
 from collections.abc import Coroutine
 
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
+from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, offline_reason, open_partitions
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -66,7 +66,8 @@ def _describe(context: RequestContext, topic: str, index: int) -> DescribeProduc
         )
     partition = find_partition(context.broker.topics, topic, index)
     if isinstance(partition, ErrorCode):
-        return DescribeProducersPartitionResponse(partition_index=index, error_code=partition)
+        reason = offline_reason(context.broker.topics, topic, index)
+        return DescribeProducersPartitionResponse(partition_index=index, error_code=partition, error_message=reason)
     entries = partition.committed.producers.snapshot()
     return DescribeProducersPartitionResponse(
         partition_index=index, active_producers=tuple([_active_producer(entry) for entry in entries])

@@ -18,7 +18,6 @@ from a replica, or a storage error before version 6).
 As in Kafka, an unknown or unauthorized partition does not end the wait for the others. Any other error does.
 """
 
-import logging
 from collections.abc import Coroutine, Sequence
 from uuid import UUID
 
@@ -28,6 +27,7 @@ from msgspec.structs import replace
 from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.refusal import Refusal, refuse
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
@@ -52,8 +52,6 @@ from exactlog.core.protocol.messages.fetch import (
 )
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.partition_log import PartitionLog
-
-_logger = logging.getLogger(__name__)
 
 STORAGE_ERROR_SINCE = 6
 TOPIC_IDS_SINCE = 13
@@ -244,7 +242,8 @@ class _Fetch:
                 is_clean = not committed.has_aborted_transactions or not len(records)
                 aborted = () if is_clean else _aborted_in(committed, Offset(offset), records)
         except (DamageError, OSError) as fault:
-            _logger.error("cannot read %s at offset %d: %s", partition.topic_partition, offset, fault)
+            reason = f"cannot read {partition.topic_partition} at offset {offset}: {fault}"
+            log_rejection("Fetch", ErrorCode.KAFKA_STORAGE_ERROR, reason)
             return self._failed(part, ErrorCode.KAFKA_STORAGE_ERROR)
         return PartitionData(
             partition_index=part.partition,

@@ -9,11 +9,11 @@ unknown key type), COORDINATOR_NOT_AVAILABLE (transactions are disabled, or the 
 Not done: share groups (type 2).
 """
 
-import logging
 from collections.abc import Coroutine
 
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -23,8 +23,6 @@ from exactlog.core.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-
-_logger = logging.getLogger(__name__)
 
 SEVERAL_KEYS_SINCE = 4
 GROUP, TRANSACTION = 0, 1
@@ -59,7 +57,7 @@ async def _create_topic_and_respond(
     try:
         await shards.ensure_topic()
     except KafkaError as error:
-        _logger.error("cannot create the coordinator's internal topic: %s", error)
+        log_rejection("FindCoordinator", ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error))
         return _reject_all(request, context, error)
     return _respond(request, context)
 

@@ -13,20 +13,19 @@ Errors:
 - TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_TRANSACTION_TIMEOUT, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
 """
 
-import logging
-
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.limit_rejections import log_transaction_rejection
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId
+from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX, TRANSACTIONAL_IDS_MAX
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.transaction.requests import InitAnswer, InitRequest
 from exactlog.core.transaction.shard import TransactionShard
-
-_logger = logging.getLogger(__name__)
 
 FENCED_SINCE = 4
 
@@ -44,7 +43,7 @@ async def handle(request: InitProducerIdRequest, context: RequestContext) -> Ini
             return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
         await context.broker.producer_ids.fill()
     except OSError as error:
-        _logger.error("cannot reserve a block of producer ids: %s", error)
+        log_rejection("InitProducerId", ErrorCode.COORDINATOR_NOT_AVAILABLE, f"cannot reserve producer ids: {error}")
         return _reject(ErrorCode.COORDINATOR_NOT_AVAILABLE)
     later = _submit(request.transactional_id, request, context)
     if later is not None:
@@ -69,10 +68,35 @@ def _submit(transactional_id: str, request: InitProducerIdRequest, context: Requ
         return InitProducerIdResponse(producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
 
     def reject(error: ErrorCode) -> InitProducerIdResponse:
+        _log_cause(init_request, error, context)
         return _reject(in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
 
     waiter = RequestWaiter(context, respond, reject)
     return submit_to_shard(context.broker.transactions, transactional_id, decide, waiter)
+
+
+def _log_cause(request: InitRequest, error: ErrorCode, context: RequestContext) -> None:
+    """Log the limit or disk error behind a coordinator's error, because the response has no message field."""
+    name = request.transactional_id
+    match error:
+        case ErrorCode.INVALID_REQUEST if len(name) > TRANSACTIONAL_ID_LENGTH_MAX:
+            reason = f"the transactional id has {len(name)} characters, and the limit is {TRANSACTIONAL_ID_LENGTH_MAX}"
+        case ErrorCode.INVALID_TRANSACTION_TIMEOUT:
+            reason = (
+                f"transactional id {name!r}: the timeout of {request.timeout_ms} ms is not between 1 and "
+                f"transaction.max.timeout.ms ({context.broker.config.transaction_max_timeout_ms})"
+            )
+        case ErrorCode.POLICY_VIOLATION:
+            reason = (
+                f"transactional id {name!r}: the coordinator has reached its limit of {TRANSACTIONAL_IDS_MAX} ids; "
+                "reuse ids, or lower transactional.id.expiration.ms"
+            )
+        case ErrorCode.NOT_COORDINATOR | ErrorCode.COORDINATOR_NOT_AVAILABLE:
+            log_transaction_rejection("InitProducerId", name, error, context)
+            return
+        case _:
+            return
+    log_rejection("InitProducerId", error, reason)
 
 
 def _reject(error_code: ErrorCode) -> InitProducerIdResponse:

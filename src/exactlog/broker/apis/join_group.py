@@ -9,6 +9,7 @@ NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import Client, JoinAnswer, JoinRequest
 from exactlog.core.group.shard import GroupShard
@@ -34,9 +35,19 @@ def handle(request: JoinGroupRequest, context: RequestContext) -> JoinGroupRespo
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.join(join, waiter, now_ms=now_ms)
 
-    return submit_to_group(
-        request.group_id, context, decide, RequestWaiter(context, lambda answer: _respond(answer, context), reject)
-    )
+    def respond(answer: JoinAnswer) -> JoinGroupResponse:
+        limit, config = answer.exceeded_limit, context.broker.config
+        if answer.error_code is ErrorCode.INVALID_SESSION_TIMEOUT:
+            limit = (
+                f"the session timeout of {request.session_timeout_ms} ms is not between group.min.session.timeout.ms "
+                f"({config.group_min_session_timeout_ms}) and group.max.session.timeout.ms "
+                f"({config.group_max_session_timeout_ms})"
+            )
+        if limit is not None:
+            log_rejection("JoinGroup", answer.error_code, f"group {request.group_id!r}: {limit}")
+        return _respond(answer, context)
+
+    return submit_to_group(request.group_id, context, decide, RequestWaiter(context, respond, reject))
 
 
 def _join_of(request: JoinGroupRequest, context: RequestContext) -> JoinRequest:

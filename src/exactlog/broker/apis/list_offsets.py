@@ -14,11 +14,11 @@ level), FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, UNSUPPORTED_VERSION (a specia
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
 """
 
-import logging
 from collections import Counter
 from collections.abc import Coroutine
 
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -35,8 +35,6 @@ from exactlog.core.protocol.messages.list_offsets import (
 )
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.segments.lookup import FoundRecord
-
-_logger = logging.getLogger(__name__)
 
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -3, -4, -5, -6
 SPECIAL_TIME_SINCE = {
@@ -107,7 +105,8 @@ def _look_up(
     except KafkaError as error:
         return ListOffsetsPartitionResponse(partition_index=part.partition_index, error_code=error.error_code)
     except (DamageError, DecodeError, OSError) as fault:
-        _logger.error("cannot look up an offset in %s-%d: %s", topic, part.partition_index, fault)
+        reason = f"cannot search {topic}-{part.partition_index}: {fault}"
+        log_rejection("ListOffsets", ErrorCode.KAFKA_STORAGE_ERROR, reason)
         return ListOffsetsPartitionResponse(
             partition_index=part.partition_index, error_code=ErrorCode.KAFKA_STORAGE_ERROR
         )

@@ -8,6 +8,7 @@ Errors: INVALID_REGULAR_EXPRESSION, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_
 
 import asyncio
 
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -31,6 +32,8 @@ IDS_PER_TURN = 100
 async def handle(request: ListTransactionsRequest, context: RequestContext) -> ListTransactionsResponse:
     pattern = _compile(request.transactional_id_pattern)
     if isinstance(pattern, InvalidPattern):
+        reason = f"the transactional id pattern cannot be used: {pattern.reason}"
+        log_rejection("ListTransactions", ErrorCode.INVALID_REGULAR_EXPRESSION, reason)
         return ListTransactionsResponse(error_code=ErrorCode.INVALID_REGULAR_EXPRESSION)
     transactions = context.broker.transactions
     runners = await transactions.load_all() if transactions.is_enabled else ErrorCode.COORDINATOR_NOT_AVAILABLE

@@ -20,6 +20,7 @@ from exactlog.broker.handling.authorized_operations import (
     cluster_authorized_operations,
 )
 from exactlog.broker.handling.topic_creation import create_topic
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -89,6 +90,12 @@ def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[
         and reason_name_is_invalid(topic.name) is None
         and _may_describe(topic.name, context)
     ]
+    if len(missing) > TOPICS_AUTO_CREATED_PER_REQUEST_MAX:
+        reason = (
+            f"one request can create {TOPICS_AUTO_CREATED_PER_REQUEST_MAX} topics, not {len(missing)}; "
+            "the rest are created when the client retries"
+        )
+        log_rejection("Metadata", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, reason)
     return missing[:TOPICS_AUTO_CREATED_PER_REQUEST_MAX]
 
 

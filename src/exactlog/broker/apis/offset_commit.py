@@ -11,6 +11,7 @@ REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_L
 from collections.abc import Sequence
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
+from exactlog.broker.handling.limit_rejections import log_oversized_metadata
 from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, CommitRequest
@@ -36,6 +37,7 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
     requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
 
     def respond(answer: CommitAnswer) -> OffsetCommitResponse:
+        log_oversized_metadata("OffsetCommit", request.group_id, answer.errors, context)
         return _respond(request, requested.merge(answer.errors))
 
     if not requested.offsets:

@@ -22,13 +22,16 @@ from msgspec import Struct
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.coordinator.transaction_writes import Writer
 from exactlog.broker.handling.coordinator_requests import Later
+from exactlog.broker.handling.limit_rejections import log_oversized_metadata, log_transaction_rejection
 from exactlog.broker.handling.offset_lookup import RequestedOffsets
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitAnswer, TransactionalCommitRequest
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
+from exactlog.core.model.limits import PENDING_OFFSETS_BYTES_MAX
 from exactlog.core.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
@@ -57,6 +60,7 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffse
     requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
 
     def respond(errors: Sequence[ErrorCode]) -> TxnOffsetCommitResponse:
+        log_oversized_metadata("TxnOffsetCommit", request.group_id, errors, context)
         return _respond(request, requested.merge(errors))
 
     if not requested.offsets:
@@ -101,7 +105,7 @@ def _write(
         producer_epoch=commit.producer.producer_epoch,
         may_add=context.api_version >= ADDS_GROUP_SINCE,
     )
-    context.broker.transactions.writes.write(writer, (_OffsetsInTransaction(runner, commit, context, respond),))
+    context.broker.transactions.writes.write(writer, (_OffsetsInTransaction(runner, writer, commit, context, respond),))
 
 
 async def _write_when_loaded(
@@ -124,12 +128,18 @@ class _OffsetsInTransaction:
     It responds after two results: the offsets are committed, and so is the partition's membership in the transaction.
     """
 
-    __slots__ = ("_commit", "_context", "_error", "_missing", "_outcome", "_respond", "_runner")
+    __slots__ = ("_commit", "_context", "_error", "_missing", "_outcome", "_respond", "_runner", "_writer")
 
     def __init__(
-        self, runner: Runner, commit: TransactionalCommitRequest, context: RequestContext, respond: _Respond
+        self,
+        runner: Runner,
+        writer: Writer,
+        commit: TransactionalCommitRequest,
+        context: RequestContext,
+        respond: _Respond,
     ) -> None:
         self._runner = runner
+        self._writer = writer
         self._commit = commit
         self._context = context
         self._respond = respond
@@ -157,6 +167,10 @@ class _OffsetsInTransaction:
 
     def refuse(self, error: ErrorCode) -> None:
         """Fail the request without writing, because the transaction coordinator rejected it."""
+        writer = self._writer
+        log_transaction_rejection(
+            "TxnOffsetCommit", writer.transactional_id, error, self._context, may_add=writer.may_add
+        )
         self._missing = 1
         self._end_wait(error)
 
@@ -166,6 +180,12 @@ class _OffsetsInTransaction:
         """Receive the result of each offset."""
         assert isinstance(outcome, CommitAnswer)
         self._outcome = outcome.errors
+        if ErrorCode.COORDINATOR_NOT_AVAILABLE in outcome.errors:
+            reason = (
+                f"group {self._commit.group_id!r}: offsets in open transactions have reached the limit of "
+                f"{PENDING_OFFSETS_BYTES_MAX} bytes; retry when some transactions have ended"
+            )
+            log_rejection("TxnOffsetCommit", ErrorCode.COORDINATOR_NOT_AVAILABLE, reason)
         self._end_wait(ErrorCode.NONE)
 
     def fail(self, error_code: ErrorCode) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import assert_never
 
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, TopicRegistry, UnknownTopicOrPartition
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
@@ -28,9 +29,19 @@ def _why_not(topics: TopicRegistry, name: str, index: int) -> ErrorCode:
         case NotOpenYet():
             return ErrorCode.LEADER_NOT_AVAILABLE
         case Stopped() | PartitionLog():
+            reason = f"{name}-{index} is offline: {offline_reason(topics, name, index)}"
+            log_rejection("a request", ErrorCode.KAFKA_STORAGE_ERROR, reason)
             return ErrorCode.KAFKA_STORAGE_ERROR
         case unreachable:
             assert_never(unreachable)
+
+
+def offline_reason(topics: TopicRegistry, name: str, index: int) -> str | None:
+    """Return why a partition failed to open or stopped after a failure, or None if it is not offline."""
+    found = topics.partition(name, index)
+    if isinstance(found, Stopped):
+        return found.reason
+    return found.failure if isinstance(found, PartitionLog) else None
 
 
 def closed_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> list[TopicPartition]:

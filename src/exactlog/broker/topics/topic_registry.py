@@ -20,6 +20,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.broker.rejection_log import logged_error
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.clock import Clock
@@ -257,10 +258,9 @@ class TopicRegistry:
             try:
                 await self._on_catalog_thread(partial(self._create_files, entry, config))
             except OSError as error:
-                _logger.error("topic %s could not be created: %s", name, error)
                 await self._on_catalog_thread(partial(self._remove_or_leave_files, name, topic_id, partition_count))
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"topic {name} could not be created: {error}"
+                raise logged_error(
+                    "topic creation", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {name} could not be created: {error}"
                 ) from error
             topic = Topic(name, topic_id, partition_count, config.overrides, config)
             self._register(topic)
@@ -280,10 +280,11 @@ class TopicRegistry:
             try:
                 await self._on_catalog_thread(partial(self._grow_files, now, partition_count))
             except OSError as error:
-                _logger.error("topic %s could not be given more partitions: %s", topic.name, error)
                 await self._on_catalog_thread(partial(self._undo_growth_or_leave_files, now, partition_count))
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"partitions of topic {topic.name} could not be created: {error}"
+                raise logged_error(
+                    "CreatePartitions",
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"partitions of topic {topic.name} could not be created: {error}",
                 ) from error
             self._register(replace(now, partition_count=partition_count))
 
@@ -302,8 +303,10 @@ class TopicRegistry:
             try:
                 await self._on_catalog_thread(partial(self._catalog.set_topic_config, topic.topic_id, config.overrides))
             except OSError as error:
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be changed: {error}"
+                raise logged_error(
+                    "a configuration change",
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"topic {topic.name} could not be changed: {error}",
                 ) from error
             await self._apply(replace(self._current(topic), overrides=config.overrides, config=config))
 
@@ -351,8 +354,8 @@ class TopicRegistry:
             try:
                 await self._on_catalog_thread(deletion)
             except OSError as error:
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be deleted: {error}"
+                raise logged_error(
+                    "DeleteTopics", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be deleted: {error}"
                 ) from error
             del self._by_name[topic.name], self._by_id[topic.topic_id], self._names_taken[collision_key(topic.name)]
             for index in range(topic.partition_count):

@@ -17,8 +17,8 @@ from exactlog.core.config.definition import (
     InvalidConfig,
     format_config_value,
     index_config_keys,
-    nearest_name_hint,
     parse_config_value,
+    unknown_key_hint,
 )
 from exactlog.core.config.topic_configs import DAY_MS, KAFKA_TOPIC_DEFAULTS, TopicConfig
 from exactlog.core.model import limits
@@ -122,7 +122,7 @@ class UnknownConfig(Struct, frozen=True):
 
 def find_broker_config_key(name: str) -> ConfigKey | UnknownConfig:
     """Look up a key by its name or an alias."""
-    return _KEYS_BY_NAME.get(name) or UnknownConfig(name, nearest_name_hint(name, _KEYS_BY_NAME))
+    return _KEYS_BY_NAME.get(name) or UnknownConfig(name, unknown_key_hint(name, _KEYS_BY_NAME))
 
 
 def validate_broker_config(texts: Mapping[str, str]) -> BrokerConfig | InvalidConfig:

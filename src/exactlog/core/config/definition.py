@@ -7,7 +7,7 @@ applies.
 
 import difflib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from typing import Final, assert_never
 
@@ -17,6 +17,10 @@ ConfigValue = bool | int | float | str | tuple[str, ...]
 
 INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
+
+_TIME_UNITS: Final = {"ms": "milliseconds", "seconds": "seconds", "minutes": "minutes", "hours": "hours"}
+_TYPO_SIMILARITY: Final = 0.8
+_WORD_SIMILARITY: Final = 0.5  # "sm" and "ms" just qualify
 
 # These are stricter than int() and float(), which accept underscores, non-ASCII digits, NaN and infinities.
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}")
@@ -180,6 +184,35 @@ def nearest_name_hint(name: str, known: Iterable[str]) -> str:
     """Return `Did you mean x?` for an unknown name, or an empty string if no known name is close."""
     nearest = nearest_name(name, known)
     return f"Did you mean {nearest}?" if nearest else ""
+
+
+def unknown_key_hint(name: str, known: Collection[str]) -> str:
+    """Suggest what to use instead of an unknown configuration key, or return an empty string.
+
+    Many of Kafka's keys resemble one of ours but mean something else, and following such a suggestion can lose data:
+    `log.retention.hours=168` must not become 168 ms. So a key in another time unit names the unit, and otherwise only
+    a likely typo gets a suggestion.
+    """
+    stem, _, unit = name.rpartition(".")
+    if unit in _TIME_UNITS:
+        for known_unit, unit_name in _TIME_UNITS.items():
+            if f"{stem}.{known_unit}" in known:
+                return f"Set {stem}.{known_unit} instead, and convert the value to {unit_name}."
+    typo_of = difflib.get_close_matches(name, known, n=1, cutoff=_TYPO_SIMILARITY)
+    if typo_of and _differs_in_one_word(name, typo_of[0]):
+        return f"Did you mean {typo_of[0]}?"
+    return ""
+
+
+def _differs_in_one_word(name: str, other: str) -> bool:
+    """Return whether the names differ only in punctuation, or in the spelling of one word."""
+    words, other_words = (re.split(r"[._-]", text.lower()) for text in (name, other))
+    if "".join(words) == "".join(other_words):
+        return True
+    if len(words) != len(other_words):
+        return False
+    differing = [(word, other_word) for word, other_word in zip(words, other_words, strict=True) if word != other_word]
+    return len(differing) == 1 and difflib.SequenceMatcher(None, *differing[0]).ratio() >= _WORD_SIMILARITY
 
 
 def index_config_keys(keys: Iterable[ConfigKey]) -> Mapping[str, ConfigKey]:

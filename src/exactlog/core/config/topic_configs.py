@@ -23,8 +23,8 @@ from exactlog.core.config.definition import (
     OneOf,
     format_config_value,
     index_config_keys,
-    nearest_name_hint,
     parse_config_value,
+    unknown_key_hint,
 )
 from exactlog.core.model import limits
 
@@ -274,7 +274,7 @@ def validate_topic_config(
     for name, text in overrides.items():
         key = _KEYS_BY_NAME.get(name)
         if key is None:
-            return InvalidConfig(f"Unknown topic config name: {name}", (name,), nearest_name_hint(name, _KEYS_BY_NAME))
+            return InvalidConfig(f"Unknown topic config name: {name}", (name,), unknown_key_hint(name, _KEYS_BY_NAME))
         parsed = parse_config_value(key, text)
         if isinstance(parsed, InvalidConfig):
             return parsed

@@ -22,7 +22,7 @@ def find_table_difference(stored: TableSnapshot, replayed: TableSnapshot) -> str
     for name in TableSnapshot.__struct_fields__:
         stored_value, replayed_value = getattr(stored, name), getattr(replayed, name)
         if stored_value != replayed_value:
-            return f"its {name} differs from the replayed commits: {_shorten(stored_value)}, not {_shorten(replayed_value)}"
+            return f"its {name} differs from the replay: {_shorten(stored_value)}, not {_shorten(replayed_value)}"
     return None
 
 

@@ -47,9 +47,9 @@ def join(
         draft.answer(waiter, JoinAnswer(error_code=error, member_id=request.member_id))
         return
     group = group or ClassicGroup(request.group_id)
-    if not _has_room(group, request, draft.limits.members_max):
+    if limit := _exceeded_size_limit(group, request, draft.limits.members_max):
         _remove_rejected(group, request.member_id, draft)
-        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED))
+        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
     elif not group.is_compatible(request.protocol_type, frozenset(name for name, _ in request.protocols)):
         rejected = JoinAnswer(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id)
         draft.answer(waiter, rejected)
@@ -73,20 +73,20 @@ def _new_member_id(request: JoinRequest, new_id: Callable[[], str]) -> str:
     return f"{prefix[:MEMBER_ID_PREFIX_LENGTH_MAX]}-{new_id()}"
 
 
-def _has_room(group: ClassicGroup, request: JoinRequest, members_max: int) -> bool:
-    """Check the group's size limits. If the group is already too large, the last members to rejoin are rejected."""
+def _exceeded_size_limit(group: ClassicGroup, request: JoinRequest, members_max: int) -> str | None:
+    """Describe the size limit that the join would exceed, if any.
+
+    If the group already has too many members, the last ones to rejoin are rejected.
+    """
     member_id = request.member_id
     known = group.members.get(member_id or group.static_members.get(request.group_instance_id or "", ""))
     size_bytes = member_size_bytes(request.client, request.group_instance_id, request.protocols)
     if group.size_bytes - (known.size_bytes if known is not None else 0) + size_bytes > GROUP_METADATA_BYTES_MAX:
-        return False
-    match group.state:
-        case GroupState.EMPTY:
-            return True
-        case GroupState.PREPARING_REBALANCE:
-            return member_id in group.joins or len(group.joins) < members_max
-        case GroupState.COMPLETING_REBALANCE | GroupState.STABLE:
-            return member_id in group.members or len(group.members) < members_max
+        return f"the members' metadata would exceed {GROUP_METADATA_BYTES_MAX} bytes"
+    members = group.joins if group.state is GroupState.PREPARING_REBALANCE else group.members
+    if group.state is GroupState.EMPTY or member_id in members or len(members) < members_max:
+        return None
+    return f"it has reached group.max.size ({members_max})"
 
 
 def _remove_rejected(group: ClassicGroup, member_id: str, draft: Draft) -> None:
@@ -111,7 +111,8 @@ def _join_first(group: ClassicGroup, request: JoinRequest, waiter: Waiter, membe
 
 def _require_member_id(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
     if len(group.pending) >= PENDING_MEMBERS_PER_GROUP_MAX:
-        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED))
+        limit = f"{PENDING_MEMBERS_PER_GROUP_MAX} member ids were issued and have not joined yet"
+        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
         return
     group.pending.add(member_id)
     draft.set_timer(SessionTimer(group.group_id, member_id), request.session_timeout_ms)

@@ -54,6 +54,8 @@ class JoinAnswer(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     members: tuple[tuple[str, str | None, bytes], ...] = ()
     """Member id, group instance id, metadata."""
+    exceeded_limit: str | None = None
+    """The broker limit that caused the error, if any. It is for the log, because the response has no field for it."""
 
 
 class SyncRequest(Struct, frozen=True, kw_only=True):

@@ -211,3 +211,26 @@ def test_a_broker_in_memory_is_described_as_such():
 )
 def test_an_address_is_a_host_and_a_port(text, address):
     assert parse_host_port(text) == address
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["offsets.topic.replication.factor", "transaction.state.log.replication.factor", "num.io.threads", "log.dirs"],
+)
+def test_unsupported_kafka_key_is_not_mistaken_for_a_typo(name):
+    assert find_broker_config_key(name) == UnknownConfig(name, "")
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "unit"),
+    [
+        ("log.retention.hours", "log.retention.ms", "milliseconds"),
+        ("log.retention.minutes", "log.retention.ms", "milliseconds"),
+        ("offsets.retention.ms", "offsets.retention.minutes", "minutes"),
+    ],
+)
+def test_key_in_another_time_unit_gets_a_hint_that_names_the_unit(name, key, unit):
+    hint = find_broker_config_key(name).hint
+
+    assert key in hint
+    assert hint.endswith(f" {unit}.")
