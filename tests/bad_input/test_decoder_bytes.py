@@ -1,4 +1,4 @@
-"""Bytes that are no message: every decoder refuses them with `DecodeError`, and makes nothing large of them first."""
+"""Every decoder rejects malformed bytes with `DecodeError`, without allocating much memory first."""
 
 from contextlib import suppress
 
@@ -9,10 +9,17 @@ from hypothesis import strategies as st
 from exactlog.core.codec.message_codec import decode, decoder, encode_bytes
 from exactlog.core.model.errors import DecodeError
 from tests.support.memory_peak import allocated_bytes
-from tests.unit.core.codec.message_strategies import FEW_EXAMPLES, MESSAGES_AND_VERSIONS, messages, name_of
+from tests.unit.core.codec.message_strategies import (
+    FEW_EXAMPLES,
+    MESSAGES,
+    MESSAGES_AND_VERSIONS,
+    messages,
+    name_of,
+    samples,
+)
 
-# Lengths and counts that lie, in the fixed sizes and as varints, wherever a decoder may look for one.
-LIES = {
+# Impossible lengths and counts, as fixed-size integers and as varints.
+BAD_SIZES = {
     "huge fixed": b"\x7f",
     "negative fixed": b"\x80",
     "huge varint": b"\xff\xff\xff\xff\x0f",
@@ -24,34 +31,44 @@ LIES = {
 MEMORY_BYTES_MAX = 256 * 1024
 
 
-def refuse_or_decode(message_class, version, buffer):
-    """Whatever the bytes are, the decoder either makes a message of them or says `DecodeError`."""
+def decode_or_reject(message_class, version, buffer):
+    """Decode the bytes, and let any exception other than `DecodeError` fail the test."""
     with suppress(DecodeError):
         decode(message_class, version, buffer)
 
 
+@pytest.mark.parametrize("message_class", MESSAGES)
+def test_corrupted_sample_raises_only_decode_error(message_class):
+    for message, version in samples(message_class):
+        encoded = encode_bytes(message, version)
+        for position in range(0, len(encoded), 1 + len(encoded) // 20):
+            for byte in (b"\x00", b"\x7f", b"\xff"):
+                decode_or_reject(message_class, version, encoded[:position] + byte + encoded[position + 1 :])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("case", MESSAGES_AND_VERSIONS, ids=name_of)
 @FEW_EXAMPLES
 @given(data=st.data())
-def test_no_bytes_raise_anything_but_decode_error(case, data):
+def test_random_bytes_raise_only_decode_error(case, data):
     message_class, version = case
     noise = data.draw(st.binary(max_size=200))
-    damaged = bytearray(encode_bytes(data.draw(messages(message_class, version)), version) or b"\x00")
-    for place in data.draw(st.lists(st.integers(0, len(damaged) - 1), min_size=1, max_size=4)):
-        damaged[place] = data.draw(st.integers(0, 255))
+    corrupted = bytearray(encode_bytes(data.draw(messages(message_class, version)), version) or b"\x00")
+    for position in data.draw(st.lists(st.integers(0, len(corrupted) - 1), min_size=1, max_size=4)):
+        corrupted[position] = data.draw(st.integers(0, 255))
 
-    for buffer in (noise, memoryview(noise), damaged, memoryview(damaged)):
-        refuse_or_decode(message_class, version, buffer)
+    for buffer in (noise, memoryview(noise), corrupted, memoryview(corrupted)):
+        decode_or_reject(message_class, version, buffer)
 
 
-@pytest.mark.parametrize("lie", LIES.values(), ids=LIES)
-def test_a_size_that_lies_takes_no_memory(lie):
+@pytest.mark.parametrize("bad_size", BAD_SIZES.values(), ids=BAD_SIZES)
+def test_impossible_size_allocates_no_memory(bad_size):
     for message_class, version in MESSAGES_AND_VERSIONS:
-        decoder(message_class, version)  # compiled before memory is counted
+        decoder(message_class, version)  # compile it before memory is measured
 
     def decode_all():
         for message_class, version in MESSAGES_AND_VERSIONS:
             for offset in range(8):
-                refuse_or_decode(message_class, version, bytes(offset) + lie * 40)
+                decode_or_reject(message_class, version, bytes(offset) + bad_size * 40)
 
     assert allocated_bytes(decode_all) < MEMORY_BYTES_MAX

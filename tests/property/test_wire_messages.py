@@ -1,4 +1,4 @@
-"""What every message of the table does, in every version, with any values."""
+"""Encoding and decoding of every message in every version."""
 
 import pytest
 from hypothesis import given
@@ -8,47 +8,59 @@ from exactlog.core.codec.message_codec import decode, decoder, encode, encode_by
 from exactlog.core.model.errors import DecodeError
 from tests.unit.core.codec.message_strategies import (
     FEW_EXAMPLES,
+    MESSAGES,
     MESSAGES_AND_VERSIONS,
     messages,
     messages_of_any_kind,
     name_of,
+    samples,
 )
 
-CUTS_MAX = 300  # of the long ones, so many cuts are tried
+
+def check_round_trip(message, version, *, cuts_max):
+    """Check that the message decodes to itself, and that up to `cuts_max` truncations of it are rejected."""
+    encoded = encode_bytes(message, version)
+
+    assert decode(type(message), version, encoded) == message
+    for size in range(0, len(encoded), 1 + len(encoded) // cuts_max):
+        with pytest.raises(DecodeError):
+            decode(type(message), version, encoded[:size])
 
 
+@pytest.mark.parametrize("message_class", MESSAGES)
+def test_sample_of_every_version_round_trips_and_fails_when_truncated(message_class):
+    for message, version in samples(message_class):
+        check_round_trip(message, version, cuts_max=20)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("case", MESSAGES_AND_VERSIONS, ids=name_of)
 @FEW_EXAMPLES
 @given(data=st.data())
-def test_what_is_decoded_is_what_was_encoded_and_nothing_less_will_do(case, data):
+def test_random_message_round_trips_and_fails_when_truncated(case, data):
     message_class, version = case
     message = data.draw(messages(message_class, version))
 
-    encoded = encode_bytes(message, version)
-
-    assert decode(message_class, version, encoded) == message
-    assert decode(message_class, version, memoryview(encoded)) == message
-    for size in range(0, len(encoded), 1 + len(encoded) // CUTS_MAX):
-        with pytest.raises(DecodeError):
-            decode(message_class, version, encoded[:size])
+    check_round_trip(message, version, cuts_max=300)
+    assert decode(message_class, version, memoryview(encode_bytes(message, version))) == message
 
 
 @given(messages_of_any_kind(), st.binary(max_size=20), st.binary(max_size=20))
-def test_a_message_is_read_from_any_buffer_at_any_place(message_and_version, before, behind):
+def test_message_decodes_from_any_buffer_type_at_any_offset(message_and_version, before, after):
     message, version = message_and_version
     encoded = encode_bytes(message, version)
-    place = before + encoded + behind
+    padded = before + encoded + after
 
-    for buffer in (place, bytearray(place), memoryview(place)):
+    for buffer in (padded, bytearray(padded), memoryview(padded)):
         assert decoder(type(message), version)(buffer, len(before)) == (message, len(before) + len(encoded))
 
 
 @given(messages_of_any_kind())
-def test_the_parts_of_a_message_are_not_empty_and_encoding_is_stable(message_and_version):
+def test_encoding_has_no_empty_parts_and_is_stable(message_and_version):
     message, version = message_and_version
 
     parts = encode(message, version)
 
     assert all(parts) or parts == [b""]
-    assert isinstance(parts[0], bytes)  # a header can be put in front of it
+    assert isinstance(parts[0], bytes)  # so that a header can be prepended
     assert b"".join(parts) == encode_bytes(decode(type(message), version, b"".join(parts)), version)

@@ -1,4 +1,4 @@
-"""Our bytes are kio's bytes, without the fields that are our own: kio comes from Apache Kafka's descriptors."""
+"""Apart from exactlog's own fields, our encoding equals that of kio, which is generated from Kafka's descriptors."""
 
 import pytest
 from hypothesis import given
@@ -13,9 +13,16 @@ from tests.conformance.wire.kio_messages import (
     to_kio,
     without_our_own,
 )
-from tests.unit.core.codec.message_strategies import FEW_EXAMPLES, MESSAGES_AND_VERSIONS, messages, name_of
+from tests.unit.core.codec.message_strategies import (
+    FEW_EXAMPLES,
+    MESSAGES,
+    MESSAGES_AND_VERSIONS,
+    messages,
+    name_of,
+    samples,
+)
 
-# kio 0.6.5 begins with Kafka 4.0's oldest versions and ends before 4.4's newest; the descriptors speak for these.
+# kio 0.6.5 lacks the versions that Kafka 4.0 removed and the newest ones of 4.4. The descriptor tests cover those.
 UNKNOWN_TO_KIO = {
     "ApiVersions": {5},
     "CreateTopics": {0, 1},
@@ -33,19 +40,37 @@ UNKNOWN_TO_KIO = {
 KNOWN_TO_KIO = [case for case in MESSAGES_AND_VERSIONS if kio_class(*case) is not None]
 
 
-@pytest.mark.parametrize("case", KNOWN_TO_KIO, ids=name_of)
-@FEW_EXAMPLES
-@given(data=st.data())
-def test_our_bytes_are_kios_bytes_and_each_reads_the_others(case, data):
-    message_class, version = case
-    message = without_our_own(data.draw(messages(message_class, version, numbers_kio_can_hold)))
-    entity = to_kio(message, version, kio_class(message_class, version))
+def check_against_kio(message, version):
+    """Check that both encoders produce the same bytes, and that both decoders read them back."""
+    message = without_our_own(message)
+    entity = to_kio(message, version, kio_class(type(message), version))
 
     encoded = encode_bytes(message, version)
 
     assert encoded == encode_with_kio(entity)
     assert decode_with_kio(type(entity), encoded) == entity
-    assert decode(message_class, version, encoded) == message
+    assert decode(type(message), version, encoded) == message
+
+
+@pytest.mark.parametrize("message_class", MESSAGES)
+def test_sample_of_every_version_has_the_same_bytes_as_in_kio(message_class):
+    known = [
+        (message, version) for message, version in samples(message_class) if (message_class, version) in KNOWN_TO_KIO
+    ]
+
+    assert known
+    for message, version in known:
+        check_against_kio(message, version)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", KNOWN_TO_KIO, ids=name_of)
+@FEW_EXAMPLES
+@given(data=st.data())
+def test_random_message_has_the_same_bytes_as_in_kio(case, data):
+    message_class, version = case
+
+    check_against_kio(data.draw(messages(message_class, version, numbers_kio_can_hold)), version)
 
 
 def test_kio_knows_all_but_a_few_versions():

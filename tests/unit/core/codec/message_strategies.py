@@ -1,7 +1,11 @@
-"""Hypothesis strategies for messages: any value that one version of a message can carry."""
+"""Test messages for every version of every API.
 
-from collections.abc import Callable
+The quick tier checks the fixed `samples`. The full tier also draws random `messages`.
+"""
+
+from collections.abc import Callable, Iterator
 from functools import cache
+from itertools import cycle
 from uuid import UUID
 
 from hypothesis import settings
@@ -28,13 +32,13 @@ MESSAGES_AND_VERSIONS = [
     for version in range(versions_of(message).lowest, versions_of(message).highest + 1)
 ]
 
-# A property of all messages in all versions has several hundred cases: a twentieth of the examples each.
+# A property over all messages and versions has several hundred cases, so each gets a twentieth of the examples.
 FEW_EXAMPLES = settings(max_examples=max(5, settings().max_examples // 20))
 
-# What to draw for a number, where not all values will do: asked with the name of the field.
+# Maps a field name to a strategy for its numbers, or to None if any number is allowed.
 Numbers = Callable[[str], SearchStrategy | None]
 
-# Surrogates have no UTF-8; 40 characters are enough to pass one-byte varints (four bytes each).
+# Surrogates have no UTF-8; 40 characters of four bytes each exceed a one-byte length varint.
 _TEXTS = st.text(st.characters(exclude_categories=("Cs",)), max_size=40)
 _BLOBS = st.binary(max_size=40) | st.sampled_from([b"", b"\x00" * 200, b"\x01" * 5_000])
 _BITS = {"b": 8, "h": 16, "i": 32, "q": 64}
@@ -51,13 +55,40 @@ def any_number(name: str) -> None:
 
 
 def messages(message: type[Message], version: int, numbers: Numbers = any_number) -> SearchStrategy:
-    """Messages whose every field of that version is drawn; fields the version lacks keep their defaults."""
+    """Draw every field that the version has. The other fields keep their defaults."""
     return _structures(message, version, numbers)
 
 
 def messages_of_any_kind() -> SearchStrategy:
-    """A message together with a version that can carry it."""
+    """Draw a (message, version) pair of any API."""
     return st.sampled_from(MESSAGES_AND_VERSIONS).flatmap(lambda case: st.tuples(messages(*case), st.just(case[1])))
+
+
+@cache
+def samples(message: type[Message]) -> tuple[tuple[Message, int], ...]:
+    """Return one (message, version) pair per version, in which every field is set and adjacent values differ."""
+    numbers = cycle(range(1, 100))  # each is also a valid error code, time and duration
+    versions = range(versions_of(message).lowest, versions_of(message).highest + 1)
+    return tuple((_sample(StructureOf(message), version, numbers), version) for version in versions)
+
+
+def _sample(wire_type: WireType, version: int, numbers: Iterator[int]) -> object:
+    match wire_type:
+        case Fixed("uuid"):
+            return UUID(int=next(numbers))
+        case Fixed("bool"):
+            return next(numbers) % 2 == 1
+        case Fixed():
+            return next(numbers)
+        case Sized("string"):
+            return f"é{next(numbers)}"
+        case Sized():
+            return bytes([next(numbers)]) * 130  # needs a two-byte length varint
+        case ArrayOf(element):
+            return tuple(_sample(element, version, numbers) for _ in range(2))
+        case StructureOf(structure):
+            fields = [field for field in fields_of(structure) if version in field.versions]
+            return structure(**{field.name: _sample(field.type, version, numbers) for field in fields})
 
 
 @cache
