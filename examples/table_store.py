@@ -1,13 +1,13 @@
-"""A small store of tables: what is put is in a write-ahead log and in memory, and now and then flushed to a file.
+"""A small key-value store with tables. Writes go to a write-ahead log and a memtable, and are flushed to files.
 
-    python examples/table_store.py DIR put TABLE KEY VALUE      put a value; it is durable when this returns
-    python examples/table_store.py DIR fill TABLE COUNT         put so many, and be killed by a power cut before the end
-    python examples/table_store.py DIR flush TABLE              write a table to its file, and let its log go
-    python examples/table_store.py DIR show                     recover, and print every table
+    python examples/table_store.py DIR put TABLE KEY VALUE      store a value durably
+    python examples/table_store.py DIR fill TABLE COUNT         store COUNT values, then crash with SIGKILL
+    python examples/table_store.py DIR flush TABLE              write a table to its file and trim the log
+    python examples/table_store.py DIR show                     recover and print all tables
 
-Nothing but DIR is needed: the log is a broker of the store's own, in the same process.
+The log uses an embedded broker, so the store needs only DIR.
 """
-# ruff: noqa: INP001, T201  a program, which prints
+# ruff: noqa: INP001, T201  a standalone script that prints
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ REGION = 1
 
 
 class TableStore:
-    """Tables with keys and values of text. Each has a file with what was flushed, and a memtable with the rest."""
+    """Tables of text keys and values. Each has a memtable, and a file with its last flushed state."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -42,15 +42,15 @@ class TableStore:
         await self._wal.close()
 
     async def put(self, table: int, key: str, value: str) -> None:
-        """Put a value. First the log, then the memory: what a reader has seen survives a crash."""
+        """Store a value. The log is written first, so that any value that a reader sees survives a crash."""
         assert self._region is not None
         await self._region.write(table, [json.dumps([key, value]).encode()])
         self.memtables.setdefault(table, {})[key] = value
 
     async def flush(self, table: int) -> None:
-        """Write a table to its file, mark its entries, and let the log shrink.
+        """Write a table to its file, mark its entries, and trim the log.
 
-        The file says up to which sequence it has everything, so a crash before the mark does no harm.
+        The file records the last sequence that it includes, so a crash before the mark is harmless.
         """
         assert self._region is not None
         up_to = await self._region.sequence_num(table)
@@ -66,7 +66,7 @@ class TableStore:
         await self._region.clean()
 
     async def _recover(self, region: Region[bytes]) -> None:
-        """What was flushed, and then every entry of the log behind that."""
+        """Load the flushed files, then replay the log entries that they do not include."""
         up_to = {}
         for file in self._directory.glob("table-*.json"):
             table, content = int(file.stem.removeprefix("table-")), json.loads(file.read_text())
@@ -82,7 +82,7 @@ class TableStore:
 
 
 async def main(directory: Path, command: str, *arguments: str) -> None:
-    """Carry out one command."""
+    """Run one command."""
     async with TableStore(directory) as store:
         match command, *arguments:
             case "put", table, key, value:

@@ -1,11 +1,11 @@
-"""The client: what the products may ask of a broker, and `connect`, which finds an adapter for a URL: public API.
+"""Public API of the Kafka client. `connect` returns a client for a URL.
 
     async with connect("kafka://127.0.0.1:9092") as client:
         match await client.append("orders", 0, [NewRecord(b"paid")], expected_version=7, txn_id="order-17"):
             case Committed(version=version): ...
             case Conflicted(actual=actual): ...
 
-Names are imported when they are first asked for.
+Names are imported on first use.
 """
 
 from typing import TYPE_CHECKING
@@ -49,6 +49,6 @@ _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 def __getattr__(name: str) -> object:
     if name not in _HOME_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  only who asks for a name pays for it
+    from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
 
     return getattr(import_module(_HOME_OF[name]), name)

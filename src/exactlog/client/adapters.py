@@ -1,4 +1,4 @@
-"""A client for a URL: the scheme names the adapter."""
+"""Creates a client from a URL."""
 
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
@@ -13,36 +13,32 @@ _NOT_YET: Final = {"embedded", "memory"}
 
 
 class ClientUrlError(ExactlogError):
-    """A URL for which there is no adapter, or that the adapter cannot read."""
+    """The URL is malformed or has an unsupported scheme."""
 
     code = "invalid-url"
 
 
 def connect(url: str, settings: ClientSettings | None = None) -> Client:
-    """The client of a cluster, to be used as an asynchronous context manager.
+    """Return a client for a cluster. Use it as an async context manager.
 
-    Nothing is sent before the first operation. `kafka://host:port` is a broker of any make; several, of one cluster,
-    are separated by commas.
+    `kafka://host:port` is any Kafka-compatible broker. Separate several brokers of one cluster with commas. The client
+    connects on its first operation.
 
     Raises:
-        ClientUrlError: the URL is malformed or its scheme is not served.
+        ClientUrlError: the URL is malformed or has an unsupported scheme.
     """
     scheme, separator, _ = url.partition(":")
     if separator and scheme in _NOT_YET:
-        raise ClientUrlError(f"{url}: {scheme} URLs are not served by this version", hint="use kafka://HOST:PORT")
+        raise ClientUrlError(f"{url}: the client does not support {scheme} URLs", hint="use kafka://HOST:PORT")
     if scheme != "kafka" or "://" not in url:
         raise ClientUrlError(
-            f"{url}: not the URL of a broker", hint="write kafka://HOST:PORT, as kafka://127.0.0.1:9092"
+            f"{url}: not a broker URL", hint="write kafka://HOST:PORT, for example kafka://127.0.0.1:9092"
         )
     return WireClient(bootstrap_addresses(url), settings or ClientSettings())
 
 
 def bootstrap_addresses(url: str) -> tuple[Address, ...]:
-    """The addresses in a `kafka:` URL.
-
-    Raises:
-        ClientUrlError: it is malformed.
-    """
+    """Parse the addresses of a `kafka:` URL. Raise `ClientUrlError` if it is malformed."""
     location = url.removeprefix("kafka://").rstrip("/")
     return tuple(_address(url, part.strip()) for part in location.split(","))
 

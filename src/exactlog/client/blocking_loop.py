@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, and twins of what is awaited: who hands work to it waits for the result."""
+"""An event loop in a background thread, and helpers that give async objects a blocking API."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ Item = TypeVar("Item")
 Original = TypeVar("Original")
 
 ITEMS_AT_A_TIME: Final = 100
-"""Of a stream, that are fetched from the thread at once."""
+"""How many items of an async iterator are passed between the threads at a time."""
 
 
 class ForkedError(ExactlogError):
@@ -27,11 +27,11 @@ class ForkedError(ExactlogError):
 
 
 class BlockingLoop:
-    """The thread with the event loop. Several threads may hand it work.
+    """A thread that runs an event loop. Any thread may submit work to it.
 
     Args:
-        name: of the thread.
-        closed: makes the error of work that comes when it is closed.
+        name: the thread's name.
+        closed: creates the error for work that is submitted after `close`.
     """
 
     def __init__(self, name: str, *, closed: Callable[[], Exception]) -> None:
@@ -60,7 +60,7 @@ class BlockingLoop:
             )
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
-        """Let a coroutine run in the thread, beside the caller. Those handed over first begin first."""
+        """Schedule a coroutine without waiting for it. Coroutines start in the order of submission."""
         if self.is_inherited or self._loop.is_closed():
             work.close()
             self.check_process()
@@ -68,13 +68,13 @@ class BlockingLoop:
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """The result of a coroutine that runs in the thread; interrupted, it is cancelled, and has ended before."""
+        """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
         future: Future[Result] | None = None
         try:
             future = self.submit(work)
             return future.result()
         except BaseException:
-            is_interrupted = future is None or not future.done()  # perhaps while it was handed over, and has begun
+            is_interrupted = future is None or not future.done()  # it may have started during `submit`
             if is_interrupted and not self.is_inherited and not self._loop.is_closed():
                 asyncio.run_coroutine_threadsafe(_give_up(work), self._loop).result()
             raise
@@ -82,7 +82,7 @@ class BlockingLoop:
     def iterate(
         self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME
     ) -> Generator[Item, None, None]:
-        """The items of an asynchronous stream, which is closed when nobody reads on."""
+        """Yield the items of an async iterator, and close it when the caller stops iterating."""
         try:
             while batch := self.wait(_some(items, items_at_a_time)):
                 yield from batch
@@ -92,12 +92,15 @@ class BlockingLoop:
 
     @contextmanager
     def within(self, block: AbstractAsyncContextManager[Item]) -> Iterator[Item]:
-        """An asynchronous context as one that waits."""
+        """Use an async context manager as a blocking one.
+
+        In a forked child the exit handler never runs: an exception propagates, and a normal exit raises `ForkedError`.
+        """
         entered: list[Item] = []
         try:
             item = self.wait(_enter(block, entered))
         except BaseException as error:
-            if entered:  # it was interrupted just then
+            if entered:  # the interrupt came just after the context was entered
                 self.wait(_leave(block, error))
             raise
         try:
@@ -109,12 +112,12 @@ class BlockingLoop:
             self.wait(_leave(block, None))
 
     def give_up_all(self) -> None:
-        """Cancel all that runs in the thread, and wait until it has ended."""
+        """Cancel all tasks on the loop and wait until they end. Do nothing in a forked child."""
         if not self.is_inherited:
             self.wait(_give_up_all())
 
     def close(self) -> None:
-        """End the thread; what still runs in it is given up."""
+        """Cancel all tasks and stop the thread. Do nothing in a forked child."""
         if self.is_inherited:
             return
         self.give_up_all()
@@ -125,7 +128,7 @@ class BlockingLoop:
 
 
 class Twin(Generic[Original]):
-    """The base of a twin: its methods, those of `waited`, return when the original's are done."""
+    """Base class for blocking wrappers of an async object. Define its methods with `waited`."""
 
     def __init__(self, original: Original, loop: BlockingLoop) -> None:
         self.original = original
@@ -135,7 +138,7 @@ class Twin(Generic[Original]):
 def waited(
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, Result]],
 ) -> Callable[Concatenate[Twin[Original], P], Result]:
-    """A method of the original that is waited for in place of awaited."""
+    """Turn an async method of the wrapped object into a blocking method of the wrapper."""
 
     @wraps(method)
     def call(self: Twin[Original], /, *args: P.args, **kwargs: P.kwargs) -> Result:
@@ -145,14 +148,14 @@ def waited(
 
 
 async def _enter(block: AbstractAsyncContextManager[Item], entered: list[Item]) -> Item:
-    """What the block gives, which is told as well in case that the answer does not arrive."""
+    """Enter the context, and record that in `entered` in case an interrupted caller never gets the result."""
     item = await block.__aenter__()
     entered.append(item)
     return item
 
 
 async def _leave(block: AbstractAsyncContextManager[Item], error: BaseException | None) -> bool:
-    """Whether the block has dealt with the error."""
+    """Exit the context, and return whether it suppressed the error."""
     if error is None:
         return bool(await block.__aexit__(None, None, None))
     return bool(await block.__aexit__(type(error), error, error.__traceback__))
@@ -175,13 +178,13 @@ async def _close(items: AsyncIterator[Item]) -> None:
 
 
 async def _give_up(work: Coroutine[Any, Any, object]) -> None:
-    """Cancel it, and wait until it has ended: a stream that is still being read cannot be closed."""
+    """Cancel the coroutine and wait until it ends, because a running async generator cannot be closed."""
     running = {task for task in asyncio.all_tasks() if task.get_coro() is work}
     for task in running:
         task.cancel()
     if running:
         await asyncio.wait(running)
-    work.close()  # where it has not even begun
+    work.close()  # in case it never started
 
 
 async def _give_up_all() -> None:

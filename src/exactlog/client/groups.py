@@ -1,4 +1,4 @@
-"""What is said of consumer groups: listings, descriptions, committed offsets, and how a member behaves."""
+"""Data types for consumer groups: listings, descriptions, committed offsets and member settings."""
 
 from typing import Final
 
@@ -11,14 +11,13 @@ EMPTY: Final = "Empty"
 
 
 class GroupListing(msgspec.Struct, frozen=True):
-    """A group in short, in Kafka's words.
+    """A summary of a group.
 
     Attributes:
-        group_id: its name.
-        state: `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty`, `Dead`; None where the broker does not
-            tell.
-        protocol_type: what its members are: `consumer`, `connect`, ...; empty of a group that never had any.
-        group_type: `classic` or `consumer` (KIP-848); None where the broker does not tell.
+        state: `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty` or `Dead`; None if the broker does not
+            report it.
+        protocol_type: the kind of members, such as `consumer` or `connect`; empty if the group never had members.
+        group_type: `classic` or `consumer` (KIP-848); None if the broker does not report it.
     """
 
     group_id: str
@@ -31,11 +30,9 @@ class GroupMember(msgspec.Struct, frozen=True):
     """A member of a group.
 
     Attributes:
-        member_id: as the coordinator calls it.
-        group_instance_id: of a static member (KIP-345).
-        client_id: what its client calls itself.
-        client_host: where it connects from.
-        assigned: the partitions it reads; None where its assignment is not one of the consumer protocol.
+        member_id: the id that the coordinator assigned.
+        group_instance_id: the id of a static member (KIP-345).
+        assigned: its partitions; None if the assignment does not use the consumer protocol.
     """
 
     member_id: str
@@ -46,7 +43,7 @@ class GroupMember(msgspec.Struct, frozen=True):
 
 
 class GroupDescription(msgspec.Struct, frozen=True):
-    """A group with its members by id; `protocol` is the assignor they agreed on, empty while there is none."""
+    """A group, with members sorted by id. `protocol` is the chosen assignor, or empty if there is none."""
 
     group_id: str
     state: str
@@ -57,7 +54,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
 
 
 class CommittedOffset(msgspec.Struct, frozen=True):
-    """How far a group has come in a partition: `offset` is the next one to read."""
+    """A group's position in a partition. `offset` is the next one to read."""
 
     offset: Offset
     leader_epoch: LeaderEpoch
@@ -65,14 +62,14 @@ class CommittedOffset(msgspec.Struct, frozen=True):
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How a member of a group behaves; the defaults are those of Kafka's consumer.
+    """Settings of a group member. The defaults are those of Kafka's consumer.
 
     Attributes:
-        session_timeout_ms: silent for so long, it is taken for dead.
-        rebalance_timeout_ms: how long a rebalance waits for it to join again.
-        heartbeat_interval_ms: between two heartbeats.
-        commit_interval_ms: between two commits while it reads.
-        metadata_interval_ms: between two looks of the leader at whether topics have grown.
+        session_timeout_ms: the coordinator removes a member that sends no heartbeat for this long.
+        rebalance_timeout_ms: how long a rebalance waits for the member to rejoin.
+        heartbeat_interval_ms: time between heartbeats.
+        commit_interval_ms: time between automatic offset commits.
+        metadata_interval_ms: how often the group leader checks for new partitions.
     """
 
     session_timeout_ms: int = 45_000

@@ -1,7 +1,7 @@
-"""Transactions that no coordinator will ever end, and who waits for them (KIP-664).
+"""Finds hanging transactions and the consumer groups that they block (KIP-664).
 
-A partition holds readers of committed records back from the first record of an open transaction on. Its coordinator
-ends it, or times it out; one that the coordinator does not know hangs for ever.
+An open transaction blocks read_committed consumers at its first record until its coordinator ends it or times it out.
+If no coordinator knows the transaction, it blocks them forever.
 """
 
 from collections import defaultdict
@@ -17,7 +17,7 @@ from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, ProducerId, TimestampMs, TopicPartition
 
 WITHOUT_TRANSACTIONS: Final = "__transaction_state"
-"""The topic in which coordinators write, and nobody else."""
+"""The topic that only coordinators write to, so it never has open transactions."""
 
 
 _COORDINATOR_AWAY: Final = frozenset(
@@ -27,17 +27,17 @@ _COORDINATOR_AWAY: Final = frozenset(
         ErrorCode.NOT_COORDINATOR,
     }
 )
-"""What a broker answers that cannot tell all its transactions now."""
+"""Codes from a broker that cannot list all of its transactions at the moment."""
 
 
 class OpenTransaction(msgspec.Struct, frozen=True):
-    """A transaction that a partition waits for.
+    """A transaction that is open in a partition.
 
     Attributes:
         place: the partition.
-        producer: who has it; `start_offset` is known.
-        coordinated: what a coordinator knows of this producer; None if no coordinator knows it.
-        is_undecided: whether no coordinator could be asked, so that it may or may not be ended by one.
+        producer: the partition's state for the producer; its `txn_start_offset` is set.
+        coordinated: the coordinator's view; None if no coordinator knows the producer.
+        is_undecided: a coordinator was unavailable, so it is unknown whether the transaction hangs.
     """
 
     place: TopicPartition
@@ -47,25 +47,25 @@ class OpenTransaction(msgspec.Struct, frozen=True):
 
     @property
     def start_offset(self) -> Offset:
-        """The offset of its first record there."""
-        assert self.producer.txn_start_offset is not None, "it is open"
+        """The offset of the transaction's first record in the partition."""
+        assert self.producer.txn_start_offset is not None, "an open transaction has a start offset"
         return self.producer.txn_start_offset
 
     @property
     def hangs(self) -> bool:
-        """Whether its coordinator will not end it here: it does not know of it."""
+        """Whether no coordinator knows that the transaction includes this partition."""
         if self.is_undecided:
             return False
         return self.coordinated is None or self.place not in self.coordinated.partitions
 
 
 class HeldPartition(msgspec.Struct, frozen=True):
-    """How far readers of a partition come.
+    """How far consumers can read in a partition.
 
     Attributes:
-        last_stable_offset: where those of committed records wait.
-        end_offset: where the others are.
-        waiting_groups: the groups that have read everything up to there.
+        last_stable_offset: the limit for read_committed consumers.
+        end_offset: the limit for read_uncommitted consumers.
+        waiting_groups: the groups whose committed offset equals the last stable offset.
     """
 
     last_stable_offset: Offset
@@ -74,9 +74,10 @@ class HeldPartition(msgspec.Struct, frozen=True):
 
 
 async def open_transactions(client: Client, places: Collection[TopicPartition]) -> tuple[OpenTransaction, ...]:
-    """The open transactions of partitions, with what their coordinators know of them; in order.
+    """Return the open transactions, sorted by partition and offset, with their coordinators' view.
 
-    What began or ended while several brokers were asked is left out.
+    The partitions are queried before and after the coordinators. A transaction that began or ended in between is
+    omitted, because it would look like a hanging one.
     """
     before = await client.describe_producers(places)
     seen = {(place, producer) for place, producers in before.items() for producer in _open(producers)}
@@ -104,12 +105,12 @@ async def open_transactions(client: Client, places: Collection[TopicPartition]) 
 
 
 async def find_hanging(client: Client, places: Collection[TopicPartition]) -> tuple[OpenTransaction, ...]:
-    """Those of the open transactions that no coordinator will end, or of which that cannot be told now."""
+    """Return the open transactions that hang, or whose coordinator is unavailable."""
     return tuple(found for found in await open_transactions(client, places) if found.hangs or found.is_undecided)
 
 
 async def started_at(client: Client, place: TopicPartition, start_offset: Offset) -> TimestampMs | None:
-    """The timestamp of the first record of a transaction; None if it is no longer there."""
+    """Return the timestamp of a transaction's first record, or None if the record was deleted."""
     try:
         async for found in client.consume({place: start_offset}, ends={place: Offset(start_offset + 1)}):
             return found.record.timestamp_ms
@@ -119,7 +120,7 @@ async def started_at(client: Client, place: TopicPartition, start_offset: Offset
 
 
 async def held_partitions(client: Client, places: Collection[TopicPartition]) -> dict[TopicPartition, HeldPartition]:
-    """How far readers of each partition come, and which groups are there; a partition that is gone is left out."""
+    """Return the read limits and blocked groups of each partition that still exists."""
     asked = dict.fromkeys(await existing(client, places), LATEST)
     if not asked:
         return {}
@@ -134,7 +135,7 @@ async def held_partitions(client: Client, places: Collection[TopicPartition]) ->
 
 
 async def existing(client: Client, places: Collection[TopicPartition]) -> list[TopicPartition]:
-    """Those of the partitions that are there."""
+    """Return the given partitions that exist."""
     if not places:
         return []
     counts = {topic.name: topic.partition_count for topic in await client.list_topics(include_internal=True)}
@@ -154,7 +155,7 @@ async def _coordinated(
 
 
 async def _groups_at(client: Client, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, tuple[str, ...]]:
-    """The groups whose committed offset in a partition is that one."""
+    """Return, for each partition, the groups whose committed offset equals the given one."""
     found: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for listing in await client.list_groups():
         committed = await client.list_committed_offsets(listing.group_id)

@@ -1,13 +1,14 @@
-"""What a product may ask of a broker, whichever adapter carries it.
+"""The client's interfaces and data types, independent of the transport.
 
-Every operation retries what may succeed later, within `ClientSettings.deadline_ms`. Every error derives from
-`ExactlogError`; those that any operation can raise are named once, here:
+Every operation retries transient failures until `ClientSettings.deadline_ms`. An argument of the wrong type or range
+raises `TypeError` or `ValueError` before anything is written. Other errors derive from `ExactlogError`, and any
+operation can raise these:
 
-    UnavailableError   no broker could be reached, or it did not answer, or it kept refusing until the deadline
-    NotFoundError      a topic or partition that does not exist
-    UnsupportedError   the broker does not serve that
-    KafkaError         any other refusal, with its code in `kafka_error`
-    DecodeError        an answer or a batch that is not what it claims to be; a `DamagedBatchError` says where
+    UnavailableError   no broker was reachable, or transient errors lasted until the deadline
+    NotFoundError      the topic or partition does not exist
+    UnsupportedError   the broker does not support the request
+    KafkaError         any other rejection; `kafka_error` has the code
+    DecodeError        a response or batch is malformed; a `DamagedBatchError` has the offsets
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
@@ -49,15 +50,15 @@ from exactlog.core.record.record_format import Record
 
 
 class DamagedBatchError(DecodeError):
-    """A stored batch that cannot be read: it fails its checksum, cannot be decompressed, or lies where it cannot lie.
+    """A stored batch is corrupt: it fails its checksum, cannot be decompressed, or has impossible offsets.
 
     Attributes:
-        offset: where it begins.
-        next_offset: where what follows it begins, as far as that can be told; higher than `offset`.
+        offset: the batch's first offset.
+        next_offset: the best estimate of where the next batch starts; greater than `offset`.
     """
 
     def __init__(self, message: str, *, offset: int, next_offset: int) -> None:
-        super().__init__(message, hint="an offset behind the batch can be read from")
+        super().__init__(message, hint="to skip the batch, read from an offset after it")
         self.offset = offset
         self.next_offset = next_offset
 
@@ -81,13 +82,13 @@ class LogTruncatedError(ExactlogError):
 
 
 LATEST: Final = TimestampMs(-1)
-"""For `list_offsets`: behind the last record; with READ_COMMITTED, the last stable offset."""
+"""For `list_offsets`: the offset after the last record, or the last stable offset with READ_COMMITTED."""
 
 EARLIEST: Final = TimestampMs(-2)
-"""For `list_offsets`: the first record there still is."""
+"""For `list_offsets`: the log start offset."""
 
 HIGH_WATERMARK: Final = Offset(-1)
-"""For `delete_records`: behind the last committed record."""
+"""For `delete_records`: delete everything below the high watermark."""
 
 ACKS_ALL: Final = -1
 ACKS_LEADER: Final = 1
@@ -95,17 +96,20 @@ ACKS_NONE: Final = 0
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How a client behaves.
+    """Settings of a client.
+
+    On a cluster with several brokers, the connect and request timeouts are capped at a third of the deadline, so that a
+    hung broker leaves time to try another.
 
     Attributes:
-        client_id: what the client calls itself; brokers log it.
-        connect_timeout_ms: for one attempt to connect.
-        request_timeout_ms: for the answer to one request.
-        deadline_ms: for one operation with all its retries.
-        backoff_ms: between the first attempt and the second; it doubles from attempt to attempt.
-        backoff_ms_max: where it stops doubling.
-        batch_bytes_max: records that are sent together have at most so many bytes, before compression.
-        fetch_bytes_max: for the answer to one Fetch.
+        client_id: the name that brokers log for this client.
+        connect_timeout_ms: limit for the TCP connection, and again for the ApiVersions handshake.
+        request_timeout_ms: limit for one response.
+        deadline_ms: limit for one operation, including its retries.
+        backoff_ms: pause before the first retry. It doubles with each retry.
+        backoff_ms_max: the longest pause between retries.
+        batch_bytes_max: size limit of a batch before compression.
+        fetch_bytes_max: size limit of a Fetch response.
         fetch_wait_ms_max: how long a Fetch waits for a record.
     """
 
@@ -121,7 +125,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BrokerAddress(msgspec.Struct, frozen=True):
-    """A broker, and where it says it is."""
+    """A broker and its advertised address."""
 
     id: BrokerId
     host: str
@@ -130,7 +134,7 @@ class BrokerAddress(msgspec.Struct, frozen=True):
 
 
 class ClusterDescription(msgspec.Struct, frozen=True):
-    """The cluster; `controller_id` is None while there is none."""
+    """A cluster. `controller_id` is None while it has no controller."""
 
     cluster_id: str | None
     controller_id: BrokerId | None
@@ -138,7 +142,7 @@ class ClusterDescription(msgspec.Struct, frozen=True):
 
 
 class TopicListing(msgspec.Struct, frozen=True):
-    """A topic in short; `topic_id` is None where the broker gives none."""
+    """A summary of a topic. `topic_id` is None if the broker does not report ids."""
 
     name: str
     topic_id: UUID | None
@@ -147,7 +151,7 @@ class TopicListing(msgspec.Struct, frozen=True):
 
 
 class PartitionDescription(msgspec.Struct, frozen=True):
-    """A partition and its replicas; `leader_id` is None while nobody leads it."""
+    """A partition and its replicas. `leader_id` is None while it has no leader."""
 
     partition: int
     leader_id: BrokerId | None
@@ -158,7 +162,7 @@ class PartitionDescription(msgspec.Struct, frozen=True):
 
 
 class ConfigSource(IntEnum):
-    """Where a value comes from, the strongest first (KIP-226)."""
+    """The origin of a configuration value, in order of precedence (KIP-226)."""
 
     UNKNOWN = 0
     DYNAMIC_TOPIC_CONFIG = 1
@@ -169,7 +173,7 @@ class ConfigSource(IntEnum):
 
 
 class ConfigEntry(msgspec.Struct, frozen=True):
-    """A setting, and where its value comes from. Of sensitive ones `value` is None."""
+    """A configuration value and its origin. `value` is None if it is sensitive."""
 
     name: str
     value: str | None
@@ -179,14 +183,14 @@ class ConfigEntry(msgspec.Struct, frozen=True):
 
     @property
     def is_default(self) -> bool:
-        """Whether it is not set on the topic itself."""
+        """Whether the value is inherited and not set on the topic."""
         return self.source is not ConfigSource.DYNAMIC_TOPIC_CONFIG
 
 
 class LogDirectory(msgspec.Struct, frozen=True):
-    """A directory in which a broker keeps partitions, and how many bytes each of them has there.
+    """A broker's log directory, with the size in bytes of each partition in it.
 
-    `bytes_total` and `bytes_usable` are of its volume; None where the broker does not tell.
+    `bytes_total` and `bytes_usable` describe the volume. They are None if the broker does not report them.
     """
 
     broker_id: BrokerId
@@ -197,7 +201,7 @@ class LogDirectory(msgspec.Struct, frozen=True):
 
 
 class TopicDescription(msgspec.Struct, frozen=True):
-    """A topic with its partitions in ascending order, and its settings by name."""
+    """A topic, with partitions sorted by index and configs sorted by name."""
 
     name: str
     topic_id: UUID | None
@@ -207,7 +211,7 @@ class TopicDescription(msgspec.Struct, frozen=True):
 
 
 class ListedOffset(msgspec.Struct, frozen=True):
-    """The first record not older than the time asked for; `offset` is None when there is none."""
+    """The first record at or after the requested time. `offset` is None if there is none."""
 
     offset: Offset | None
     timestamp_ms: TimestampMs
@@ -215,7 +219,7 @@ class ListedOffset(msgspec.Struct, frozen=True):
 
 
 class ConsumedRecord(msgspec.Struct, frozen=True):
-    """A record, the partition it lies in, and the header of the batch it came in."""
+    """A record, its partition (`place`), and the header of its batch."""
 
     place: TopicPartition
     record: Record
@@ -223,16 +227,16 @@ class ConsumedRecord(msgspec.Struct, frozen=True):
 
 
 class Admin(Protocol):
-    """Topics and the cluster."""
+    """Operations on topics and the cluster."""
 
     async def describe_cluster(self) -> ClusterDescription:
-        """The brokers that the cluster knows."""
+        """Return the cluster's id, controller and brokers."""
 
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
-        """The topics, by name."""
+        """Return the topics, sorted by name."""
 
     async def describe_topic(self, name: str) -> TopicDescription:
-        """One topic. Raises `NotFoundError`."""
+        """Return a topic's partitions and configs. Raise `NotFoundError` if it does not exist."""
 
     async def create_topic(
         self,
@@ -242,28 +246,35 @@ class Admin(Protocol):
         replication_factor: int = -1,
         configs: Mapping[str, str] | None = None,
     ) -> TopicListing:
-        """Create a topic; any client can use it when this returns. -1 takes the broker's default.
+        """Create a topic, and wait until each partition has a leader. -1 selects the broker's default.
 
-        Raises `KafkaError` with TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG, ...
+        Logs a warning if the topic gets one replica on a multi-broker cluster.
+
+        Raises:
+            KafkaError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG and others.
         """
 
     async def delete_topic(self, name: str) -> None:
-        """Delete a topic and what is in it. Raises `NotFoundError`."""
+        """Delete a topic and its records. Raise `NotFoundError` if it does not exist."""
 
     async def create_partitions(self, name: str, partition_count: int) -> TopicListing:
-        """Let a topic have so many partitions in all; any client can use them when this returns.
+        """Grow a topic to `partition_count` partitions, and wait until each has a leader.
 
-        Raises `NotFoundError`, `KafkaError` with INVALID_PARTITIONS where that is not more than it has.
+        Raises:
+            NotFoundError: the topic does not exist.
+            KafkaError: INVALID_PARTITIONS if the topic already has at least that many.
         """
 
     async def alter_topic_configs(self, name: str, changes: Mapping[str, str | None]) -> None:
-        """Set settings of a topic, or with None take back what was set. All of it happens, or nothing.
+        """Change a topic's configs atomically. A value of None restores the default.
 
-        Raises `NotFoundError`, `KafkaError` with INVALID_CONFIG.
+        Raises:
+            NotFoundError: the topic does not exist.
+            KafkaError: INVALID_CONFIG.
         """
 
     async def describe_log_dirs(self) -> tuple[LogDirectory, ...]:
-        """Where each broker keeps its partitions."""
+        """Return the log directories of all brokers."""
 
     async def list_offsets(
         self,
@@ -271,45 +282,44 @@ class Admin(Protocol):
         *,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, ListedOffset]:
-        """For each partition the offset at a time: `EARLIEST`, `LATEST`, or milliseconds since 1970."""
+        """Return each partition's offset at a time: `EARLIEST`, `LATEST`, or milliseconds since the Unix epoch."""
 
     async def delete_records(self, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, Offset]:
-        """Delete the records of each partition below an offset, or below `HIGH_WATERMARK`; where each begins now.
+        """Delete each partition's records below an offset or `HIGH_WATERMARK`; return the log start offsets.
 
-        An offset below the first record that there is changes nothing. When some partitions fail, the hint of the
-        error says for how many it was done.
+        An offset below the log start changes nothing. If some partitions fail, the error's hint says how many
+        succeeded.
 
-        Raises `KafkaError` with OFFSET_OUT_OF_RANGE above the end, POLICY_VIOLATION for a topic that is compacted only.
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE for an offset past the end, or POLICY_VIOLATION for a topic whose cleanup
+                policy is only `compact`.
         """
 
 
 class GroupAdmin(Protocol):
-    """Consumer groups, seen from outside."""
+    """Administration of consumer groups."""
 
     async def list_groups(self) -> tuple[GroupListing, ...]:
-        """The groups of every coordinator, by name."""
+        """Return the groups of all coordinators, sorted by name."""
 
     async def describe_group(self, group_id: str) -> GroupDescription:
-        """One group. Raises `NotFoundError`."""
+        """Return a group and its members. Raise `NotFoundError` if it does not exist."""
 
     async def delete_group(self, group_id: str) -> None:
-        """Delete a group with its offsets. Raises `NotFoundError`, `KafkaError` with NON_EMPTY_GROUP."""
+        """Delete a group and its offsets. Raise `NotFoundError`, or `KafkaError` with NON_EMPTY_GROUP."""
 
     async def list_committed_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
-        """Every offset that a group has committed; none, if there is no such group."""
+        """Return a group's committed offsets. The result is empty if the group does not exist."""
 
     async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
-        """Set offsets of a group that has no members, or is not there yet.
-
-        Raises `KafkaError` with NON_EMPTY_GROUP.
-        """
+        """Set the offsets of an empty or new group. Raise `KafkaError` with NON_EMPTY_GROUP if it has members."""
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
-        """Let a group forget offsets. Raises `KafkaError` with GROUP_SUBSCRIBED_TO_TOPIC where they are read."""
+        """Delete a group's offsets. Raise `KafkaError` with GROUP_SUBSCRIBED_TO_TOPIC if a member reads them."""
 
 
 class Producer(Protocol):
-    """Writing."""
+    """Writes outside transactions."""
 
     async def produce(
         self,
@@ -320,15 +330,18 @@ class Producer(Protocol):
         acks: int = ACKS_ALL,
         compression: Compression = Compression.NONE,
     ) -> tuple[ProducedRecord, ...]:
-        """Append records and say where each went, in the order given.
+        """Append records, and return the partition and offset of each, in the order given.
 
-        Without a partition, a key decides (murmur2, as Kafka's Java client); records without a key stay together on
-        one partition for a while. Records of one partition keep their order. A record without a timestamp gets the
-        time of now. The broker may create the topic, if it is set to.
+        Without `partition`, the key's murmur2 hash selects it, as in Kafka's Java client. Records without a key use a
+        sticky partition. Order is kept within a partition. A record without a timestamp gets the current time. The
+        broker may create the topic automatically.
 
-        With `ACKS_ALL` the producer is idempotent: nothing is appended twice, however often it must be sent. Otherwise
-        a connection lost on the way leaves it open whether the records were appended: an `UnavailableError` that is
-        not retryable. When some partitions fail, the hint of the error says how many records were appended.
+        With `ACKS_ALL` the producer is idempotent, so its retries never duplicate records. With other settings, a batch
+        that may have been appended is not retried. A call with several batches is not atomic: the error's hint says how
+        many records were acknowledged.
+
+        Raises:
+            OutcomeUnknownError: a batch may or may not have been appended.
         """
 
     async def append(
@@ -341,37 +354,39 @@ class Producer(Protocol):
         txn_id: str | None = None,
         compression: Compression = Compression.NONE,
     ) -> Committed | Conflicted | PayloadDiffers | Unavailable:
-        """Append records to one partition, all in one delta version, if the terms hold.
+        """Append records to one partition in a single delta version, if the conditions hold.
+
+        With a `txn_id`, a request with an unknown outcome is retried until the deadline.
 
         Args:
-            topic: that exists; an append on terms creates none.
-            partition: of it.
-            records: one or more; together they are one batch, which the topic's `max.message.bytes` must allow.
-            expected_version: the newest delta version as the caller knows it; another one is a conflict.
-            txn_id: an id of the caller's own: the same records under the same id are appended once, and their first
-                result is told again (of the last 10,000 ids of a partition).
-            compression: of the batch.
+            topic: an existing topic; a conditional append never creates one.
+            partition: the partition index.
+            records: one or more records. They form one batch, which must fit the topic's `max.message.bytes`.
+            expected_version: append only if this is the latest delta version.
+            txn_id: an idempotency key. Repeating it with the same records returns the first result and appends nothing.
+                A partition remembers its last 10,000 keys.
+            compression: the batch's codec.
 
         Returns:
-            `Committed`; or why nothing was appended: `Conflicted` when another version is the newest, `PayloadDiffers`
-            when the id came before with other records, `Unavailable` while the broker's disk refuses.
+            `Committed`, or the reason why nothing was appended: `Conflicted` if the latest version is another one,
+            `PayloadDiffers` if the key was used with other records, or `Unavailable` if the broker's disk rejects
+            writes.
 
-        With a txn_id whatever may have been lost on the way is sent again. Without one an answer that is lost leaves
-        it open whether the records were appended: an `UnavailableError` that is not retryable.
-
-        Raises `UnsupportedError` where the broker does not have the feature `exactlog.append`, `ValueError` without a
-        record or with a negative version.
+        Raises:
+            OutcomeUnknownError: the records may have been appended. It is retryable only with a `txn_id`.
+            UnsupportedError: the broker lacks the feature `exactlog.append`.
+            ValueError: there are no records, or the version is negative.
         """
 
     async def partition_count(self, topic: str) -> int:
-        """How many partitions a topic has; the broker may create it, if it is set to. Raises `NotFoundError`."""
+        """Return a topic's partition count. The broker may create the topic; otherwise raise `NotFoundError`."""
 
     async def init_producer_id(self) -> ProducerIdentity:
-        """A new producer id, for whoever builds batches himself."""
+        """Return a new producer id, for callers that build their own batches."""
 
 
 class Consumer(Protocol):
-    """Reading."""
+    """Reads, with or without a consumer group."""
 
     def consume(
         self,
@@ -381,12 +396,15 @@ class Consumer(Protocol):
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
         include_control: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
-        """The records from each start up to, and without, each end; without an end a partition is followed for ever.
+        """Yield the records from each start offset up to its exclusive end. Follow a partition without an end forever.
 
-        Within a partition they come in order. With READ_COMMITTED, records of aborted transactions are left out and
-        those of open ones waited for. Control records, the markers of transactions, come only if asked for.
+        Records are in order within a partition. READ_COMMITTED skips aborted transactions and waits for open ones.
+        Transaction markers are yielded only with `include_control`.
 
-        Raises `OffsetOutOfRangeError` where an offset is below the first record or behind the last.
+        Raises:
+            OffsetOutOfRangeError: an offset is below the log start. An offset past the end is a `KafkaError`.
+            LogTruncatedError: records that were already yielded are no longer in the log.
+            NotFoundError: the topic was deleted, even if it was created again.
         """
 
     def join_group(
@@ -402,38 +420,38 @@ class Consumer(Protocol):
         before_commit: Callable[[], None] = lambda: None,
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None = None,
     ) -> "GroupConsumer":
-        """A member of a group that shares a topic, by the assignor `range`, with members of any make.
+        """Return a group member that uses the `range` assignor. Other members may use any Kafka client.
 
         Args:
-            group_id: the group; it comes into being with its first member.
-            topic: what to read.
-            starts: where to begin in a partition of which the group has no offset; else at its first record.
-            ends: where to stop before; partitions without an end are not read then. None: nowhere.
+            group_id: the group, which is created with its first member.
+            topic: the topic to read.
+            starts: start offsets for partitions without a committed offset. The default is the log start.
+            ends: exclusive end offsets. If given, partitions without an entry are not read.
             isolation: as for `consume`.
             include_control: as for `consume`.
-            settings: None: as Kafka's consumer.
-            before_commit: called before each commit; what it raises prevents the commit.
-            find_start: asked for each partition as it is given to the member: where to begin, whatever the group has
-                committed. For those who keep their progress elsewhere.
+            settings: None selects the defaults of Kafka's consumer.
+            before_commit: called before each offset commit. An exception prevents the commit.
+            find_start: returns the start offset of each newly assigned partition and overrides the committed one, for
+                callers that store their progress elsewhere. A result below the log start selects the log start.
         """
 
 
 class GroupConsumer(Protocol):
-    """A member of a consumer group. It joins when first read from; leaving the context commits, and leaves the group.
+    """A member of a consumer group. It joins on the first read. Leaving the context commits and leaves the group.
 
-    A record is done when the next one is asked for, or with `done`. What is done is committed now and then, before
-    partitions go to another member, and at the end.
+    A record counts as processed when the caller requests the next one or calls `done`. Processed offsets are committed
+    periodically, before a rebalance, and on exit.
     """
 
     def records(self) -> AsyncIterator[ConsumedRecord]:
-        """The records of the partitions that the group gives this member, whichever they are at the time.
+        """Yield the records of the partitions that are currently assigned to this member.
 
-        It ends when there are ends and the partitions have reached them. What others of the group read after a member
-        was lost may come again.
+        The iteration ends when all of them reach their `ends`, if given. Records may be delivered again after a member
+        fails.
         """
 
     def done(self) -> None:
-        """The record that came last is done too, though no other is asked for."""
+        """Mark the last yielded record as processed without requesting another."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(
@@ -442,36 +460,36 @@ class GroupConsumer(Protocol):
 
 
 class Transactional(Protocol):
-    """Writing in transactions."""
+    """Writes in transactions."""
 
     def transactional_producer(
         self, transactional_id: str, *, timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     ) -> TransactionalProducer:
-        """The producer of a transactional id, to be used as a context.
+        """Return a producer for a transactional id. Use it as an async context manager.
 
         Args:
-            transactional_id: whoever takes the same id fences the one before.
-            timeout_ms: a transaction that is open for longer is aborted, and its producer fenced.
+            transactional_id: a producer that takes this id fences the previous one.
+            timeout_ms: the coordinator aborts a transaction that stays open for longer, and fences its producer.
         """
 
     def join_transaction(self, transaction: SharedTransaction) -> TransactionPart:
-        """Write in a transaction that another process has begun, and will end (`begin_shared`)."""
+        """Return a writer for a transaction that another process began with `begin_shared` and will end."""
 
     def resume_transaction(
         self, transaction: SharedTransaction, *, timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     ) -> TransactionalProducer:
-        """The producer of a transaction that another process has begun and left open (`begin_shared`), to end it here.
+        """Return a producer that can end a transaction that another process began with `begin_shared`.
 
-        Nothing is taken over: whoever has taken the transactional id since has fenced this producer too.
+        This does not take over the transactional id. If another producer has taken it since, this one is fenced too.
 
         Args:
-            transaction: that is open.
-            timeout_ms: of the transactions that come after it.
+            transaction: the open transaction.
+            timeout_ms: the timeout of later transactions.
         """
 
 
 class Client(Admin, GroupAdmin, TransactionAdmin, Producer, Transactional, Consumer, Protocol):
-    """A client of one cluster. It connects when first used; leaving the context closes it."""
+    """A client of one cluster. It connects on first use, and leaving the context closes it."""
 
     async def close(self) -> None:
         """Close every connection."""

@@ -1,4 +1,4 @@
-"""What is said of records that were written, and of who wrote them."""
+"""Data types for produced records and producer identities."""
 
 import msgspec
 
@@ -6,14 +6,14 @@ from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId
 
 
 class ProducedRecord(msgspec.Struct, frozen=True):
-    """Where a record went; `offset` is None when the broker did not tell (acks=0, or a forgotten duplicate)."""
+    """Where a record was stored. `offset` is None with acks=0, or for a duplicate reported without one."""
 
     partition: int
     offset: Offset | None
 
 
 class ProducerIdentity(msgspec.Struct, frozen=True):
-    """What an idempotent producer signs its batches with (KIP-98)."""
+    """The id and epoch that an idempotent producer puts in its batches (KIP-98)."""
 
     producer_id: ProducerId
     producer_epoch: ProducerEpoch

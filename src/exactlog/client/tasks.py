@@ -1,4 +1,4 @@
-"""Waiting for other tasks without losing one's own cancellation."""
+"""Helpers that wait for other tasks without swallowing the caller's cancellation."""
 
 import asyncio
 from collections.abc import Awaitable, Iterable
@@ -8,9 +8,9 @@ Result = TypeVar("Result")
 
 
 async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
-    """Their results, in order; the first error is raised when all have ended.
+    """Wait for all awaitables, then return their results in order or raise the first error.
 
-    A plain `asyncio.gather` leaves the others running behind an error, and may raise it in place of a cancellation.
+    After an error, a plain `asyncio.gather` leaves the others running, and may raise it instead of a cancellation.
     """
     results = []
     for outcome in await asyncio.gather(*works, return_exceptions=True):
@@ -21,9 +21,9 @@ async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
 
 
 async def stop_task(task: asyncio.Task[None]) -> None:
-    """Cancel a task and wait for its end; what it has failed with, if anything, is raised.
+    """Cancel a task, wait until it ends, and raise its error if it failed.
 
-    The task is not awaited itself: its `CancelledError` could not be told from one that is meant for the caller.
+    The task is not awaited directly, because its `CancelledError` would look like a cancellation of the caller.
     """
     task.cancel()
     await asyncio.wait([task])

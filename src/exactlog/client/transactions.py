@@ -1,7 +1,6 @@
-"""Transactions: writing in them, and seeing and ending them from outside.
+"""Interfaces, data types and errors for writing and administering transactions.
 
-Every operation retries what may succeed later, within `ClientSettings.deadline_ms`; what else it raises stands in
-`exactlog.client.ports`.
+The retry rules and common errors in `exactlog.client.ports` apply here too.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -25,22 +24,23 @@ PREPARE_COMMIT: Final = "PrepareCommit"
 PREPARE_ABORT: Final = "PrepareAbort"
 
 STATES: Final = (EMPTY, ONGOING, PREPARE_COMMIT, PREPARE_ABORT, "CompleteCommit", "CompleteAbort", "Dead")
-"""What a coordinator calls the states of a transaction (KIP-664)."""
+"""The transaction states that a coordinator reports (KIP-664)."""
 
 OPEN_STATES: Final = frozenset({ONGOING, PREPARE_COMMIT, PREPARE_ABORT, "PrepareEpochFence"})
-"""Those in which partitions may still wait for the transaction."""
+"""The states in which a transaction may still block read_committed consumers."""
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 60_000
-"""That of Kafka's producer."""
+"""The default of Kafka's producer."""
 
 TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
-"""The refusals of a batch whose records may be sent again in smaller ones."""
+"""Codes that reject a batch whose records may be sent again in smaller batches."""
 
 
 class ProducerFencedError(KafkaError):
-    """Another producer has taken over the transactional id, or the coordinator has timed the transaction out.
+    """Another producer took the transactional id, the transaction timed out, or the id expired.
 
-    It is final: whoever wants the id back takes it with a producer of its own, which fences the other in turn.
+    The open transaction is not committed. `TransactionalProducer.recover` handles a timeout or an expiry. After a
+    takeover, only a new producer can take the id back, which fences the other one.
     """
 
     code = "fenced"
@@ -51,7 +51,7 @@ class ProducerFencedError(KafkaError):
 
 
 class TransactionFailedError(ExactlogError):
-    """A part of the transaction has failed, so it cannot be committed; it can be aborted, and done again."""
+    """A write in the transaction failed, so it cannot commit. Abort it and start again."""
 
     code = "transaction-failed"
 
@@ -78,20 +78,18 @@ class OutcomeUnknownError(UnavailableError):
 
 
 class TransactionStateError(ExactlogError):
-    """Not now: there is no transaction, or another one is open, or records are still on their way."""
+    """The call is invalid now: no transaction is open, one is already open, or writes are in flight."""
 
     code = "transaction-state"
 
 
 class SharedTransaction(msgspec.Struct, frozen=True):
-    """An open transaction, for other processes that write in it: it can be pickled, or sent as JSON.
+    """Identifies an open transaction for other processes. It can be pickled or sent as JSON.
 
     Attributes:
-        transactional_id: whose transaction it is.
-        producer_id: what batches are signed with.
-        producer_epoch: likewise; it is used for this transaction alone.
-        transaction_version: the level of the feature `transaction.version` it began at; from 2 on partitions are added
-            by writing to them (KIP-890).
+        producer_epoch: used for this transaction only.
+        transaction_version: the level of the feature `transaction.version` when the transaction began. From level 2,
+            writing to a partition adds it to the transaction (KIP-890).
     """
 
     transactional_id: str
@@ -101,12 +99,12 @@ class SharedTransaction(msgspec.Struct, frozen=True):
 
     @property
     def identity(self) -> ProducerIdentity:
-        """What batches are signed with."""
+        """The producer id and epoch for the transaction's batches."""
         return ProducerIdentity(self.producer_id, self.producer_epoch)
 
 
 class TransactionListing(msgspec.Struct, frozen=True):
-    """A transactional id in short; `state` is one of `STATES`, `coordinator_id` the broker that coordinates it."""
+    """A summary of a transactional id. `state` is one of `STATES`."""
 
     transactional_id: str
     producer_id: ProducerId
@@ -115,17 +113,16 @@ class TransactionListing(msgspec.Struct, frozen=True):
 
 
 class TransactionDescription(msgspec.Struct, frozen=True):
-    """A transactional id and its transaction, as its coordinator knows it.
+    """The coordinator's view of a transactional id.
 
     Attributes:
-        transactional_id: the id.
         state: one of `STATES`.
-        producer_id: of the producer that has it, or of the next one.
-        producer_epoch: likewise.
-        timeout_ms: how long a transaction of it may stay open.
-        started_at_ms: when the transaction began; None where there is none, or none yet.
-        partitions: those it has written to that still wait for it, in order.
-        coordinator: the address of its coordinator.
+        producer_id: the id of the current or next producer.
+        producer_epoch: that producer's epoch.
+        timeout_ms: how long a transaction may stay open.
+        started_at_ms: when the transaction began; None if none has begun.
+        partitions: the transaction's partitions that have no marker yet, sorted.
+        coordinator: the coordinator's address.
     """
 
     transactional_id: str
@@ -139,21 +136,19 @@ class TransactionDescription(msgspec.Struct, frozen=True):
 
     @property
     def is_open(self) -> bool:
-        """Whether partitions may wait for it."""
+        """Whether the transaction may still block read_committed consumers."""
         return self.state in OPEN_STATES
 
 
 class ActiveProducer(msgspec.Struct, frozen=True):
-    """A producer as a partition remembers it.
+    """A partition's state for one producer.
 
     Attributes:
-        producer_id: the producer.
-        producer_epoch: likewise.
-        last_sequence: of the last record; None where it has written none in this epoch.
-        last_timestamp_ms: of its last batch or marker.
-        coordinator_epoch: of the coordinator that wrote its last marker; None before the first.
-        txn_start_offset: the first offset of its open transaction; None where none is open. Readers of committed
-            records wait there.
+        last_sequence: the sequence of its last record; None if it has written none in this epoch.
+        last_timestamp_ms: the timestamp of its last batch or marker.
+        coordinator_epoch: the epoch of the coordinator that wrote its last marker; None before the first marker.
+        txn_start_offset: the first offset of its open transaction, where read_committed consumers wait; None if no
+            transaction is open.
     """
 
     producer_id: ProducerId
@@ -165,7 +160,7 @@ class ActiveProducer(msgspec.Struct, frozen=True):
 
 
 class TransactionAdmin(Protocol):
-    """Transactions, seen from outside (KIP-664)."""
+    """Administration of transactions (KIP-664)."""
 
     async def list_transactions(
         self,
@@ -175,51 +170,53 @@ class TransactionAdmin(Protocol):
         open_for_ms_min: int | None = None,
         id_pattern: str | None = None,
     ) -> tuple[TransactionListing, ...]:
-        """The transactional ids of every coordinator, by name.
+        """Return the transactional ids of all coordinators, sorted by name.
 
         Args:
-            states: only those in these states.
-            producer_ids: only those of these producers.
-            open_for_ms_min: only those whose transaction has been open for so long (KIP-994).
-            id_pattern: only those that match this regular expression (RE2, KIP-1152).
+            states: keep only these states.
+            producer_ids: keep only these producers.
+            open_for_ms_min: keep only transactions that have been open for this long (KIP-994).
+            id_pattern: keep only ids that match this RE2 regular expression (KIP-1152).
 
-        Raises `UnsupportedError` where the broker does not know such a filter, `KafkaError` with INVALID_REQUEST for
-        states that it does not know, INVALID_REGULAR_EXPRESSION.
+        Raises:
+            UnsupportedError: the broker does not support a filter.
+            KafkaError: INVALID_REQUEST for an unknown state, or INVALID_REGULAR_EXPRESSION.
         """
 
     async def describe_transaction(self, transactional_id: str) -> TransactionDescription:
-        """One of them. Raises `NotFoundError`."""
+        """Describe one transactional id. Raise `NotFoundError` if it does not exist."""
 
     async def describe_transactions(self, transactional_ids: Collection[str]) -> dict[str, TransactionDescription]:
-        """Many of them; those that are not there are left out."""
+        """Describe several transactional ids, omitting those that do not exist."""
 
     async def describe_producers(
         self, places: Collection[TopicPartition]
     ) -> dict[TopicPartition, tuple[ActiveProducer, ...]]:
-        """The producers that each partition remembers, by id. Raises `NotFoundError` for a partition."""
+        """Return each partition's producers, sorted by id. Raise `NotFoundError` for an unknown partition."""
 
     async def fence_producers(self, transactional_id: str, *, timeout_ms: int) -> ProducerIdentity:
-        """Take a transactional id over: its transaction is aborted, its producer fenced.
+        """Take over a transactional id, which aborts its transaction and fences its producer.
 
-        The timeout becomes that of the next transactions of this id, unless their producer brings its own.
+        The timeout applies to later transactions unless their producer sets its own.
 
-        Raises `KafkaError` with INVALID_TRANSACTION_TIMEOUT.
+        Raises:
+            KafkaError: INVALID_TRANSACTION_TIMEOUT.
         """
 
     async def write_abort_marker(
         self, place: TopicPartition, *, producer_id: int, producer_epoch: int, coordinator_epoch: int
     ) -> None:
-        """End a producer's transaction in one partition, whatever its coordinator knows: its records are aborted.
+        """Abort a hanging transaction in one partition, bypassing the coordinator.
 
-        It is for a transaction that no coordinator will ever end. `ActiveProducer` has the numbers; a coordinator
-        epoch that it does not have is 0.
+        Take the arguments from `ActiveProducer`. Pass 0 if it has no coordinator epoch.
 
-        Raises `KafkaError` with INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED where they are old.
+        Raises:
+            KafkaError: INVALID_PRODUCER_EPOCH or TRANSACTION_COORDINATOR_FENCED if an epoch is out of date.
         """
 
 
 class TransactionPart(Protocol):
-    """Writes in an open transaction; where anything has failed the transaction can only be aborted."""
+    """Writes in an open transaction. After a write fails, the transaction can only be aborted."""
 
     async def produce(
         self,
@@ -229,27 +226,28 @@ class TransactionPart(Protocol):
         partition: int | None = None,
         compression: Compression = Compression.NONE,
     ) -> tuple[ProducedRecord, ...]:
-        """Append records and say where each went; partitions are chosen as by `Producer.produce`.
+        """Append records and return their partitions and offsets, as `Producer.produce` does.
 
-        Of the processes that share a transaction only one may write to a partition.
+        If processes share the transaction, only one of them may write to each partition.
 
-        Raises `ProducerFencedError`, `TransactionFailedError` where an earlier call has failed,
-        `TransactionStateError` where no transaction is open.
+        Raises:
+            ProducerFencedError: the producer no longer has the transactional id.
+            TransactionFailedError: an earlier write failed.
+            TransactionStateError: no transaction is open.
         """
 
     async def send_batch(self, place: TopicPartition, batch: Buffer) -> Offset | None:
-        """Append one batch that the caller has built (`build_batch`), and say where; None where the broker does not.
+        """Append a batch built with `build_batch`, and return its offset if the broker reports one.
 
-        It is signed with the transaction's producer id and epoch, and a sequence that counts the records of the
-        partition from 0. Whoever writes so to a partition does not use `produce` on it. Batches of a partition go one
-        after the other.
+        The batch must have the transaction's producer id and epoch, and sequences that start at 0 in each partition.
+        Send one batch at a time per partition, and do not also call `produce` for it.
 
-        Raises as `produce`. A refusal of `TOO_LARGE` leaves the transaction as it was: the records may be sent again
-        in smaller batches.
+        Raises as `produce`. After a `TOO_LARGE` rejection the transaction remains usable, and the records may be sent
+        again in smaller batches.
         """
 
     async def stable_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
-        """Every offset that a group has committed, once no other transaction is about to commit one (KIP-447)."""
+        """Return a group's committed offsets, waiting until no transaction has pending ones (KIP-447)."""
 
     async def send_offsets(
         self,
@@ -261,31 +259,33 @@ class TransactionPart(Protocol):
         group_instance_id: str | None = None,
         metadata: str = "",
     ) -> None:
-        """Let a group have come that far, if the transaction commits.
+        """Add a group's offsets to the transaction. They take effect when it commits.
 
-        The name of a member and its generation let the coordinator refuse one that is no longer a member (KIP-447).
-        The metadata is kept with each of the offsets.
+        With a member id and generation, the coordinator rejects a member that has left the group (KIP-447). The
+        metadata is stored with each offset.
 
-        Raises as `produce`, and `KafkaError` with ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID.
+        Raises as `produce`, and `KafkaError` with ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
         """
 
 
 class TransactionalProducer(TransactionPart, Protocol):
-    """The one producer of a transactional id, in one transaction after another.
+    """The producer of a transactional id. It runs one transaction at a time.
 
-    As a context it aborts, when left, what is still open.
+    Leaving its context aborts an open transaction.
     """
 
     @property
     def identity(self) -> ProducerIdentity | None:
-        """What the present or next transaction is signed with; None before `init`."""
+        """The producer id and epoch of the current or next transaction; None before `init`."""
 
     async def init(self) -> ProducerIdentity:
-        """Take the transactional id: whatever transaction of it is open is aborted, whoever had it is fenced.
+        """Take the transactional id, which aborts its open transaction and fences the previous producer.
 
-        The first `begin` does it too.
+        The first `begin` calls this implicitly.
 
-        Raises `ProducerFencedError`, `KafkaError` with INVALID_TRANSACTION_TIMEOUT.
+        Raises:
+            ProducerFencedError: this producer has been fenced.
+            KafkaError: INVALID_TRANSACTION_TIMEOUT.
         """
 
     async def recover(self) -> bool:
@@ -297,30 +297,31 @@ class TransactionalProducer(TransactionPart, Protocol):
         """
 
     async def begin(self) -> None:
-        """Begin a transaction. Raises `TransactionStateError` while one is open, `ProducerFencedError`."""
+        """Begin a transaction. Raise `TransactionStateError` if one is open, or `ProducerFencedError`."""
 
     async def begin_shared(self) -> SharedTransaction:
-        """Begin a transaction that other processes write in too (`Client.join_transaction`).
+        """Begin a transaction that other processes can join with `Client.join_transaction`.
 
-        Commit it when all of them have done what they had to; those that come later are fenced. A producer that is not
-        used as a context leaves it open when its process ends: `Client.resume_transaction` ends it elsewhere.
+        Commit after all of them have finished, because later writes are fenced. A producer that is not used as a
+        context manager leaves the transaction open when its process exits, and `Client.resume_transaction` can end it
+        elsewhere.
         """
 
     async def commit(self) -> None:
-        """Let all that was written in the transaction count, and nothing less.
+        """Commit all writes of the transaction atomically.
 
         Raises:
-            ProducerFencedError: it does not count.
-            TransactionFailedError: it cannot; abort it.
-            OutcomeUnknownError: call `commit` again.
-            TransactionStateError: none is open, or records are still on their way.
+            OutcomeUnknownError: it may be committed; call `commit` again. Every other error means that it is not.
+            ProducerFencedError: the producer no longer has the transactional id.
+            TransactionFailedError: a write failed; abort the transaction.
+            TransactionStateError: no transaction is open, or writes are in flight.
         """
 
     async def abort(self) -> None:
-        """Let nothing count that was written in the transaction. Raises as `commit`."""
+        """Discard all writes of the transaction. Raises as `commit`."""
 
     def transaction(self) -> AbstractAsyncContextManager[Self]:
-        """`async with producer.transaction():` commits at the end, and aborts when an exception comes out."""
+        """Return an async context manager that commits on success and aborts on an exception."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exception: object) -> None: ...

@@ -1,10 +1,10 @@
-"""Exactly-once in one block, with the Kafka client you have, here and on Apache Kafka: public API.
+"""Public API for exactly-once processing with confluent-kafka or aiokafka, on exactlog or Apache Kafka.
 
     async with transaction(producer, consumer) as txn:
         for record in await read(consumer):
             await txn.send("invoices", priced(record), key=record.key)
 
-Explained in docs/transactions.md. Nothing is imported but the library that the given objects come from.
+See docs/transactions.md. Only the library of the given producer is imported.
 """
 
 from exactlog.eos.blocks import SyncTransaction, Transaction, transaction, transaction_sync

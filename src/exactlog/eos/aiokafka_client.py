@@ -1,9 +1,11 @@
-"""Transactions of aiokafka.
+"""The transaction adapter for aiokafka.
 
-Three things that it leaves open are done here. A record that was not delivered does not fail its commit: the futures
-are looked at. It sends offsets without the member's generation (aiokafka issue 844): the group is asked for a heartbeat
-once they are pending, before they are committed. It reads committed offsets without waiting for a commit that is still
-being completed: what was committed last is remembered.
+It closes three gaps in aiokafka:
+
+- A failed delivery does not fail the commit. The adapter checks every delivery future.
+- Offsets are sent without the member's generation (aiokafka issue 844). The adapter sends a heartbeat after the
+  offsets are pending and before it commits.
+- Reading committed offsets does not wait for a commit that is still completing. The adapter remembers its last commit.
 """
 
 import asyncio
@@ -20,18 +22,18 @@ from exactlog.eos.errors import RebalancedError, TransactionError, code_of, erro
 Result = TypeVar("Result")
 
 _committed_last: Final[MutableMapping[Any, tuple[Membership, dict[Place, int]]]] = WeakKeyDictionary()
-"""By consumer: what was committed for it, and as what member."""
+"""For each consumer, the offsets last committed and the membership that they belong to."""
 
 
 class AiokafkaClient:
-    """An `aiokafka.AIOKafkaProducer` and perhaps an `AIOKafkaConsumer`, both started.
+    """Wraps a started `aiokafka.AIOKafkaProducer` and an optional started `AIOKafkaConsumer`.
 
     Raises:
-        ConfigError: the consumer has no group, or commits by itself.
+        ConfigError: the consumer has no group, or has auto-commit enabled.
     """
 
     def __init__(self, producer: Any, consumer: Any) -> None:  # noqa: ANN401  the user's own objects
-        self._kafka = import_module("aiokafka")  # where the objects come from, so it is there
+        self._kafka = import_module("aiokafka")  # installed, because the caller's objects come from it
         self._errors = import_module("aiokafka.errors")
         self._producer = producer
         self._consumer = consumer
@@ -42,39 +44,39 @@ class AiokafkaClient:
             self._check_consumer()
 
     def _check_consumer(self) -> None:
-        if self._consumer._group_id is None:  # noqa: SLF001  there is no other way to learn it
+        if self._consumer._group_id is None:  # noqa: SLF001  aiokafka has no public accessor
             raise ConfigError("the consumer has no group, so there are no offsets to commit", hint="give it a group_id")
         if self._consumer._enable_auto_commit:  # noqa: SLF001
             raise ConfigError(
-                "the consumer commits offsets by itself, whether or not the transaction is committed",
-                hint="make it with enable_auto_commit=False",
+                "the consumer has auto-commit enabled, so it would commit offsets of aborted transactions",
+                hint="create it with enable_auto_commit=False",
             )
 
     async def begin(self, *, timeout_s: float) -> None:
-        """Begins a transaction."""
+        """See `TransactionalClient`."""
         self._deliveries = _Deliveries()
         self._pending = None
         await self._moved(self._producer.begin_transaction(), timeout_s)
 
     async def send(self, message: Message, *, timeout_s: float) -> None:
-        """Hands a record to the producer, as soon as it has room."""
+        """See `TransactionalClient`."""
         sending = self._producer.send(
             message.topic, message.value, key=message.key, partition=message.partition, headers=message.headers
         )
         self._deliveries.add(await self._in_time(sending, timeout_s))
 
     async def deliver(self, *, timeout_s: float) -> None:
-        """Waits until all that was sent has arrived; raises what the first record that did not has met."""
+        """See `TransactionalClient`."""
         await self._deliveries.settled(timeout_s)
 
     async def membership(self) -> Membership:
-        """The member's generation and id, and its partitions."""
+        """Return the member's generation, id and partitions."""
         coordinator = self._consumer._coordinator  # noqa: SLF001
         generation = (coordinator.generation, coordinator.member_id)
         return Membership(generation, frozenset(tuple(place) for place in self._consumer.assignment()))
 
     async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:
-        """The next offset of each partition, but for those where it is committed already."""
+        """Return the next offset of each partition, except those that are already committed."""
         known = self._remembered(await self.membership())
         found: dict[Place, int] = {}
         for place in self._consumer.assignment():
@@ -84,24 +86,24 @@ class AiokafkaClient:
         return found
 
     async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
-        """Sends offsets, and then makes sure that the group still counts on this member.
+        """Send the offsets, then confirm with a heartbeat that the consumer is still a member.
 
-        Whoever gets its partitions after that heartbeat finds the offsets pending.
+        A member that gets these partitions after the heartbeat sees the offsets as pending.
         """
         places = {self._kafka.TopicPartition(*place): offset for place, offset in offsets.items()}
         coordinator = self._consumer._coordinator  # noqa: SLF001
         sending = self._producer.send_offsets_to_transaction(places, coordinator.group_id)
         await self._in_time(sending, timeout_s)
         self._pending = (membership, dict(offsets))
-        if coordinator.member_id:  # else its partitions were assigned by hand
+        if coordinator.member_id:  # empty with manual assignment
             is_alive = await self._in_time(coordinator._do_heartbeat(), timeout_s)  # noqa: SLF001
             if await self.membership() != membership:
-                raise RebalancedError("the group has given this consumer's partitions away")
+                raise RebalancedError("the group reassigned this consumer's partitions")
             if not is_alive:
                 raise self._errors.GroupCoordinatorNotAvailableError
 
     async def commit(self, *, timeout_s: float) -> None:
-        """Commits."""
+        """Commit, and remember the committed offsets."""
         await self._moved(self._producer.commit_transaction(), timeout_s)
         if self._pending is not None:
             membership, offsets = self._pending
@@ -112,17 +114,17 @@ class AiokafkaClient:
         return offsets if as_member == membership else {}
 
     async def abort(self, *, timeout_s: float) -> None:
-        """Aborts."""
+        """See `TransactionalClient`."""
         await self._moved(self._producer.abort_transaction(), timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:
-        """Seeks to the committed offsets; where there is none, `auto_offset_reset` decides, as at a start."""
+        """Seek to the committed offsets. `auto_offset_reset` applies to a partition without one."""
         known = self._remembered(await self.membership())
         for place in self._consumer.assignment():
             committed = await self._in_time(self._consumer.committed(place), timeout_s)
             offset = max(-1 if committed is None else committed, known.get(tuple(place), -1))
             if place not in self._consumer.assignment():
-                continue  # it was given away meanwhile, and comes back where it is committed, if ever
+                continue  # revoked meanwhile; a new assignment starts at the committed offset
             if offset >= 0:
                 self._consumer.seek(place, offset)
             elif self._consumer._auto_offset_reset == "earliest":  # noqa: SLF001
@@ -131,23 +133,23 @@ class AiokafkaClient:
                 await self._in_time(self._consumer.seek_to_end(place), timeout_s)
 
     async def pause(self, seconds: float) -> None:
-        """Lets time pass."""
+        """See `TransactionalClient`."""
         await asyncio.sleep(seconds)
 
     async def _moved(self, call: Awaitable[None], timeout_s: float) -> None:
-        """Moves on in aiokafka's state machine, which only asserts that it is not somewhere else."""
+        """Run a state transition, turning aiokafka's assertion about a wrong state into `IllegalOperation`."""
         try:
             await self._in_time(call, timeout_s)
         except AssertionError as error:
-            raise self._errors.IllegalOperation(f"{error}; one producer has one transaction at a time") from None
+            raise self._errors.IllegalOperation(f"{error}; a producer runs one transaction at a time") from None
 
     async def _in_time(self, call: Awaitable[Result], timeout_s: float) -> Result:
         return await asyncio.wait_for(call, timeout_s)
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
-        """Sorts by the state the producer is left in, then by the error and what it comes from.
+        """Classify an error by the producer's state, then by the error and its causes.
 
-        A record that was not delivered has used up sequence numbers: what follows it would be refused as out of order.
+        A failed delivery is fatal, because it has used sequence numbers and later records would be out of order.
         """
         cause = self._end_of_producer()
         is_of_producer = isinstance(error, self._errors.KafkaError | self._errors.IllegalOperation | TimeoutError)
@@ -168,17 +170,17 @@ class AiokafkaClient:
         )
 
     def _end_of_producer(self) -> BaseException | None:
-        """Why its sender has ended; None while it works. Afterwards aiokafka only asserts that it has not."""
+        """Return the error that stopped the sender task, or None. Afterwards aiokafka only raises assertions."""
         with suppress(AttributeError, asyncio.InvalidStateError, asyncio.CancelledError):
             error: BaseException | None = self._producer._sender.sender_task.exception()  # noqa: SLF001
             if error is not None:
-                self._producer._txn_manager.wait_for_transaction_end().exception()  # noqa: SLF001  it is told by us
+                self._producer._txn_manager.wait_for_transaction_end().exception()  # noqa: SLF001  marks it as retrieved
             return error
         return None
 
 
 class _Deliveries:
-    """The records of one transaction that are on their way, and the first error one of them has met."""
+    """The in-flight records of one transaction, and the first delivery error."""
 
     def __init__(self) -> None:
         self._unfinished: set[asyncio.Future[Any]] = set()
@@ -194,22 +196,17 @@ class _Deliveries:
             self.error = self.error or error
 
     async def settled(self, timeout_s: float) -> None:
-        """Waits for all.
-
-        Raises:
-            TimeoutError: some are still on their way.
-            Exception: what one of them has met.
-        """
+        """Wait for all deliveries. Raise the first delivery error, or `TimeoutError` if some are still in flight."""
         if self._unfinished:
             await asyncio.wait(self._unfinished, timeout=timeout_s)
         if self.error is not None:
             raise self.error
         if self._unfinished:
-            raise TimeoutError(f"{len(self._unfinished)} records are still on their way")
+            raise TimeoutError(f"{len(self._unfinished)} records are still in flight")
 
 
 def _chain(error: BaseException | None) -> Iterator[BaseException]:
-    """An error and what it comes from; that a call was cancelled because time was up is no news."""
+    """Yield an error and its causes, stopping at the cancellation that a timeout produces."""
     while isinstance(error, Exception):
         yield error
         error = error.__cause__

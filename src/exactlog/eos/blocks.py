@@ -1,4 +1,4 @@
-"""A transaction as a block: it commits at its end, or takes everything back."""
+"""Context managers that commit a transaction on success and abort it on an error."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -19,25 +19,25 @@ Result = TypeVar("Result")
 def transaction(
     producer: object, consumer: object | None = None, *, timeout_ms: int = 30_000, retries: int = 0
 ) -> "Transaction":
-    """What is sent in the block, and what the consumer has read, is committed as one at its end, or not at all.
+    """Return a context manager that commits the sent records and the consumer's offsets atomically.
 
         async with transaction(producer, consumer) as txn:
             await txn.send("invoices", value, key=key)
 
-    On an error, the block's own or one met on the way, the transaction is aborted, the consumer is put back to its
-    committed offsets, and the error is raised. Of confluent-kafka, what blocks is done in a thread.
+    On any error, it aborts the transaction, rewinds the consumer to its committed offsets, and raises the error. The
+    blocking calls of confluent-kafka run in a thread.
 
     Args:
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
-            a `transactional_id`. One transaction at a time.
-        consumer: of the same library, in a group, without automatic commits; None: nothing is read.
-        timeout_ms: for each step. Shorter than the transaction's own timeout, or its coordinator gives up first.
-        retries: how often `run` does its work again; not for a `with` block, whose body runs once.
+            a `transactional_id`. It runs one transaction at a time.
+        consumer: an optional consumer of the same library, in a group and without auto-commit.
+        timeout_ms: the limit for each step. Keep it below the transaction timeout, or the coordinator aborts first.
+        retries: how often `run` repeats its work. It must be 0 for a `with` block, whose body runs only once.
 
     Raises:
-        TypeError: the objects are of no library that is served, or of two.
-        ConfigError: the consumer has no group or commits by itself.
-        TransactionError: from the block: one of `exactlog.eos.errors`.
+        TypeError: the objects come from an unsupported library, or from two libraries.
+        ConfigError: the consumer has no group, or has auto-commit enabled.
+        TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     client: TransactionalClient
     if library_of(producer, consumer, is_sync=False) == "aiokafka":
@@ -50,26 +50,26 @@ def transaction(
 def transaction_sync(
     producer: object, consumer: object | None = None, *, timeout_ms: int = 30_000, retries: int = 0
 ) -> "SyncTransaction":
-    """The same without asyncio, for confluent-kafka alone.
+    """Return the blocking form of `transaction`, for confluent-kafka only.
 
         with transaction_sync(producer, consumer) as txn:
             txn.send("invoices", value, key=key)
 
     Raises:
-        TypeError: the objects are not confluent-kafka's.
-        TransactionError: from the block: one of `exactlog.eos.errors`.
+        TypeError: the objects do not come from confluent-kafka.
+        TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     library_of(producer, consumer, is_sync=True)
     return SyncTransaction(ConfluentClient(producer, consumer, called), timeout_ms=timeout_ms, retries=retries)
 
 
 class _Block:
-    """What both kinds have in common."""
+    """The code that the async and blocking transactions share."""
 
     def __init__(self, client: TransactionalClient, *, timeout_ms: int, retries: int) -> None:
         if timeout_ms <= 0 or retries < 0:
             raise ConfigError(
-                f"timeout_ms={timeout_ms}, retries={retries}: a time above 0, and no fewer than 0 retries"
+                f"timeout_ms must be above 0 and retries at least 0, not timeout_ms={timeout_ms}, retries={retries}"
             )
         self._client = client
         self._timeout_ms = timeout_ms
@@ -77,9 +77,9 @@ class _Block:
         self._steps = self._new_steps()
 
     def use_offsets(self, offsets: Mapping[Place, int]) -> None:
-        """Commits these for the consumer, in place of its positions: the next offset by topic and partition.
+        """Commit these next offsets, keyed by topic and partition, instead of the consumer's positions.
 
-        May be called several times; the latest offset of a partition counts. With none at all, none is committed.
+        Calls accumulate, and the latest offset of a partition wins. An empty mapping alone commits no offsets.
         """
         self._steps.offsets = {**(self._steps.offsets or {}), **offsets}
 
@@ -95,7 +95,7 @@ class _Block:
 
 
 class Transaction(_Block):
-    """An asynchronous block. It can be used again once it has ended."""
+    """An async transaction block. It can be reused after it ends."""
 
     async def send(
         self,
@@ -106,14 +106,14 @@ class Transaction(_Block):
         headers: Headers | None = None,
         partition: int | None = None,
     ) -> None:
-        """Sends a record: bytes, or whatever the producer serialises. That it has arrived, the commit makes sure."""
+        """Send bytes, or any value that the producer serializes. The commit verifies the delivery."""
         await self._steps.send(Message(topic, value, key, headers, partition))
 
     async def run(self, work: Callable[[Self], Awaitable[Result]]) -> Result:
-        """Runs `work(txn)` in a block and returns its result; up to `retries` times again if that may help.
+        """Run `work(txn)` in a transaction and return its result, with up to `retries` retries.
 
-        What `work` itself raises is not tried again. Each time the consumer is where it was, and `work` reads anew.
-        Between two attempts there is a pause, first of 100 ms, then twice as long each time, up to 3 s.
+        Only a retryable `TransactionError` is retried. The consumer is rewound first, so `work` must read again. The
+        pause between attempts starts at 100 ms and doubles up to 3 s.
         """
         attempt = 0
         while True:
@@ -143,7 +143,7 @@ class Transaction(_Block):
 
 
 class SyncTransaction(_Block):
-    """A blocking block. It can be used again once it has ended."""
+    """A blocking transaction block. It can be reused after it ends."""
 
     def send(
         self,
@@ -154,15 +154,11 @@ class SyncTransaction(_Block):
         headers: Headers | None = None,
         partition: int | None = None,
     ) -> None:
-        """Sends a record: bytes, or whatever the producer serialises. That it has arrived, the commit makes sure."""
+        """See `Transaction.send`."""
         finished(self._steps.send(Message(topic, value, key, headers, partition)))
 
     def run(self, work: Callable[[Self], Result]) -> Result:
-        """Runs `work(txn)` in a block and returns its result; up to `retries` times again if that may help.
-
-        What `work` itself raises is not tried again. Each time the consumer is where it was, and `work` reads anew.
-        Between two attempts there is a pause, first of 100 ms, then twice as long each time, up to 3 s.
-        """
+        """See `Transaction.run`."""
         attempt = 0
         while True:
             try:
@@ -187,12 +183,12 @@ class SyncTransaction(_Block):
 
 
 def _pause_s(attempt: int) -> float:
-    """A member of a group may need a heartbeat, by default every 3 s, to learn that it has to join again."""
+    """Return the backoff. It reaches 3 s, the default heartbeat interval, so that a member notices a rebalance."""
     return min(0.05 * 2.0**attempt, 3.0)
 
 
 async def _uninterrupted(steps: Coroutine[Any, Any, None]) -> None:
-    """Takes steps to their end even if whoever waits is cancelled meanwhile: half an ending helps nobody."""
+    """Finish the steps even if the caller is cancelled, so that no transaction is left half ended."""
     task = asyncio.ensure_future(steps)
     is_cancelled = False
     while not task.done():
@@ -203,7 +199,7 @@ async def _uninterrupted(steps: Coroutine[Any, Any, None]) -> None:
     try:
         task.result()
     except TransactionError as error:
-        if is_cancelled and error.retryable:  # else whoever was to stop would try again
+        if is_cancelled and error.retryable:  # otherwise a cancelled caller would retry
             raise asyncio.CancelledError from error
         raise
     if is_cancelled:

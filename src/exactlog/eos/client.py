@@ -1,4 +1,4 @@
-"""What a transaction asks of the client libraries, and which of them serves given objects."""
+"""The interface that a transaction needs from a client library, and detection of that library."""
 
 from collections.abc import Hashable, Mapping
 from typing import Final, NamedTuple, Protocol, TypeAlias
@@ -12,14 +12,14 @@ Headers: TypeAlias = list[tuple[str, bytes]]
 
 
 class Membership(NamedTuple):
-    """What a consumer has been given by its group. While it stays the same, nobody else reads the same records."""
+    """A consumer's generation and assignment. While it is unchanged, no other member reads these partitions."""
 
     generation: Hashable
     partitions: frozenset[Place]
 
 
 class Message(NamedTuple):
-    """What is to be sent; `partition` None lets the producer choose."""
+    """A record to send. With `partition` None, the producer chooses the partition."""
 
     topic: str
     value: object
@@ -29,46 +29,46 @@ class Message(NamedTuple):
 
 
 class TransactionalClient(Protocol):
-    """A producer and perhaps a consumer, of one library.
+    """A producer and an optional consumer of one library.
 
-    Methods raise the library's own errors, which `typed` sorts. A call that runs out of time may be made again: it goes
-    on where it was.
+    Methods raise the library's own errors, which `typed` classifies. A call that timed out may be repeated, and resumes
+    the same operation.
     """
 
     has_consumer: bool
 
     async def begin(self, *, timeout_s: float) -> None:
-        """Begins a transaction."""
+        """Begin a transaction."""
 
     async def send(self, message: Message, *, timeout_s: float) -> None:
-        """Hands a record to the producer, as soon as it has room."""
+        """Queue a record in the producer, waiting for buffer space if needed."""
 
     async def deliver(self, *, timeout_s: float) -> None:
-        """Waits until all that was sent has arrived; raises what the first record that did not has met."""
+        """Wait until all records are delivered, and raise the first delivery error."""
 
     async def membership(self) -> Membership:
-        """What the consumer has now."""
+        """Return the consumer's current generation and assignment."""
 
     async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:
-        """The next offset of each partition that the consumer has read from."""
+        """Return the next offset of each partition that the consumer has read from."""
 
     async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
-        """Makes offsets part of the transaction, if the consumer still is what it was; RebalancedError if not."""
+        """Add offsets to the transaction. Fail with `RebalancedError` if the membership has changed."""
 
     async def commit(self, *, timeout_s: float) -> None:
-        """Commits."""
+        """Commit the transaction."""
 
     async def abort(self, *, timeout_s: float) -> None:
-        """Aborts."""
+        """Abort the transaction."""
 
     async def rewind(self, *, timeout_s: float) -> None:
-        """Puts the consumer where it would begin after a restart."""
+        """Seek the consumer to where it would start after a restart."""
 
     async def pause(self, seconds: float) -> None:
-        """Lets time pass."""
+        """Sleep."""
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
-        """What an error of the library means; None for any other error."""
+        """Classify an error of the library. Return None for any other error."""
 
 
 _CONFLUENT: Final = "confluent-kafka"
@@ -78,10 +78,10 @@ _CONSUMERS: Final = {("cimpl", "Consumer"): _CONFLUENT, ("aiokafka", "AIOKafkaCo
 
 
 def library_of(producer: object, consumer: object | None, *, is_sync: bool) -> str:
-    """The library that both come from.
+    """Return the name of the library that both objects come from.
 
     Raises:
-        TypeError: they come from no library we serve, or not from the same one; or it has no blocking calls.
+        TypeError: the library is unsupported, differs between the two, or has no blocking API although one is needed.
     """
     library = _found(_PRODUCERS, producer)
     caller = "transaction_sync()" if is_sync else "transaction()"
@@ -89,17 +89,17 @@ def library_of(producer: object, consumer: object | None, *, is_sync: bool) -> s
     if is_sync and library == _AIOKAFKA:
         raise TypeError(f"{caller}: aiokafka has no blocking calls; use `async with transaction(...)`, or {choices}")
     if library is None:
-        raise TypeError(f"{caller}: {_named(producer)} is not a producer that is served; give {choices}")
+        raise TypeError(f"{caller}: {_named(producer)} is not a supported producer; pass {choices}")
     if consumer is not None and _found(_CONSUMERS, consumer) != library:
         raise TypeError(
-            f"{caller}: the producer is one of {library} and {_named(consumer)} is not a consumer of it; "
+            f"{caller}: the producer comes from {library}, but the consumer is a {_named(consumer)}; "
             "both must come from the same library"
         )
     return library
 
 
 def _found(classes: Mapping[tuple[str, str], str], thing: object) -> str | None:
-    """Subclasses count: SerializingProducer is a Producer."""
+    """Return the library of an object's class or base class, so that SerializingProducer matches too."""
     names = ((base.__module__.partition(".")[0], base.__qualname__) for base in type(thing).__mro__)
     return next((classes[name] for name in names if name in classes), None)
 

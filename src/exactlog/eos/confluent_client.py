@@ -1,4 +1,4 @@
-"""Transactions of confluent-kafka. Its calls block, so whoever has an event loop makes them in a thread."""
+"""The transaction adapter for confluent-kafka. Its calls block, so async code runs them in a thread."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -11,16 +11,16 @@ from exactlog.eos.client import Membership, Message, Place
 from exactlog.eos.errors import TransactionError, code_of, error_of
 
 Call = Callable[..., Awaitable[Any]]
-"""How a blocking function is called: called, or called in a thread and awaited."""
+"""Runs a blocking function, either directly or in a thread."""
 
 _ROOM_POLL_S: Final = 0.1
 
 
 class ConfluentClient:
-    """A `confluent_kafka.Producer` and perhaps a `Consumer`."""
+    """Wraps a `confluent_kafka.Producer` and an optional `Consumer`."""
 
     def __init__(self, producer: Any, consumer: Any, call: Call) -> None:  # noqa: ANN401  the user's own objects
-        self._kafka = import_module("confluent_kafka")  # where the objects come from, so it is there
+        self._kafka = import_module("confluent_kafka")  # installed, because the caller's objects come from it
         self._producer = producer
         self._consumer = consumer
         self._call = call
@@ -28,19 +28,19 @@ class ConfluentClient:
         self.has_consumer = consumer is not None
 
     async def begin(self, *, timeout_s: float) -> None:
-        """Begins a transaction; a producer that has not been initialised is, which is the usual first step."""
-        self._delivery_errors = []  # reports of what was aborted may still come, into the old list
+        """Begin a transaction, calling `init_transactions` first if the producer needs it."""
+        self._delivery_errors = []  # late reports of an aborted transaction go to the old list
         try:
             self._producer.begin_transaction()
         except self._kafka.KafkaException as refused:
-            if refused.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001  local codes are spelt so
+            if refused.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001  a public client-side code
                 raise
             if not await self._was_initialised(timeout_s):
                 raise
             self._producer.begin_transaction()
 
     async def _was_initialised(self, timeout_s: float) -> bool:
-        """False where that was not what was missing."""
+        """Initialize the producer. Return False if it was already initialized."""
         try:
             await self._call(self._producer.init_transactions, timeout_s)
         except self._kafka.KafkaException as error:
@@ -50,7 +50,7 @@ class ConfluentClient:
         return True
 
     async def send(self, message: Message, *, timeout_s: float) -> None:
-        """Hands a record to librdkafka, as soon as its queue has room."""
+        """See `TransactionalClient`."""
         optional: dict[str, Any] = {"key": message.key, "headers": message.headers, "partition": message.partition}
         given = {name: value for name, value in optional.items() if value is not None}
         given["on_delivery"] = partial(_note_error, self._delivery_errors)
@@ -60,19 +60,19 @@ class ConfluentClient:
                 self._producer.produce(message.topic, message.value, **given)
             except BufferError:
                 if monotonic() >= deadline:
-                    raise self._timed_out("its queue has been full all the time") from None
+                    raise self._timed_out("the producer's queue stayed full until the timeout") from None
                 await self._call(self._producer.poll, _ROOM_POLL_S)
             else:
                 self._producer.poll(0)
                 return
 
     async def deliver(self, *, timeout_s: float) -> None:
-        """Waits until all that was sent has arrived; raises what the first record that did not has met."""
+        """See `TransactionalClient`."""
         left = await self._call(self._producer.flush, timeout_s)
         if self._delivery_errors:
             raise self._kafka.KafkaException(self._delivery_errors[0])
         if left:
-            raise self._timed_out(f"{left} records are still on their way")
+            raise self._timed_out(f"{left} records are still in flight")
 
     def _timed_out(self, reason: str) -> Exception:
         timed_out = self._kafka.KafkaError._TIMED_OUT  # noqa: SLF001
@@ -80,36 +80,36 @@ class ConfluentClient:
         return error
 
     async def membership(self) -> Membership:
-        """The member's metadata (generation and member id, as librdkafka writes them) and its partitions."""
+        """Return librdkafka's opaque group metadata (generation and member id) and the assigned partitions."""
         partitions = frozenset((place.topic, place.partition) for place in self._consumer.assignment())
         return Membership(self._consumer.consumer_group_metadata(), partitions)
 
-    async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:  # noqa: ARG002  nobody is asked
-        """The next offset of each partition that was read from."""
+    async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:  # noqa: ARG002  sends no request
+        """See `TransactionalClient`."""
         return {(place.topic, place.partition): place.offset for place in self._read_from()}
 
     def _read_from(self) -> list[Any]:
         return [place for place in self._consumer.position(self._consumer.assignment()) if place.offset >= 0]
 
     async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
-        """Sends offsets with the generation they were read in: the group's coordinator compares it (KIP-447)."""
+        """Send offsets with the generation that they were read in, which the coordinator checks (KIP-447)."""
         places = [
             self._kafka.TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()
         ]
         await self._call(self._producer.send_offsets_to_transaction, places, membership.generation, timeout_s)
 
     async def commit(self, *, timeout_s: float) -> None:
-        """Commits."""
+        """See `TransactionalClient`."""
         await self._call(self._producer.commit_transaction, timeout_s)
 
     async def abort(self, *, timeout_s: float) -> None:
-        """Aborts."""
+        """See `TransactionalClient`."""
         await self._call(self._producer.abort_transaction, timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:
-        """Seeks to the committed offsets; where there is none, `auto.offset.reset` decides, as at a start.
+        """Seek to the committed offsets. `auto.offset.reset` applies to a partition without one.
 
-        A consumer that is read_committed, as by default, waits here for a commit that is not complete yet.
+        A read_committed consumer, which is the default, waits here for a commit that is still completing.
         """
         read_from = self._read_from()
         if not read_from:
@@ -121,11 +121,11 @@ class ConfluentClient:
             await self._call(self._consumer.seek, beginning)
 
     async def pause(self, seconds: float) -> None:
-        """Lets time pass."""
+        """See `TransactionalClient`."""
         await self._call(sleep, seconds)
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
-        """Sorts by what librdkafka says of an error itself: fatal, retriable, or to be aborted."""
+        """Classify an error by librdkafka's own flags as fatal, retriable or abortable."""
         if not isinstance(error, self._kafka.KafkaException):
             return None
         told = error.args[0]
@@ -139,7 +139,7 @@ class ConfluentClient:
         )
 
     def _first_fatal_error(self) -> Any:  # noqa: ANN401  KafkaError | None
-        """Why the producer is dead: a call that does nothing but say so."""
+        """Return the producer's original fatal error, which any transactional call raises again."""
         try:
             self._producer.begin_transaction()
         except self._kafka.KafkaException as error:
@@ -161,11 +161,11 @@ class ConfluentClient:
 
 
 def _note_error(errors: list[Any], error: object, _message: object) -> None:
-    """A delivery report; the first error is all that is wanted."""
+    """Record the first delivery error."""
     if error is not None and not errors:
         errors.append(error)
 
 
-async def called(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401  what the function returns
-    """Calls a function and waits for it: for whoever has no event loop."""
+async def called(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401  the function's result
+    """Call a function directly, for use without an event loop."""
     return function(*arguments)

@@ -1,7 +1,7 @@
-"""How a transaction can fail, sorted by what is left to do.
+"""Transaction errors, classified by what the caller should do next.
 
-Every error tells: `kafka_error`, the broker's code where there is one; `retryable`, whether running the block again may
-succeed; `hint`, the next step; and, as `__cause__`, the error of the client.
+Each error has `kafka_error` (the broker's code, if any), `retryable` (whether running the block again may succeed),
+`hint` (the next step), and the client library's error as `__cause__`.
 """
 
 from exactlog.core.model.error_code import ErrorCode
@@ -9,7 +9,7 @@ from exactlog.core.model.errors import ExactlogError
 
 
 class TransactionError(ExactlogError):
-    """What a transaction's own steps raise. Errors of the code inside the block come back as they are."""
+    """The base class for failures of the transaction itself. Errors of the block's code pass unchanged."""
 
     code = "transaction-failed"
 
@@ -19,17 +19,17 @@ class TransactionError(ExactlogError):
 
 
 class RetriableError(TransactionError):
-    """For now it cannot be done: no answer in time, no coordinator. Nothing was committed; the block may run again."""
+    """A transient failure, such as a timeout. Nothing was committed, and the block may run again."""
 
     code = "transaction-retriable"
     retryable = True
 
 
 class AbortableError(TransactionError):
-    """This transaction cannot be committed, and was aborted. The producer is good for the next one.
+    """The transaction could not commit and was aborted. The producer remains usable.
 
     Attributes:
-        retryable: false where the same records would be refused again, as one that is too large.
+        retryable: False if the same records would be rejected again, for example because one is too large.
     """
 
     code = "transaction-aborted"
@@ -41,21 +41,21 @@ class AbortableError(TransactionError):
 
 
 class RebalancedError(AbortableError):
-    """The consumer no longer has what it had: others may be reading the same records, so this was aborted."""
+    """The consumer's assignment changed, so the transaction was aborted: others may read the same records."""
 
     code = "group-rebalanced"
 
 
 class FatalError(TransactionError):
-    """The producer is of no use any more. A new one with the same transactional id goes on."""
+    """The producer is unusable. Create a new one with the same transactional id."""
 
     code = "producer-unusable"
 
 
 class FencedError(FatalError):
-    """Somebody newer uses the transactional id, or the coordinator gave the transaction up after its timeout.
+    """A newer producer has the transactional id, or the coordinator aborted the transaction after its timeout.
 
-    Where this process is the older one, it ends here: it is the zombie that exactly-once is protected from.
+    After a takeover this process should stop, because it is the zombie that fencing protects against.
     """
 
     code = "producer-fenced"
@@ -63,10 +63,10 @@ class FencedError(FatalError):
 
 
 class OutcomeUnknownError(FatalError):
-    """The commit was asked for and never answered: it is one whole, committed or aborted, but we do not know which.
+    """The commit got no response. The transaction is atomic, but may be committed or aborted.
 
-    The consumer was left where it is. A new producer with the same transactional id settles the transaction as it
-    starts; after that the committed offsets of the group say which it was.
+    The consumer was not rewound. A new producer with the same transactional id completes the transaction when it
+    initializes. The group's committed offsets then show the outcome.
     """
 
     code = "commit-outcome-unknown"
@@ -90,7 +90,7 @@ _REFUSED_AGAIN = frozenset(
         ErrorCode.FENCED_INSTANCE_ID,
     }
 )
-"""What the same records, topics and rights would meet once more."""
+"""Codes that a retry with the same records, topics and permissions would get again."""
 
 FENCING = frozenset({ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED})
 REBALANCING = frozenset(
@@ -104,7 +104,7 @@ REBALANCING = frozenset(
     }
 )
 
-_NEW_PRODUCER = "close this producer and make one with the same transactional id"
+_NEW_PRODUCER = "close this producer and create one with the same transactional id"
 
 
 def error_of(
@@ -114,21 +114,21 @@ def error_of(
     is_fatal: bool = False,
     is_retriable: bool = False,
 ) -> TransactionError:
-    """The error for what a client has told."""
+    """Return the exception for a failure that a client library reported."""
     if kafka_error in FENCING:
-        hint = "stop this process if another one has taken over; if its transaction timed out, make a new producer"
+        hint = "stop this process if another one has taken over; if its transaction timed out, create a new producer"
         return FencedError(message, kafka_error=kafka_error, hint=hint)
     if is_fatal:
         return FatalError(message, kafka_error=kafka_error, hint=_NEW_PRODUCER)
     if kafka_error in REBALANCING:
-        return RebalancedError(message, kafka_error=kafka_error, hint="read on: the consumer was put back")
+        return RebalancedError(message, kafka_error=kafka_error, hint="the consumer was rewound; continue reading")
     if is_retriable:
         return RetriableError(message, kafka_error=kafka_error)
     return AbortableError(message, kafka_error=kafka_error)
 
 
 def code_of(number: object) -> ErrorCode | None:
-    """Kafka's error code of that number, where it is one."""
+    """Return the Kafka error code for this number, or None if it is not one."""
     try:
         return ErrorCode(number) if isinstance(number, int) and number > 0 else None
     except ValueError:

@@ -1,4 +1,4 @@
-"""The order of a transaction's steps, written once for both kinds of blocks."""
+"""The steps of a transaction, shared by the async and blocking blocks."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -23,10 +23,10 @@ RETRY_PAUSE_S: Final = 0.1
 
 
 class Steps:
-    """One transaction, from its beginning to its end.
+    """Runs one transaction from begin to commit or abort.
 
     Attributes:
-        offsets: what to commit for the consumer; None stands for its positions.
+        offsets: the consumer offsets to commit. None selects the consumer's positions.
     """
 
     def __init__(self, client: TransactionalClient, *, timeout_s: float) -> None:
@@ -36,18 +36,18 @@ class Steps:
         self.offsets: dict[Place, int] | None = None
 
     async def begin(self) -> None:
-        """Begins, and notes what the consumer has, which must be the same at the end."""
+        """Begin the transaction, and record the consumer's membership, which must be unchanged at the commit."""
         if self._client.has_consumer:
             self._membership = await self._client.membership()
         await self._settle("cannot begin a transaction", self._client.begin)
 
     async def send(self, message: Message) -> None:
-        """Sends a record within the transaction."""
+        """Send a record in the transaction."""
         doing = f"cannot send to {message.topic}"
         await self._typed(doing, self._client.send(message, timeout_s=self._timeout_s))
 
     async def end(self, error: BaseException | None) -> None:
-        """Commits; on an error, the block's or one of its own, takes all back. Raises its own error only."""
+        """Commit, or abort and rewind if the block or the commit failed. The caller re-raises the block's own error."""
         if error is not None:
             await self._undo(error)
             return
@@ -77,28 +77,30 @@ class Steps:
             raise OutcomeUnknownError(
                 f"the commit got no response in time, so it may or may not have succeeded ({error})",
                 kafka_error=error.kafka_error,
-                hint="make a new producer with the same transactional id, which settles the transaction, and a new "
-                "consumer; the committed offsets of the group, or the records themselves, then say how it ended",
+                hint="create a producer with the same transactional id, which completes the transaction, and a new "
+                "consumer; the committed offsets of the group, or the records themselves, then show the outcome",
             ) from error
 
     async def _send_offsets(self, membership: Membership) -> None:
         now = await self._client.membership()
         if now != membership:
             raise RebalancedError(
-                "the group has given this consumer other partitions since the block began",
-                hint="" if membership.partitions else "it had none: with confluent-kafka, read before the block begins",
+                "the consumer's group rebalanced during the transaction",
+                hint=""
+                if membership.partitions
+                else "it had no partitions; with confluent-kafka, poll before the block",
             )
         offsets: Mapping[Place, int] | None = self.offsets
         if offsets is None:
             reading = self._client.positions(timeout_s=self._timeout_s)
-            offsets = await self._typed("cannot tell the consumer's positions", reading)
+            offsets = await self._typed("cannot get the consumer's positions", reading)
         if foreign := offsets.keys() - membership.partitions:
-            raise RebalancedError(f"the consumer does not have {sorted(foreign)}, whose offsets are to be committed")
+            raise RebalancedError(f"cannot commit offsets of {sorted(foreign)}: not assigned to the consumer")
         if offsets:
             await self._settle("cannot send offsets", self._client.send_offsets, offsets, membership)
 
     async def _undo(self, error: BaseException) -> None:
-        """Aborts and rewinds, as far as that is right; what it cannot do, whoever catches the error must know."""
+        """Abort and rewind where that is safe, and report a failure of either to the caller."""
         try:
             if isinstance(error, FatalError):
                 await self._abort_if_possible(error)
@@ -111,9 +113,9 @@ class Steps:
             await self._rewind_if_known(error)
 
     async def _abort_if_possible(self, error: FatalError) -> None:
-        """So that readers need not wait for the coordinator to do it. Not what is somebody else's by now."""
+        """Abort to unblock readers, unless the producer is fenced or the commit may have succeeded."""
         if not isinstance(error, FencedError | OutcomeUnknownError):
-            with suppress(TransactionError):  # that the producer is of no use is what is being told
+            with suppress(TransactionError):  # the fatal error takes precedence
                 await self._abort()
 
     async def _abort(self) -> None:
@@ -127,21 +129,21 @@ class Steps:
             ) from error
 
     async def _rewind_if_known(self, error: BaseException) -> None:
-        """Not after an unknown outcome: if it was committed after all, the records would be read twice."""
+        """Rewind the consumer, except after an unknown outcome, when committed records could be read twice."""
         if self._membership is None or isinstance(error, OutcomeUnknownError):
             return
         try:
             await self._settle("cannot rewind", self._client.rewind)
-        except Exception as failure:  # noqa: BLE001  whatever it is, the consumer is not where it should be
+        except Exception as failure:  # noqa: BLE001  any failure leaves the consumer at a wrong position
             unplaced = FatalError(
-                f"nothing was committed, but the consumer could not be put back and would leave records out: {failure}",
+                f"nothing was committed, but the consumer could not be rewound and would skip records: {failure}",
                 hint="close the consumer; a new one begins at the committed offsets",
             )
             unplaced.__cause__ = failure
             _tell(unplaced, error)
 
     async def _settle(self, doing: str, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Takes a step, again and again while it may still succeed and there is time."""
+        """Run a step, retrying transient errors until the timeout."""
         deadline = monotonic() + self._timeout_s
         while True:
             try:
@@ -163,16 +165,16 @@ class Steps:
 
 
 def _tell(failure: FatalError, error: BaseException) -> None:
-    """Raises what went wrong on top of an error, unless that one must arrive, as an interrupt."""
+    """Raise a failure of the clean-up. An interrupt or cancellation must propagate, so it only gets a note."""
     if not isinstance(error, Exception):
         error.add_note(f"{failure} ({failure.hint})")
         return
-    failure.add_note(f"met while taking back what had failed with {error!r}")
+    failure.add_note(f"raised while rolling back after {error!r}")
     raise failure
 
 
 def finished(steps: Coroutine[Any, Any, Result]) -> Result:
-    """Runs steps whose client blocks, without an event loop: they never wait for anything else."""
+    """Run a coroutine without an event loop. This works because a blocking client never suspends."""
     try:
         steps.send(None)
     except StopIteration as end:

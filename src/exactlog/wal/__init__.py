@@ -1,4 +1,4 @@
-"""A region write-ahead log over any Kafka-protocol broker: public API.
+"""Public API of the write-ahead log (WAL) library, which stores its entries in any Kafka-compatible broker.
 
     async with Wal.open("embedded:./wal", namespace="ts") as wal:
         region = await wal.open_region(7, create=True)
@@ -7,7 +7,7 @@
             ...
         await region.mark_deleted(3, last)
 
-Explained in docs/wal.md. Names are imported when they are first asked for.
+See docs/wal.md. Names are imported on first use.
 """
 
 from typing import TYPE_CHECKING
@@ -90,6 +90,6 @@ _ERRORS = "exactlog.core.wal.errors"
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  only who asks for a name pays for it
+    from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
 
     return getattr(import_module(_HOME_OF.get(name, _ERRORS)), name)

@@ -1,4 +1,4 @@
-"""A backend for a URL: the scheme names it."""
+"""Creates a WAL backend from a URL."""
 
 from pathlib import Path
 
@@ -14,12 +14,12 @@ from exactlog.wal.ports import WalBackend
 async def open_backend(
     url: str, settings: ClientSettings | None = None, *, replication_factor: int | None = None
 ) -> WalBackend:
-    """The backend of a URL: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
+    """Open the backend for a URL.
 
     Args:
-        url: of brokers of any make, of a directory for a broker of one's own, or of memory.
-        settings: of the client.
-        replication_factor: of topics that are created; None: the cluster's default.
+        url: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
+        settings: the client's settings.
+        replication_factor: for new topics with a `kafka:` URL. None selects the cluster's default.
 
     Raises:
         ClientUrlError: the URL is malformed.

@@ -1,4 +1,4 @@
-"""The write-ahead log for programs without an event loop: each call waits. One loop runs in a thread of its own."""
+"""A blocking API for the WAL. The async implementation runs on an event loop in a background thread."""
 
 from collections.abc import Collection, Iterator
 from typing import Any, Protocol, Self
@@ -10,11 +10,11 @@ from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
 from exactlog.wal.entries import OnProgress, RegionStats, WalEntry
 from exactlog.wal.region import Region
 
-_READ_AHEAD = SCAN_BATCH_ENTRIES  # entries: one hop between the threads for so many
+_READ_AHEAD = SCAN_BATCH_ENTRIES  # entries passed between the threads at a time
 
 
 class SyncRegion(Twin[Region[Any]]):
-    """The twin of `Region`: the same methods, which wait. It may be used by several threads."""
+    """A `Region` with blocking methods. Several threads may use it."""
 
     write = waited(Region[Any].write)
     write_batch = waited(Region[Any].write_batch)
@@ -57,7 +57,7 @@ class SyncRegion(Twin[Region[Any]]):
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
     ) -> Iterator[WalEntry[Any]]:
-        """See `Region`. `on_progress` is called in the thread of the loop."""
+        """See `Region`. `on_progress` is called in the background thread."""
         entries = self.original.scan(tables, batch_size=batch_size, on_progress=on_progress)
         return self.loop.iterate(entries, items_at_a_time=_READ_AHEAD)
 
@@ -68,13 +68,13 @@ class SyncRegion(Twin[Region[Any]]):
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
     ) -> Iterator[list[WalEntry[Any]]]:
-        """See `Region`. `on_progress` is called in the thread of the loop."""
+        """See `Region`. `on_progress` is called in the background thread."""
         batches = self.original.scan_batches(tables, batch_size=batch_size, on_progress=on_progress)
         return self.loop.iterate(batches, items_at_a_time=1)
 
 
 class AsyncWal(Protocol):
-    """What has a twin: `Wal`."""
+    """The part of `Wal` that `SyncWal` wraps, declared here to avoid a circular import."""
 
     async def __aenter__(self) -> object: ...
     async def close(self) -> None:
@@ -96,10 +96,10 @@ class AsyncWal(Protocol):
 
 
 class SyncWal:
-    """The twin of `Wal`: the same methods, which wait. `Wal.open_sync` makes it."""
+    """A `Wal` with blocking methods, returned by `Wal.open_sync`."""
 
     def __init__(self, wal: AsyncWal) -> None:
-        """The twin of a log that is not open yet."""
+        """Wrap a WAL that is not open yet."""
         self._wal = wal
         self._loop: BlockingLoop | None = None
 
@@ -154,7 +154,7 @@ class SyncWal:
 
     def _running(self) -> BlockingLoop:
         if self._loop is None:
-            raise RegionClosedError("the write-ahead log is not open", hint="use it as a context: `with`")
+            raise RegionClosedError("the write-ahead log is not open", hint="open it in a `with` block")
         return self._loop
 
 

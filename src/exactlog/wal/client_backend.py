@@ -1,4 +1,4 @@
-"""Topics of a cluster, over the client: exactlog, Apache Kafka, or whatever else speaks their protocol."""
+"""The WAL backend for exactlog, Apache Kafka and other Kafka-compatible brokers."""
 
 import contextlib
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -31,7 +31,7 @@ _TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000  # Kafka's transaction.max.timeout.
 
 
 class ClientBackend:
-    """The `WalBackend` port over a client, which it closes at its end."""
+    """Implements `WalBackend` with a client. Closing the backend closes the client."""
 
     def __init__(
         self,
@@ -75,8 +75,8 @@ class ClientBackend:
         described = await self._client.describe_topic(topic)
         if len(described.partitions) != 1:
             raise RegionTopicsError(
-                f"topic {topic} has {len(described.partitions)} partitions; that of a region has one",
-                hint="it is no topic of a region, or somebody has added partitions; use another namespace",
+                f"topic {topic} has {len(described.partitions)} partitions, but a region's topic must have one",
+                hint="the topic belongs to something else, or partitions were added; use another namespace",
             )
         if topic not in self._replicas_checked:
             await check_replicas(self._client, topic)
@@ -236,6 +236,6 @@ class _ClientWriter:
 
 
 def transaction_timeout_ms(settings: ClientSettings | None) -> int:
-    """How long a transaction may be open: while a write is still being tried it is not to be taken for a dead one."""
+    """Return a transaction timeout that is long enough for a write that is still being retried."""
     deadline_ms = (settings or ClientSettings()).deadline_ms
     return min(max(TRANSACTION_TIMEOUT_MS_DEFAULT, 3 * deadline_ms), _TRANSACTION_TIMEOUT_MS_MAX)

@@ -1,4 +1,4 @@
-"""A broker of one's own in the same process: topics in a directory, without anything else to run."""
+"""The WAL backend that runs its own broker in this process and stores topics in a directory."""
 
 import contextlib
 from pathlib import Path
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class EmbeddedBackend(ClientBackend):
-    """The `WalBackend` port over a broker that runs on this event loop, for as long as the backend is open."""
+    """Implements `WalBackend` with a broker that runs on this event loop until the backend is closed."""
 
     def __init__(self, node: "Node", settings: ClientSettings | None) -> None:
         client = connect(f"kafka://{node.bootstrap_servers}", settings)
@@ -23,10 +23,10 @@ class EmbeddedBackend(ClientBackend):
 
     @classmethod
     async def start(cls, directory: Path, settings: ClientSettings | None = None) -> Self:
-        """Start the broker in a directory, which is made if it is not there.
+        """Start the broker, creating the directory if needed.
 
         Raises:
-            DirectoryLockedError: another process has it open.
+            DirectoryLockedError: another process has the directory open.
         """
         return cls(
             await start_own_broker(InDirectory(str(directory)), said_by="the URL of the write-ahead log"), settings
@@ -34,7 +34,7 @@ class EmbeddedBackend(ClientBackend):
 
     @property
     def bootstrap_servers(self) -> str:
-        """Where other clients of this machine find the broker."""
+        """The address at which other clients on this machine can reach the broker."""
         return self._node.bootstrap_servers
 
     async def close(self) -> None:

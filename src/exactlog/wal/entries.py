@@ -1,4 +1,4 @@
-"""What readers of a region are given, and what it tells of itself."""
+"""Result types of a region: entries, scan progress, statistics and clean-up results."""
 
 from collections.abc import Callable
 from typing import Generic, TypeVar
@@ -15,10 +15,8 @@ class WalEntry(Struct, Generic[Payload], frozen=True):
     """An entry of a table.
 
     Attributes:
-        table: the table.
-        sequence: its number in the table, from 1 on.
-        payload: what was written.
-        offset: where it lies in the region's data topic.
+        sequence: its number within the table, starting at 1.
+        offset: its offset in the region's data topic.
     """
 
     table: int
@@ -28,14 +26,14 @@ class WalEntry(Struct, Generic[Payload], frozen=True):
 
 
 class ScanProgress(Struct, frozen=True):
-    """How far a scan is.
+    """The progress of a scan.
 
     Attributes:
-        offset: the next one to be read.
-        end: the one at which the scan ends.
-        entry_count: how many entries were given.
-        duplicate_count: how many records were passed over whose sequence had come before.
-        last_duplicate_offset: where the last of those lies.
+        offset: the next offset to read.
+        end: the exclusive end offset.
+        entry_count: the number of entries returned so far.
+        duplicate_count: the number of records skipped because their sequence had already occurred.
+        last_duplicate_offset: the offset of the last such record.
     """
 
     offset: int
@@ -49,15 +47,14 @@ OnProgress = Callable[[ScanProgress], None]
 
 
 class TableStats(Struct, frozen=True):
-    """A table of a region.
+    """The state of one table.
 
     Attributes:
-        table: its id.
-        last_sequence: of its last entry.
-        marked_up_to: entries up to this one, inclusive, may be deleted.
-        kept_count: how many entries must stay.
-        first_offset: where the first of those lies; None where there is none.
-        is_dropped: it takes no entries any more.
+        last_sequence: the sequence of its last entry.
+        marked_up_to: entries up to and including this sequence may be deleted.
+        kept_count: the number of unmarked entries.
+        first_offset: the offset of the first unmarked entry, or None.
+        is_dropped: whether the table rejects new entries.
     """
 
     table: int
@@ -69,18 +66,17 @@ class TableStats(Struct, frozen=True):
 
 
 class RegionStats(Struct, frozen=True):
-    """A region, and what keeps its log from being deleted.
+    """The state of a region, including what prevents its log from being trimmed.
 
     Attributes:
-        region: its id.
-        tables: in order of their ids.
+        tables: sorted by id.
         log_start: the first offset of the data topic.
-        end: the one behind its last.
-        pin: the entry that is longest back and must stay: its table pins the log; None where nothing must stay.
-        pinned_offsets: how many offsets lie from there to the end.
-        reader_offsets: where open readers stand.
-        replay_count: how many entries came since the last snapshot: what recovery would read.
-        findings: what is not as it should be, as sentences.
+        end: the offset after its last record.
+        pin: the oldest unmarked entry, or None if all entries are marked.
+        pinned_offsets: the number of offsets from the pin to the end.
+        reader_offsets: the positions of open reads and scans.
+        replay_count: the number of entries since the last snapshot, which recovery would read.
+        findings: warnings from opening the region.
     """
 
     region: int
@@ -95,14 +91,13 @@ class RegionStats(Struct, frozen=True):
 
 
 class CleanResult(Struct, frozen=True):
-    """What a clean-up did.
+    """The result of a clean-up.
 
     Attributes:
-        region: of which region.
-        deleted_before: the records below this offset were deleted; None: there was nothing to delete.
-        log_start: the first offset that is left.
-        kept_by: what keeps the rest.
-        pin: the entry that is longest back and must stay.
+        deleted_before: records below this offset were deleted; None if there was nothing to delete.
+        log_start: the first remaining offset.
+        kept_by: why the remaining records were kept.
+        pin: the oldest unmarked entry.
         has_snapshot: whether a snapshot was written.
     """
 

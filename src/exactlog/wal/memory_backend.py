@@ -1,4 +1,4 @@
-"""Topics in memory: for tests of what is built on a region. Offsets are those of the records alone, without gaps."""
+"""An in-memory WAL backend for tests. It has no transaction markers, so its offsets have no gaps."""
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Self
@@ -8,7 +8,7 @@ from exactlog.wal.ports import Content, StoredRecord, TopicBounds, WriterFencedE
 
 
 class MemoryBackend:
-    """The `WalBackend` port in memory. It outlives its closing: who opens it again finds what was there."""
+    """Implements `WalBackend` in memory. Its data survives `close`, so a test can open it again."""
 
     def __init__(self) -> None:
         self._topics: dict[str, _Topic] = {}
@@ -58,18 +58,18 @@ class MemoryBackend:
         epoch = self._epochs[transactional_id] = self._epochs.get(transactional_id, -1) + 1
         return _MemoryWriter(self, transactional_id, epoch)
 
-    # --- for those that write what is no entry ---------------------------------------------------------------
+    # --- direct access, for writers and tests ----------------------------------------------------------------
 
     def put(self, topic: str, key: bytes | None, value: bytes | None) -> int:
-        """Append any record, as a stranger would, and say at which offset."""
+        """Append an arbitrary record, as a foreign producer would, and return its offset."""
         found = self._topic(topic)
         found.records.append((key, value))
         return found.end - 1
 
     def check_epoch(self, transactional_id: str, epoch: int) -> None:
-        """Refuse a writer that another one has followed; raises `WriterFencedError`."""
+        """Raise `WriterFencedError` if a newer writer has taken the id."""
         if self._epochs[transactional_id] != epoch:
-            raise WriterFencedError(f"somebody else has taken {transactional_id}")
+            raise WriterFencedError(f"another writer has taken the transactional id {transactional_id}")
 
     def _topic(self, topic: str) -> "_Topic":
         found = self._topics.get(topic)
@@ -95,7 +95,7 @@ class _Topic:
 
 
 class _MemoryWriter:
-    """The `LogWriter` port in memory."""
+    """Implements `LogWriter` in memory."""
 
     def __init__(self, backend: MemoryBackend, transactional_id: str, epoch: int) -> None:
         self._backend = backend

@@ -1,4 +1,4 @@
-"""What a region needs of a log, whichever backend has it; and what carries payloads that are no bytes."""
+"""The interfaces that a region needs: a log backend, its writer, and a payload codec."""
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Protocol, Self, TypeVar
@@ -10,11 +10,11 @@ from exactlog.core.model.errors import ExactlogError, UnavailableError
 Payload = TypeVar("Payload")
 
 Content = tuple[bytes, bytes]
-"""The key and the value of a record to be written."""
+"""The key and value of a record to write."""
 
 
 class StoredRecord(Struct, frozen=True, gc=False):
-    """A record of a topic's one partition."""
+    """A record of a single-partition topic."""
 
     offset: int
     key: bytes | None
@@ -22,12 +22,12 @@ class StoredRecord(Struct, frozen=True, gc=False):
 
 
 class TopicBounds(Struct, frozen=True):
-    """Where a topic's one partition begins and ends.
+    """The offset range of a single-partition topic.
 
     Attributes:
-        start: the first offset there is.
-        stable_end: readers come up to here: an open transaction holds them there.
-        end: the offset that the next record gets.
+        start: the log start offset.
+        stable_end: the last stable offset. An open transaction blocks readers there.
+        end: the offset of the next record.
     """
 
     start: int
@@ -36,7 +36,7 @@ class TopicBounds(Struct, frozen=True):
 
 
 class WriterFencedError(ExactlogError):
-    """Somebody else has taken the id of this writer since; it writes no more."""
+    """Another writer has taken the transactional id, so this one can no longer write."""
 
     code = "fenced"
 
@@ -49,17 +49,17 @@ class WriterRenewedError(UnavailableError):
 
 
 class AppendUnsettledError(UnavailableError):
-    """Whether what was appended counts is not known; `LogWriter.settle` finds out."""
+    """The append may or may not be committed. `LogWriter.settle` resolves it."""
 
     code = "outcome-unknown"
 
 
 class DamagedRecordsError(ExactlogError):
-    """Records that lie together and cannot be read.
+    """A range of records is corrupt.
 
     Attributes:
-        offset: where the first of them lies.
-        next_offset: where the first one behind them lies.
+        offset: the first corrupt offset.
+        next_offset: the first offset after the range.
     """
 
     code = "damage"
@@ -71,74 +71,71 @@ class DamagedRecordsError(ExactlogError):
 
 
 class LogWriter(Protocol):
-    """The one writer of a region. Its calls are one after another."""
+    """The only writer of a region. Its calls must not overlap."""
 
     async def append(self, topic: str, records: Sequence[Content]) -> list[int]:
-        """Append records, all of them or none, and say at which offset each lies.
+        """Append records atomically, and return their offsets.
 
         Raises:
-            WriterFencedError: nothing was written, and nothing ever will be.
-            AppendUnsettledError: they may be there; call `settle` before anything else.
+            AppendUnsettledError: they may be committed. Call `settle` before anything else.
+            WriterFencedError: nothing was written, and this writer can never write again.
+            WriterRenewedError: nothing was written. Check that no other writer has changed the log, then retry.
             ExactlogError: nothing was written.
         """
 
     async def settle(self) -> list[int] | None:
-        """What became of the append that was left open: its offsets, or None where it does not count.
+        """Resolve the last append: return its offsets if it is committed, or None if it is not.
 
         Raises:
-            WriterFencedError: it was decided by whoever has the id now.
-            UnavailableError: it is still not known; call again.
+            WriterFencedError: another writer has taken the id, and only that writer sees the outcome.
+            UnavailableError: the outcome is still unknown. Call again.
         """
 
     async def close(self) -> None:
-        """Write no more."""
+        """Release the writer."""
 
 
 class WalBackend(Protocol):
-    """Topics with one partition each."""
+    """A store of single-partition topics."""
 
     async def list_topics(self) -> list[str]:
-        """The names of all topics."""
+        """Return the names of all topics."""
 
     async def create_topic(self, topic: str, configs: Mapping[str, str]) -> None:
-        """Create a topic; one that is there already stays as it is."""
+        """Create a topic. An existing topic is left unchanged."""
 
     async def topic_configs(self, topic: str) -> dict[str, str | None]:
-        """The settings that are in force for a topic.
-
-        Raises:
-            RegionTopicsError: the topic has more than one partition.
-        """
+        """Return a topic's effective configs. Raise `RegionTopicsError` if it has several partitions."""
 
     async def bounds(self, topic: str) -> TopicBounds:
-        """Where a topic begins and ends."""
+        """Return a topic's offset range."""
 
     def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
-        """The committed records from one offset up to, and without, another; waits until they are stable.
+        """Yield the committed records from `start` up to the exclusive `end`, waiting for open transactions.
 
         Raises:
-            OffsetOutOfRangeError: the first of them were deleted.
-            DamagedRecordsError: some cannot be read; those behind them may be.
+            OffsetOutOfRangeError: the first records were deleted.
+            DamagedRecordsError: some records are corrupt. Later ones may still be readable.
         """
 
     async def delete_before(self, topic: str, offset: int) -> None:
-        """Delete the records below an offset; one below the beginning changes nothing."""
+        """Delete the records below an offset. An offset below the log start changes nothing."""
 
     async def writer(self, transactional_id: str) -> LogWriter:
-        """The writer of that id. Whoever was it is fenced, and what it left open does not count."""
+        """Take the transactional id, which fences the previous writer and aborts its open transaction."""
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Release all resources."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exception: object) -> None: ...
 
 
 class PayloadCodec(Protocol[Payload]):
-    """How payloads of a type become bytes, and bytes payloads again."""
+    """Converts payloads to and from bytes."""
 
     def encode(self, payload: Payload, /) -> bytes | bytearray | memoryview:
-        """The bytes of a payload."""
+        """Return the bytes of a payload."""
 
     def decode(self, data: bytes, /) -> Payload:
-        """The payload of some bytes; what it raises is told as damage of that entry."""
+        """Return the payload. An exception is reported as an `UnreadableRecordError` for that entry."""

@@ -1,4 +1,4 @@
-"""The records of a topic that can be read, past those that an operator lets be passed over."""
+"""Reads a topic past corrupt ranges that an operator has chosen to skip."""
 
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
@@ -12,14 +12,9 @@ OnDamage = Callable[[DamagedRecordsError], None]
 async def readable_records(
     backend: WalBackend, topic: str, start: int, end: int, *, on_damage: OnDamage
 ) -> AsyncGenerator[StoredRecord, None]:
-    """The committed records between two offsets, and behind damage those that follow it.
+    """Yield the committed records from `start` up to the exclusive `end`, resuming after corruption.
 
-    Args:
-        backend: where they are.
-        topic: of which.
-        start: the first offset.
-        end: the offset behind the last one.
-        on_damage: is told of each piece that cannot be read; it raises where reading is to end.
+    `on_damage` is called for each corrupt range, and raises to stop the read.
     """
     while start < end:
         try:
@@ -35,7 +30,7 @@ async def readable_records(
 
 
 def refuse_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:
-    """Refuses damage with an `UnreadableRecordError`, unless the offset where it begins is passed over."""
+    """Return a handler that raises `UnreadableRecordError` unless the range starts at a skipped offset."""
 
     def on_damage(damage: DamagedRecordsError) -> None:
         if damage.offset not in skipped:
@@ -44,7 +39,7 @@ def refuse_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:
                 f"{damage}",
                 region=region,
                 offset=damage.offset,
-                hint="restore the topic from a copy if there is one; to pass over all of them, open the region with "
+                hint="restore the topic from a backup, or skip these records: open the region with "
                 f"skip_offsets=[{damage.offset}]",
             ) from damage
 

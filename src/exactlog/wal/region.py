@@ -1,4 +1,4 @@
-"""A region: a log that many tables share, as its owner or a reader sees it."""
+"""A region: one log that many tables share, opened by its owner or read-only."""
 
 import logging
 from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
@@ -26,11 +26,11 @@ Payload = TypeVar("Payload")
 
 
 class Region(Generic[Payload]):
-    """A region that is open. Its methods may be called from many tasks at once.
+    """An open region. Many tasks may call its methods concurrently.
 
     Attributes:
         region: its id.
-        findings: what was not as it should be when it was opened, as sentences.
+        findings: warnings from opening it.
     """
 
     def __init__(
@@ -53,36 +53,37 @@ class Region(Generic[Payload]):
 
     @property
     def is_usable(self) -> bool:
-        """Whether it is open, nobody else has taken it since, and its topics are still there."""
+        """Whether the region is open, is not known to be fenced, and its topics have not been replaced."""
         has_failed = self._writer is not None and self._writer.failure is not None
         return not self._is_closed and not self.is_fenced and not has_failed
 
     @property
     def is_fenced(self) -> bool:
-        """Whether somebody else is known to have taken it since."""
+        """Whether another owner is known to have opened the region."""
         return self._writer is not None and self._writer.is_fenced
 
     @property
     def is_read_only(self) -> bool:
-        """Whether it was opened to be looked at only."""
+        """Whether the region was opened with `read_only=True`."""
         return self._writer is None
 
     # --- writing ---------------------------------------------------------------------------------------------
 
     async def write(self, table: int, entries: Sequence[Payload], *, expected_last: int | None = None) -> int:
-        """Write entries of one table, all of them or none; the sequence of the last one, once it is durable.
+        """Write entries of one table atomically. Return the last entry's sequence once they are durable.
 
         Args:
-            table: which; it comes into being with its first entry.
-            entries: one or more.
-            expected_last: write only if this is the table's last sequence (0: it has none), so that a write of which
-                one does not know whether it came through can be done again.
+            table: the table id. The first write creates the table.
+            entries: one or more payloads.
+            expected_last: write only if this is the table's last sequence (0 for a new table). This makes it safe to
+                repeat a write with an unknown outcome.
 
         Raises:
-            EmptyBatchError, EntryTooLargeError, TableDroppedError, SequenceConflictError: nothing was written.
-            RegionFenced: somebody else has opened the region since; what was being committed counts if they found it.
-            WriteOutcomeUnknownError: the entries may be there.
-            UnavailableError: nothing was written; it may be tried again.
+            WriteOutcomeUnknownError: the entries may be committed. Every other error means that they are not.
+            TypeError, ValueError, EmptyBatchError, EntryTooLargeError: an argument is invalid.
+            TableDroppedError, SequenceConflictError: the table's state does not allow the write.
+            RegionFenced: another owner has opened the region.
+            UnavailableError: the broker is unavailable. The write may be retried.
         """
         table = _check_table(table)
         if expected_last is not None:
@@ -90,7 +91,7 @@ class Region(Generic[Payload]):
         return (await self._write(WriteBatch(((table, self._encode_all(entries)),), expected_last)))[table]
 
     async def write_batch(self, batch: Mapping[int, Sequence[Payload]]) -> Written:
-        """Write entries of several tables, all of them or none; the last sequence of each table. Raises as `write`."""
+        """Write entries of several tables atomically, and return each table's last sequence. Raises as `write`."""
         _check_is_mapping(batch)
         tables = tuple((_check_table(table), self._encode_all(entries)) for table, entries in batch.items())
         return await self._write(WriteBatch(tables))
@@ -118,7 +119,7 @@ class Region(Generic[Payload]):
     # --- reading ---------------------------------------------------------------------------------------------
 
     async def sequence_num(self, table: int) -> int:
-        """The sequence of the last entry of a table; 0: it has none, or never had."""
+        """Return a table's last sequence, or 0 if it has no entries. An unknown write outcome is resolved first."""
         self._check_open()
         if self._writer is not None:
             await self._writer.settle()
@@ -126,12 +127,12 @@ class Region(Generic[Payload]):
         return 0 if known is None else known.last_sequence
 
     def read(self, table: int, start: Bound = Min, end: Bound = Max) -> AsyncGenerator[WalEntry[Payload], None]:
-        """The entries of a table between two bounds that are not marked, in order.
+        """Yield a table's unmarked entries between two bounds, in order.
 
         Raises:
-            TableNotFoundError: nothing was ever written to it.
-            InvalidBoundsError: they are the wrong way round.
-            UnreadableRecordError: a record on the way is no entry.
+            TableNotFoundError: the table has never been written to.
+            InvalidBoundsError: the start is above the end.
+            UnreadableRecordError: a record in the range is not a valid entry.
         """
         self._check_open()
         sequences = resolve_bounds(start, end, region=self.region, table=table)
@@ -145,18 +146,19 @@ class Region(Generic[Payload]):
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
     ) -> AsyncGenerator[WalEntry[Payload], None]:
-        """Every entry that is not marked, in the order they were written: what a store replays when it starts.
+        """Yield all unmarked entries in write order. A database replays these at startup.
 
-        To leave the loop ends the scan; `aclose()` does so at once. Until then no clean-up deletes what lies before it.
+        A clean-up keeps the entries that an open scan has yet to read. Leaving the loop ends the scan, and `aclose()`
+        ends it immediately.
 
         Args:
-            tables: of these alone; None: of all.
-            batch_size: progress is told after so many entries, and at the end.
-            on_progress: is told.
+            tables: the tables to include, or None for all.
+            batch_size: the number of entries between progress reports.
+            on_progress: called after each `batch_size` entries and at the end.
 
         Raises:
-            UnreadableRecordError: a record on the way is no entry.
-            RegionTrimmedError: the region has another owner, who has deleted what was to be read.
+            UnreadableRecordError: a record is not a valid entry.
+            RegionTrimmedError: another owner deleted entries before they were read.
         """
         self._check_open()
         return self._reader.scan(tables, every=check_batch_size(batch_size), on_progress=on_progress)
@@ -168,7 +170,7 @@ class Region(Generic[Payload]):
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
     ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
-        """As `scan`, in lists of at most `batch_size` entries."""
+        """Yield the entries of `scan` in lists of at most `batch_size`."""
         self._check_open()
         size = check_batch_size(batch_size)
         return self._reader.scan_batches(tables, batch_size=size, on_progress=on_progress)
@@ -176,18 +178,18 @@ class Region(Generic[Payload]):
     # --- deleting --------------------------------------------------------------------------------------------
 
     async def mark_deleted(self, table: int, up_to: int, *, durable: bool = False) -> None:
-        """Let entries of a table up to this one, inclusive, be deleted: they are flushed elsewhere.
+        """Mark a table's entries as flushed elsewhere, so that reads skip them and a clean-up may delete them.
 
         Args:
-            table: which.
-            up_to: the last of them.
-            durable: write a snapshot before this returns. Else the mark is durable with the next snapshot; after a
-                crash before that, the entries are replayed once more.
+            table: the table id.
+            up_to: the last sequence to mark.
+            durable: write a snapshot before returning. Otherwise the mark becomes durable with the next snapshot, and a
+                crash before that replays the entries again.
 
         Raises:
-            TableNotFoundError: nothing was ever written to it.
-            MarkOutOfRangeError: beyond the last entry, or below the present mark.
-            RegionFenced: somebody else has the region (told where `durable`, or known already).
+            TableNotFoundError: the table has never been written to.
+            MarkOutOfRangeError: `up_to` is past the last entry or below the current mark.
+            RegionFenced: another owner has the region. Without `durable`, this is raised only if it is already known.
         """
         writer = self._owner()
         table = _check_table(table)
@@ -199,10 +201,7 @@ class Region(Generic[Payload]):
             await writer.write_snapshot()
 
     async def drop_table(self, table: int) -> None:
-        """Let all entries of a table be deleted, and refuse further ones; durable when this returns.
-
-        Raises as `mark_deleted`.
-        """
+        """Durably mark all of a table's entries and reject further writes to it. Raises as `mark_deleted`."""
         writer = self._owner()
         table = _check_table(table)
         self._meta.table(table).check_is_live(region=self.region)
@@ -211,21 +210,21 @@ class Region(Generic[Payload]):
         await writer.write_snapshot()
 
     async def write_snapshot(self) -> None:
-        """Write a snapshot of the metadata: recovery goes on from there."""
+        """Write a metadata snapshot, which becomes the starting point of recovery."""
         await self._owner().write_snapshot()
 
     async def plan_clean(self) -> Cleaning:
-        """What a clean-up would delete now, and what keeps the rest; nothing is changed."""
+        """Return what a clean-up would delete now and why the rest is kept, without changing anything."""
         self._check_open()
         bounds = await self._backend.bounds(self._topics.data)
         readers = tuple(self._reader.reader_offsets.values())
         return decide_cleaning(self._meta, log_start=bounds.start, reader_offsets=readers)
 
     async def clean(self) -> CleanResult:
-        """Delete what no table and no reader needs any more; a snapshot is durable before anything goes.
+        """Delete the records that no table or reader needs. A snapshot is made durable first.
 
         Raises:
-            RegionFenced: somebody else has the region; nothing was deleted.
+            RegionFenced: another owner has the region. Nothing was deleted.
         """
         writer = self._owner()
         cleaning = await self.plan_clean()
@@ -248,10 +247,10 @@ class Region(Generic[Payload]):
             has_snapshot=is_due,
         )
 
-    # --- telling, closing ------------------------------------------------------------------------------------
+    # --- statistics and closing ------------------------------------------------------------------------------
 
     async def stats(self) -> RegionStats:
-        """How the region is, and which table keeps its log from being deleted."""
+        """Return the region's state, including the table that prevents its log from being trimmed."""
         self._check_open()
         bounds = await self._backend.bounds(self._topics.data)
         pin = self._meta.pin()
@@ -268,7 +267,7 @@ class Region(Generic[Payload]):
         )
 
     async def close(self) -> None:
-        """Write what was taken, and a snapshot if one is worth it, and let the region go. Again: nothing happens."""
+        """Finish pending writes, write a snapshot if anything changed, and release the region. This is idempotent."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -278,7 +277,7 @@ class Region(Generic[Payload]):
         try:
             if self._writer.replayed_since or self._writer.marks_since:
                 await self._writer.write_snapshot()
-        except ExactlogError as error:  # nothing is lost: what was marked is replayed, or it is somebody else's now
+        except ExactlogError as error:  # no data is lost; at worst, marked entries are replayed
             _log.warning("region %s was closed without a snapshot: %s", self.region, error)
         finally:
             await self._writer.close()
@@ -286,13 +285,13 @@ class Region(Generic[Payload]):
     def _check_open(self) -> None:
         if self._is_closed:
             raise RegionClosedError(
-                f"region {self.region} is closed", region=self.region, hint="open_region opens it again"
+                f"region {self.region} is closed", region=self.region, hint="call open_region to open it again"
             )
 
     def _owner(self) -> RegionWriter:
         self._check_open()
         if self._writer is None:
-            raise RegionReadOnlyError(f"region {self.region} was opened to be read only", region=self.region)
+            raise RegionReadOnlyError(f"region {self.region} was opened read-only", region=self.region)
         self._writer.check_may_write()
         return self._writer
 

@@ -1,4 +1,4 @@
-"""Opening a region: find or create its topics, take its writer, recover its metadata from snapshot and log."""
+"""Opens a region: finds or creates its topics, takes its writer, and recovers its metadata."""
 
 import asyncio
 import logging
@@ -25,18 +25,18 @@ from exactlog.wal.readable_records import readable_records, refuse_unless_skippe
 _log = logging.getLogger(__name__)
 
 _STABLE_PAUSE_S: Final = 0.1
-_STABLE_TRIES: Final = 50  # a transaction that is being ended takes milliseconds
-_LOOKING_TRIES: Final = 10  # who only looks can do without what is open
+_STABLE_TRIES: Final = 50  # completing a transaction normally takes milliseconds
+_LOOKING_TRIES: Final = 10  # a read-only opening can ignore an open transaction
 
 
 class OpenOptions(Struct, frozen=True):
-    """How a region is opened.
+    """The options of `Wal.open_region`.
 
     Attributes:
-        is_created: create the region if it is not there.
-        is_read_only: look without taking it from its owner.
-        skip_offsets: records of the data topic to pass over, now and from now on.
-        is_loss_accepted: open it though records or snapshots are gone, with what is left.
+        is_created: create the region if it does not exist.
+        is_read_only: read the region without fencing its owner.
+        skip_offsets: offsets of the data topic to skip, now and in later openings.
+        is_loss_accepted: open the region even if records or snapshots are missing.
     """
 
     is_created: bool = False
@@ -46,14 +46,15 @@ class OpenOptions(Struct, frozen=True):
 
 
 class OpenedRegion(Struct, frozen=True):
-    """A region that can be used.
+    """The result of opening a region.
 
     Attributes:
-        meta: as recovered.
-        writer: None for one that is only read.
-        replayed_count: how many entries were read behind the snapshot.
-        findings: what is not as it should be, as sentences.
-        is_changed: whether the metadata says what no snapshot says, and cannot be found in the log again.
+        meta: the recovered metadata.
+        writer: None for a read-only region.
+        replayed_count: the number of entries read after the snapshot.
+        findings: warnings for the user.
+        is_changed: whether the metadata has skips or accepted losses that only a new snapshot can preserve.
+        meta_end: the stable end of the meta topic when the snapshot was read.
     """
 
     meta: RegionMeta
@@ -65,7 +66,7 @@ class OpenedRegion(Struct, frozen=True):
 
 
 class RegionOpening:
-    """One opening of one region."""
+    """One attempt to open a region."""
 
     def __init__(self, backend: WalBackend, topics: RegionTopics, options: OpenOptions) -> None:
         self._backend = backend
@@ -74,18 +75,18 @@ class RegionOpening:
         self._findings: list[str] = []
 
     async def open(self) -> OpenedRegion:
-        """Open it.
+        """Open the region.
 
         Raises:
-            RegionNotFoundError: it is not there, and was not to be created.
-            RegionTopicsError: a topic of it has more than one partition.
-            RegionMetaLostError: the snapshots are gone.
-            RegionDataLostError: entries are gone.
+            RegionNotFoundError: it does not exist, and creation was not requested.
+            RegionTopicsError: one of its topics has several partitions.
+            RegionMetaLostError: its snapshots were deleted.
+            RegionDataLostError: unmarked entries were deleted.
             UnreadableRecordError: a snapshot or an entry cannot be read.
         """
         is_meta_new = await self._find_topics()
         await self._look_at_settings()
-        # Taken before anything is read: from here on nobody else can append.
+        # Fence the previous owner before reading, so that it cannot append during recovery.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
             meta_bounds = await self._bounds(self._topics.meta)
@@ -104,11 +105,11 @@ class RegionOpening:
     # --- topics ----------------------------------------------------------------------------------------------
 
     async def _find_topics(self) -> bool:
-        """See that both topics are there; whether the meta topic had to be created."""
+        """Ensure that both topics exist, and return whether the meta topic had to be created."""
         topics, options = self._topics, self._options
         there = set(await self._backend.list_topics())
         missing = [topic for topic in (topics.meta, topics.data) if topic not in there]
-        # With one of them missing, a creation did not come to its end: its owner finishes it.
+        # A single missing topic means that the creation was interrupted, so the owner completes it.
         may_create = not options.is_read_only and (options.is_created or len(missing) == 1)
         if missing and not may_create:
             raise RegionNotFoundError(
@@ -116,7 +117,7 @@ class RegionOpening:
                 region=topics.region,
                 hint="open it with create=True to create it",
             )
-        for topic in missing:  # the meta topic first: without it there is no data
+        for topic in missing:  # the meta topic first, so that data never exists without it
             await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else TOPIC_CONFIGS)
         return topics.meta in missing
 
@@ -125,14 +126,14 @@ class RegionOpening:
             endangering = endangering_settings(await self._backend.topic_configs(topic))
             for name, value in endangering.items():
                 self._findings.append(
-                    f"topic {topic} has {name}={value}: the broker may delete what was not flushed; "
-                    f"`exactlog topic alter {topic} -c {name}={TOPIC_CONFIGS[name]}` ends that"
+                    f"topic {topic} has {name}={value}: the broker may delete entries that are not flushed; "
+                    f"run `exactlog topic alter {topic} -c {name}={TOPIC_CONFIGS[name]}`"
                 )
 
     # --- snapshot --------------------------------------------------------------------------------------------
 
     async def _newest_snapshot(self, bounds: TopicBounds, *, is_meta_new: bool) -> RegionSnapshot | None:
-        """The newest committed snapshot; None where there never was one."""
+        """Return the latest committed snapshot, or None if there has never been one."""
         topic = self._topics.meta
         newest: RegionSnapshot | None = None
         damage: UnreadableRecordError | None = None
@@ -156,27 +157,27 @@ class RegionOpening:
         return newest
 
     async def _check_never_had_any(self, bounds: TopicBounds, *, is_meta_new: bool) -> None:
-        """Refuse a meta topic that once had a snapshot, and one that is newer than the data."""
+        """Reject an empty meta topic that was trimmed, or that is newer than the data."""
         data = await self._bounds(self._topics.data)
         if bounds.start > 0 or (is_meta_new and data.end > 0):
             self._accept(
                 RegionMetaLostError(
-                    f"region {self._topics.region}: topic {self._topics.meta} holds no snapshot any more, and once did",
+                    f"region {self._topics.region}: the snapshots in topic {self._topics.meta} were deleted",
                     region=self._topics.region,
                     offset=bounds.start,
-                    hint="accept_loss=True recovers from the entries alone: marks are forgotten, and a table of which "
-                    "no entry is left begins at sequence 1 again",
+                    hint="accept_loss=True recovers from the entries alone: marks are lost, and a table without "
+                    "remaining entries restarts at sequence 1",
                 )
             )
 
     def _decode(self, record: StoredRecord) -> RegionSnapshot:
         region = self._topics.region
         if record.key is None or record.value is None:
-            raise DecodeError("a record without a key or a value")
+            raise DecodeError("the record has no key or no value")
         if (found := decode_meta_key(record.key)) != region:
-            raise DecodeError(f"a snapshot of region {found}")
+            raise DecodeError(f"the snapshot belongs to region {found}")
         snapshot = decode_snapshot(record.value)
-        RegionMeta.of_snapshot(region, snapshot)  # whether it contradicts itself
+        RegionMeta.of_snapshot(region, snapshot)  # raises if the snapshot is inconsistent
         return snapshot
 
     def _accept(self, error: RegionMetaLostError | UnreadableRecordError) -> None:
@@ -218,10 +219,10 @@ class RegionOpening:
         return recovery, is_changed
 
     async def _bounds(self, topic: str) -> TopicBounds:
-        """Where a topic begins and ends; for an owner, once nobody else's transaction is open in it.
+        """Return a topic's offset range after waiting briefly for open transactions.
 
-        Who only looks waits for what is there by now, since it may be acknowledged and its markers on their way; not
-        for what comes meanwhile, nor for a transaction that stays open.
+        An owner fails if a transaction stays open. A read-only opening waits only for the records that exist now,
+        because they may be acknowledged while their commit marker is in flight. It then continues without them.
         """
         is_read_only = self._options.is_read_only
         bounds = await self._backend.bounds(topic)
@@ -233,23 +234,23 @@ class RegionOpening:
             bounds = await self._backend.bounds(topic)
         if bounds.stable_end < bounds.end and not is_read_only:
             raise UnavailableError(
-                f"topic {topic}: a transaction of somebody else is open from offset {bounds.stable_end} on, and hides "
-                f"what lies behind it",
-                hint=f"`exactlog txn find-hanging {topic}` shows it; it ends with its timeout at the latest",
+                f"topic {topic}: another producer's open transaction at offset {bounds.stable_end} hides "
+                "the records after it",
+                hint=f"`exactlog txn find-hanging {topic}` shows it; retry after it ends or times out",
             )
         return bounds
 
 
 def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
-    """The error for what was deleted while it was read."""
+    """Return the error for records that were deleted during a read."""
     return RegionTrimmedError(
-        f"region {region}: what was to be read has been deleted meanwhile: {error}",
+        f"region {region}: entries were deleted while they were being read: {error}",
         region=region,
         offset=error.oldest,
-        hint="open the region again and read on",
+        hint="open the region again and continue reading",
     )
 
 
 def skip_set(offsets: Collection[int]) -> frozenset[int]:
-    """Offsets to pass over, as a set. Raises `ValueError` for one that there cannot be."""
+    """Validate the offsets to skip, and return them as a set."""
     return frozenset(check_integer("skip_offsets", offset, lowest=0, highest=INT64_MAX) for offset in offsets)

@@ -1,4 +1,4 @@
-"""Reading a region: its entries from some offset on, as its tables' marks let them be seen."""
+"""Reads a region's unmarked entries from its data topic."""
 
 import itertools
 from collections.abc import AsyncGenerator, Collection, Mapping
@@ -20,10 +20,10 @@ Payload = TypeVar("Payload")
 
 
 class RegionReader(Generic[Payload]):
-    """Reads of one region. While one is under way no clean-up passes it.
+    """Runs the reads of one region, and tracks their positions so that a clean-up does not overtake them.
 
     Attributes:
-        reader_offsets: where each open read stands.
+        reader_offsets: the position of each open read.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class RegionReader(Generic[Payload]):
         self._tickets = itertools.count()
 
     async def read(self, table: int, sequences: SequenceRange) -> AsyncGenerator[WalEntry[Payload], None]:
-        """The entries of a table with these sequences that are not marked, in order."""
+        """Yield a table's unmarked entries in this sequence range, in order."""
         meta = self._meta.table(table)
         start = meta.seq_offset_mapping.offset_from(max(sequences.first, meta.latest_mark_deleted))
         if start is None:
@@ -56,10 +56,7 @@ class RegionReader(Generic[Payload]):
     async def scan(
         self, tables: Collection[int] | None, *, every: int, on_progress: OnProgress | None
     ) -> AsyncGenerator[WalEntry[Payload], None]:
-        """The entries of all tables, or of some, that are not marked, in the order they were written.
-
-        It ends at what had been written when it began.
-        """
+        """Yield the unmarked entries of some or all tables in write order, up to the end of the log at the start."""
         known = self._meta.tables
         due = {table: known[table].last_sequence for table in (known if tables is None else tables) if table in known}
         start, end = self._meta.safe_delete_offset, self._meta.high_watermark
@@ -81,7 +78,7 @@ class RegionReader(Generic[Payload]):
     async def scan_batches(
         self, tables: Collection[int] | None, *, batch_size: int, on_progress: OnProgress | None
     ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
-        """As `scan`, in lists of at most so many."""
+        """Yield the entries of `scan` in lists of at most `batch_size`."""
         batch: list[WalEntry[Payload]] = []
         async with aclosing(self.scan(tables, every=batch_size, on_progress=on_progress)) as entries:
             async for entry in entries:
@@ -97,7 +94,7 @@ class RegionReader(Generic[Payload]):
     async def _live_entries(
         self, start: int, end: int, *, due: Mapping[int, int], live: LiveEntries
     ) -> AsyncGenerator[LogEntry, None]:
-        """The entries that `live` sees of the tables that are due, each up to its last sequence."""
+        """Yield the entries that `live` accepts. `due` maps each wanted table to the last sequence it must reach."""
         ticket = next(self._tickets)
         self.reader_offsets[ticket] = start
         try:
@@ -123,9 +120,9 @@ class RegionReader(Generic[Payload]):
             del self.reader_offsets[ticket]
 
     def _check_is_complete(self, live: LiveEntries, table: int, last: int, *, before: int) -> None:
-        """Refuse to pass by entries of a table up to that sequence that were found below this offset once.
+        """Raise if the metadata has an entry up to `last` below offset `before` that the read did not find.
 
-        Where something is passed over by an operator's word, it may be they.
+        The check is off while any offset is skipped, because the missing entry may be in a skipped record.
         """
         expected = live.expected(table)
         if expected <= last and not self._meta.skipped_offsets and table in self._meta.tables:
@@ -148,13 +145,13 @@ class RegionReader(Generic[Payload]):
                 table=entry.table,
                 sequence=entry.sequence,
                 offset=entry.offset,
-                hint=f"look at the codec; skip_offsets=[{entry.offset}] passes the entry over",
+                hint=f"check the codec, or skip the entry with skip_offsets=[{entry.offset}]",
             ) from error
         return WalEntry(entry.table, entry.sequence, payload, entry.offset)
 
 
 def check_batch_size(batch_size: int) -> int:
-    """The size, if there can be such batches; `ValueError` else."""
+    """Return the size, or raise `ValueError` if it is below 1."""
     if batch_size < 1:
-        raise ValueError(f"batch_size is {batch_size}; at least 1")
+        raise ValueError(f"batch_size must be at least 1, not {batch_size}")
     return batch_size

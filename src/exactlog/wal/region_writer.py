@@ -1,4 +1,4 @@
-"""The one writer of a region: groups of entries and snapshots, one append after another."""
+"""The writer of a region. It appends groups of entries and snapshots, one transaction at a time."""
 
 import asyncio
 import logging
@@ -18,13 +18,15 @@ _log = logging.getLogger(__name__)
 
 
 class RegionWriter:
-    """Appends, and lets the region's metadata follow.
+    """Appends to a region's topics, and updates its metadata after each commit.
+
+    An append with an unknown outcome is resolved before the next one, so that a sequence is never assigned twice.
 
     Attributes:
-        replayed_since: how many entries came since the last snapshot.
-        marks_since: how many marks.
-        is_fenced: whether somebody else has the region now.
-        failure: why nothing can be written any more, besides.
+        replayed_since: the number of entries since the last snapshot.
+        marks_since: the number of marks since the last snapshot.
+        is_fenced: whether another owner has the region.
+        failure: another permanent reason why writes are rejected.
     """
 
     def __init__(
@@ -44,21 +46,18 @@ class RegionWriter:
         self._unsettled: tuple[LogKey, ...] | None = None
 
     def check_may_write(self) -> None:
-        """Refuse an owner that another one has followed, or whose topic is another one now.
-
-        Raises `RegionFenced`, `RegionTopicsError`.
-        """
+        """Raise `RegionFenced` after a takeover, or `RegionTopicsError` if the data topic was recreated."""
         if self.is_fenced:
             raise self._fenced()
         if self.failure is not None:
             raise self.failure
 
     async def write(self, group: Sequence[WriteBatch]) -> AssignedGroup:
-        """Append a group of writes, all that are not refused or none.
+        """Append the valid writes of a group in one transaction.
 
         Raises:
-            RegionFenced: somebody else has the region now.
-            WriteOutcomeUnknownError: they may be there.
+            WriteOutcomeUnknownError: they may be committed.
+            RegionFenced: another owner has the region. Nothing was written.
             ExactlogError: nothing was written.
         """
         async with self._turn:
@@ -70,7 +69,7 @@ class RegionWriter:
             return assigned
 
     async def write_snapshot(self) -> None:
-        """Write a snapshot, durably; those before it are deleted. Raises as `write`."""
+        """Write a durable snapshot, and delete the older ones. Raises as `write`."""
         async with self._turn:
             await self._settle()
             snapshot = self._meta.snapshot()
@@ -83,13 +82,13 @@ class RegionWriter:
             await self._delete_older_snapshots(offset)
 
     async def settle(self) -> None:
-        """Find out what became of a write that was left open, if one was. Raises as `write`."""
+        """Resolve an earlier write with an unknown outcome, if there is one. Raises as `write`."""
         if self._unsettled is not None:
             async with self._turn:
                 await self._settle()
 
     async def close(self) -> None:
-        """Write no more."""
+        """Release the writer after the current append."""
         async with self._turn:
             await self._writer.close()
 
@@ -182,26 +181,26 @@ class RegionWriter:
         self.replayed_since += len(keys)
 
     def _check_is_same_log(self, offset: int) -> None:
-        """A log only grows: one that gives an offset a second time was deleted and made anew under its owner."""
+        """Reject an offset below the known end, which means that the topic was deleted and recreated."""
         if offset < self._meta.high_watermark:
             self.failure = RegionTopicsError(
-                f"region {self._topics.region}: topic {self._topics.data} gave offset {offset}, and had come to "
-                f"{self._meta.high_watermark} before: it was deleted and made anew",
+                f"region {self._topics.region}: topic {self._topics.data} returned offset {offset} after reaching "
+                f"{self._meta.high_watermark}, so it was deleted and recreated",
                 region=self._topics.region,
                 offset=offset,
-                hint="close the region and open it again: that says what is lost",
+                hint="open the region again to see which entries are lost",
             )
             raise self.failure
 
     async def _delete_older_snapshots(self, offset: int) -> None:
         try:
             await self._backend.delete_before(self._topics.meta, offset)
-        except ExactlogError as error:  # the newest counts; the next snapshot deletes them too
-            _log.warning("region %s: old snapshots stay for now: %s", self._topics.region, error)
+        except ExactlogError as error:  # harmless: recovery uses the latest, and the next snapshot retries
+            _log.warning("region %s: cannot delete old snapshots: %s", self._topics.region, error)
 
     def _fenced(self) -> RegionFenced:
         return RegionFenced(
             f"region {self._topics.region} of namespace {self._topics.namespace} has another owner now",
             region=self._topics.region,
-            hint="close it here; to take it back, open it again, which fences the other owner in turn",
+            hint="close the region here, or open it again to take it back, which fences the other owner",
         )

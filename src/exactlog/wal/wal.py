@@ -1,4 +1,4 @@
-"""The write-ahead log of a namespace: its regions, those that are open here, and their clean-up in the background."""
+"""The WAL of one namespace. It opens regions and cleans them in the background."""
 
 import asyncio
 import contextlib
@@ -25,11 +25,11 @@ _log = logging.getLogger(__name__)
 
 Payload = TypeVar("Payload")
 
-NAMESPACE_DEFAULT = "wal"  # HoraeDB's
+NAMESPACE_DEFAULT = "wal"  # as in HoraeDB
 
 
 class BytesCodec:
-    """The `PayloadCodec` of payloads that are bytes already."""
+    """The `PayloadCodec` for payloads that are already bytes."""
 
     def encode(self, payload: bytes | bytearray | memoryview, /) -> bytes | bytearray | memoryview:
         """See `PayloadCodec`."""
@@ -41,7 +41,7 @@ class BytesCodec:
 
 
 class Wal(Generic[Payload]):
-    """A write-ahead log, to be used as a context: `async with Wal.open(url, namespace="ts") as wal: ...`."""
+    """A write-ahead log. Use it as `async with Wal.open(url, namespace="ts") as wal: ...`."""
 
     def __init__(
         self,
@@ -106,19 +106,19 @@ class Wal(Generic[Payload]):
         settings: ClientSettings | None = None,
         replication_factor: int | None = None,
     ) -> "Wal[Any]":
-        """The write-ahead log of a namespace. Nothing is opened before the context is entered.
+        """Return the WAL of a namespace. It connects when its context is entered.
 
         Args:
-            where: `kafka://HOST:PORT` for brokers of any make, `embedded:DIRECTORY` for one of one's own, `memory:`;
-                or a backend, which stays open when this is closed.
-            namespace: what the topics' names begin with.
-            codec: of payloads that are no bytes.
-            clean_interval_s: how often each open region is cleaned in the background; None: never.
-            settings: of the client; `deadline_ms` is how long a write tries.
-            replication_factor: of topics that are created; None: the cluster's default.
+            where: `kafka://HOST:PORT` for any Kafka-compatible cluster, `embedded:DIRECTORY` for a broker in this
+                process, or `memory:`. A backend object is also accepted, and is not closed with the WAL.
+            namespace: the prefix of the topic names.
+            codec: converts payloads that are not bytes.
+            clean_interval_s: the time between background clean-ups of each open region. None disables them.
+            settings: the client's settings. `deadline_ms` limits the retries of each request.
+            replication_factor: for new topics on a cluster. None selects the cluster's default.
 
         Raises:
-            ConfigError: topics cannot be called so.
+            ConfigError: the namespace, interval or replication factor is invalid.
         """
         return Wal(
             where,
@@ -130,8 +130,8 @@ class Wal(Generic[Payload]):
         )
 
     @staticmethod
-    def open_sync(where: str | WalBackend, **options: Any) -> SyncWal:  # noqa: ANN401  those of `open`
-        """The same for programs without an event loop: `with Wal.open_sync(url) as wal: ...`."""
+    def open_sync(where: str | WalBackend, **options: Any) -> SyncWal:  # noqa: ANN401  the options of `open`
+        """Return a blocking WAL, for use as `with Wal.open_sync(url) as wal: ...`. It takes the options of `open`."""
         return SyncWal(Wal.open(where, **options))
 
     async def __aenter__(self) -> Self:
@@ -147,20 +147,20 @@ class Wal(Generic[Payload]):
         await self.close()
 
     async def close(self) -> None:
-        """Close every region, and then the log. What fails for one region does not keep the others open."""
+        """Close all regions, then the backend. A failure in one region does not keep the others open."""
         backend, self._backend = self._backend, None
         if backend is None:
             return
         async with contextlib.AsyncExitStack() as stack:
             if isinstance(self._where, str):
                 stack.push_async_callback(backend.close)
-            for region in list(self._turns):  # those that are being opened too
+            for region in list(self._turns):  # includes regions that are still opening
                 stack.push_async_callback(self.close_region, region)
 
     # --- regions ---------------------------------------------------------------------------------------------
 
     async def regions(self) -> list[int]:
-        """The ids of all regions of the namespace, whether they are open or not."""
+        """Return the ids of all regions in the namespace, open or not."""
         topics = await self._open_backend().list_topics()
         return sorted({region for topic in topics if (region := region_of_topic(self.namespace, topic)) is not None})
 
@@ -173,20 +173,20 @@ class Wal(Generic[Payload]):
         skip_offsets: Collection[int] = (),
         accept_loss: bool = False,
     ) -> Region[Payload]:
-        """Open a region: take it from whoever has it, and recover it. One that is open here already is given again.
+        """Take ownership of a region and recover it. If this WAL already owns it, return the same object.
 
         Args:
-            region: its id.
-            create: create it if it is not there.
-            read_only: look without taking it from its owner; at what is acknowledged by now.
-            skip_offsets: records that cannot be read, to be passed over from now on.
-            accept_loss: open it though entries or snapshots are gone; its `findings` say what.
+            region: the region id.
+            create: create the region if it does not exist.
+            read_only: read the entries acknowledged so far, without fencing the owner.
+            skip_offsets: offsets of unreadable records to skip from now on.
+            accept_loss: open the region even if entries or snapshots are missing. Its `findings` list them.
 
         Raises:
-            RegionNotFoundError: it is not there.
-            UnreadableRecordError: a record cannot be read; names its offset.
-            RegionDataLostError, RegionMetaLostError: something is gone; says what.
-            RegionTopicsError: its topics are not a region's.
+            RegionNotFoundError: the region does not exist.
+            UnreadableRecordError: a record cannot be read. The error has its offset.
+            RegionDataLostError, RegionMetaLostError: entries or snapshots are missing.
+            RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         topics = RegionTopics(self.namespace, region)
@@ -208,12 +208,12 @@ class Wal(Generic[Payload]):
             return found
 
     async def close_region(self, region: int) -> None:
-        """Write what was taken, and let the region go: another owner may have it. One that is not open stays so."""
+        """Finish pending writes and release the region. Do nothing if it is not open."""
         async with self._turns[region]:
             await self._let_go(region)
 
     async def stats(self) -> list[RegionStats]:
-        """How the open regions are, and which table of each keeps its log from being deleted."""
+        """Return the statistics of all open regions."""
         self._open_backend()
         return [await self._regions[region].stats() for region in sorted(self._regions)]
 
@@ -221,7 +221,7 @@ class Wal(Generic[Payload]):
 
     def _open_backend(self) -> WalBackend:
         if self._backend is None:
-            raise RegionClosedError("the write-ahead log is not open", hint="use it as a context: `async with`")
+            raise RegionClosedError("the write-ahead log is not open", hint="open it in an `async with` block")
         return self._backend
 
     async def _let_go(self, region: int) -> None:
@@ -239,7 +239,7 @@ class Wal(Generic[Payload]):
 
 
 async def _clean_now_and_then(region: Region[Any], interval_s: float) -> None:
-    """Clean one region until it is closed or fenced; what fails is told, and tried again the next time."""
+    """Clean a region periodically until it is closed or fenced. Log failures and retry next time."""
     while region.is_usable:
         await asyncio.sleep(interval_s)
         try:

@@ -1,4 +1,4 @@
-"""Writes that wait for their turn: what has come while one append was under way is the next one, in one transaction."""
+"""Group commit for a region: writes that arrive during one append share the next transaction."""
 
 import asyncio
 from collections import deque
@@ -14,7 +14,7 @@ Written = dict[int, int]
 
 
 class _Call:
-    """A write that waits."""
+    """A pending write."""
 
     __slots__ = ("batch", "outcome", "size_bytes")
 
@@ -25,7 +25,7 @@ class _Call:
 
 
 class WriteQueue:
-    """The writes of a region, in the order they came. With too many bytes pending, those that come wait."""
+    """A region's pending writes in arrival order. New writes wait while too many bytes are pending."""
 
     def __init__(self, region: int, writer: RegionWriter) -> None:
         self._region = region
@@ -37,9 +37,9 @@ class WriteQueue:
         self._is_closed = False
 
     async def write(self, batch: WriteBatch) -> Written:
-        """Write a batch: the last sequence of each of its tables, once it is durable.
+        """Write a batch, and return each table's last sequence once it is durable.
 
-        Whoever is cancelled does not take the write back.
+        Cancelling the caller does not withdraw a queued write.
         """
         async with self._room:
             await self._room.wait_for(lambda: self._is_closed or self._pending_bytes < PENDING_BYTES_MAX)
@@ -54,7 +54,7 @@ class WriteQueue:
         return await asyncio.shield(call.outcome)
 
     async def close(self) -> None:
-        """Take no more, and wait for what was taken."""
+        """Reject new writes, and wait for the queued ones."""
         async with self._room:
             self._is_closed = True
             self._room.notify_all()
@@ -68,7 +68,7 @@ class WriteQueue:
                 await self._write(group)
             finally:
                 for call in group:
-                    if not call.outcome.done():  # ended in the middle: cancelled with its loop
+                    if not call.outcome.done():  # the worker was cancelled with its event loop
                         call.outcome.cancel()
                 async with self._room:
                     self._pending_bytes -= sum(call.size_bytes for call in group)
@@ -89,13 +89,13 @@ class WriteQueue:
             assigned = await self._writer.write([call.batch for call in group])
         except ExactlogError as error:
             if len(group) > 1 and not error.retryable and not isinstance(error, WalError):
-                for call in group:  # one of them is refused; the others are not to suffer for it
+                for call in group:  # retry one by one, so that only the rejected write fails
                     await self._write([call])
                 return
             for call in group:
                 _fail(call, error)
             return
-        except Exception as error:  # noqa: BLE001  a bug: those that wait are told, and the next ones get their turn
+        except Exception as error:  # noqa: BLE001  a bug: fail this group's callers, and continue with the next group
             for call in group:
                 _fail(call, error)
             return
@@ -108,4 +108,4 @@ class WriteQueue:
 
 def _fail(call: _Call, error: Exception) -> None:
     call.outcome.set_exception(error)
-    call.outcome.exception()  # whoever was cancelled does not look
+    call.outcome.exception()  # marks it as retrieved, in case the caller was cancelled

@@ -1,4 +1,4 @@
-"""`exactlog wal`: the regions of a write-ahead log: what is in them, what keeps it, and what may go."""
+"""`exactlog wal`: inspects and cleans the regions of a write-ahead log."""
 
 import asyncio
 import re
@@ -39,7 +39,7 @@ _TABLE_COLUMNS: Final = (
     "pins_log",
     "dropped",
 )
-_PROGRESS_ENTRIES: Final = 100_000  # a second or so
+_PROGRESS_ENTRIES: Final = 100_000  # about one second of scanning
 
 _namespace = click.option(
     "-n",
@@ -47,7 +47,7 @@ _namespace = click.option(
     default=NAMESPACE_DEFAULT,
     show_default=True,
     metavar="NAME",
-    help="What the topics' names begin with.",
+    help="WAL namespace: the prefix of its topic names.",
 )
 _region = click.argument("region", type=click.IntRange(0, REGION_MAX))
 _table = click.argument("table", type=click.IntRange(0, 2**64 - 1))
@@ -57,15 +57,15 @@ _skip = click.option(
     multiple=True,
     type=click.IntRange(0),
     metavar="OFFSET",
-    help="Pass over the record there, which is no entry.",
+    help="Offset of an unreadable record to skip. Can be repeated.",
 )
-_accept_loss = click.option("--accept-loss", is_flag=True, help="Go on though entries or snapshots are gone.")
-_yes = click.option("--yes", is_flag=True, help="Yes, take the region from its owner, if it has one.")
+_accept_loss = click.option("--accept-loss", is_flag=True, help="Continue even if entries or snapshots are missing.")
+_yes = click.option("--yes", is_flag=True, help="Confirm that the region's current owner may be fenced.")
 
 
 @click.group(cls=Group)
 def wal() -> None:
-    """Look at and clean the regions of a write-ahead log."""
+    """Inspect and clean the regions of a write-ahead log."""
 
 
 @wal.command()
@@ -88,7 +88,7 @@ def regions(settings: Settings, /, *, namespace: str) -> None:
 def describe(
     settings: Settings, /, *, region: int, namespace: str, skip_offsets: tuple[int, ...], accept_loss: bool
 ) -> None:
-    """Describe REGION: its tables, and which of them keeps the log from being deleted. Its owner keeps it."""
+    """Show the tables of REGION and which one blocks clean-up. Does not fence the region's owner."""
 
     async def look(log: Wal[bytes]) -> tuple[RegionStats, Cleaning]:
         found = await log.open_region(region, read_only=True, skip_offsets=skip_offsets, accept_loss=accept_loss)
@@ -119,8 +119,10 @@ def describe(
 @wal.command()
 @_region
 @_namespace
-@click.option("-t", "--table", "tables", multiple=True, type=click.IntRange(0), help="Only entries of this table.")
-@click.option("-c", "--count", type=click.IntRange(1), help="Stop after so many entries.")
+@click.option(
+    "-t", "--table", "tables", multiple=True, type=click.IntRange(0), help="Table id to include. Can be repeated."
+)
+@click.option("-c", "--count", type=click.IntRange(1), help="Maximum number of entries to print.")
 @_skip
 @_accept_loss
 @click.pass_obj
@@ -135,7 +137,7 @@ def scan(
     skip_offsets: tuple[int, ...],
     accept_loss: bool,
 ) -> None:
-    """Print the entries of REGION that are not marked, in the order they were written. Its owner keeps it."""
+    """Print the unmarked entries of REGION in write order. Does not fence the region's owner."""
 
     def tell(progress: ScanProgress) -> None:
         if progress.entry_count >= _PROGRESS_ENTRIES:
@@ -159,12 +161,12 @@ def scan(
 @wal.command("mark-deleted")
 @_region
 @_table
-@click.option("--up-to", required=True, type=click.IntRange(0), metavar="SEQUENCE", help="The last of them.")
+@click.option("--up-to", required=True, type=click.IntRange(0), metavar="SEQUENCE", help="Last sequence to mark.")
 @_namespace
 @_yes
 @click.pass_obj
 def mark_deleted(settings: Settings, /, *, region: int, table: int, up_to: int, namespace: str, yes: bool) -> None:
-    """Let entries of TABLE in REGION be deleted: they are flushed elsewhere, and are not replayed any more."""
+    """Mark entries of TABLE in REGION as flushed, so that they are not replayed and can be deleted."""
     _check_meant(yes=yes, region=region)
 
     async def mark(log: Wal[bytes]) -> None:
@@ -178,7 +180,7 @@ def mark_deleted(settings: Settings, /, *, region: int, table: int, up_to: int, 
 @wal.command()
 @_region
 @_namespace
-@click.option("--dry-run", is_flag=True, help="Only say what would be deleted; the owner keeps the region.")
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted, without fencing the owner.")
 @_skip
 @_accept_loss
 @_yes
@@ -194,7 +196,7 @@ def clean(
     accept_loss: bool,
     yes: bool,
 ) -> None:
-    """Delete what no table of REGION needs any more, and say what is kept and why."""
+    """Delete the records that no table of REGION needs, and show why the rest is kept."""
     if not dry_run:
         _check_meant(yes=yes, region=region)
 
@@ -263,13 +265,13 @@ def _line(row: Row) -> str:
 def _check_meant(*, yes: bool, region: int) -> None:
     if not yes:
         raise InvalidUsageError(
-            f"this takes region {region} from whoever has it open, who cannot write to it any more",
-            hint="Add --yes if that is meant.",
+            f"this command fences the current owner of region {region}, which then cannot write to it",
+            hint="Add --yes to confirm.",
         )
 
 
 def _run(settings: Settings, namespace: str, work: Callable[[Wal[bytes]], Awaitable[Result]]) -> Result:
-    """What `work` returns, given the write-ahead log of the broker that the settings name."""
+    """Open the WAL on the configured broker, and return the result of `work`."""
 
     async def run() -> Result:
         client = ClientSettings(deadline_ms=DEADLINE_MS)

@@ -1,1 +1,1 @@
-"""The wire adapter: a small asyncio client that speaks the Kafka protocol to any broker."""
+"""An asyncio implementation of the client that speaks the Kafka protocol to any compatible broker."""

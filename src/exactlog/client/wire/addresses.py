@@ -1,4 +1,4 @@
-"""Where a broker is."""
+"""The network address of a broker."""
 
 from typing import NamedTuple
 

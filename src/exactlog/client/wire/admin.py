@@ -1,4 +1,4 @@
-"""Topics, the cluster, offsets by time, and where logs begin."""
+"""Admin requests: topics, configs, log directories, offset lookups and record deletion."""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -80,7 +80,7 @@ _CONSUMER_REPLICA_ID: Final = -1
 
 
 class WireAdmin:
-    """The `Admin` port over the wire."""
+    """Implements `Admin`."""
 
     def __init__(self, cluster: Cluster, settings: ClientSettings) -> None:
         self._cluster = cluster
@@ -144,7 +144,7 @@ class WireAdmin:
 
         async def attempt() -> None:
             connection = await self._cluster.controller_connection()
-            # From version 4 on the broker has defaults for -1 (KIP-464).
+            # The broker accepts -1 for its defaults from version 4 (KIP-464).
             version = connection.versions.pick(ApiKey.CREATE_TOPICS, at_least=4 if needs_defaults else 0)
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms)
             response = await connection.request(request, CreateTopicsResponse, version=version)
@@ -178,7 +178,7 @@ class WireAdmin:
 
     async def create_partitions(self, name: str, partition_count: int) -> TopicListing:
         """See `Admin`."""
-        what = f"let topic {name} have {partition_count} partitions"
+        what = f"grow topic {name} to {partition_count} partitions"
         topic = CreatePartitionsTopic(name=name, count=partition_count, assignments=None)
 
         async def attempt() -> None:
@@ -191,7 +191,7 @@ class WireAdmin:
 
         async def grown() -> TopicListing:
             found = _listing(await self._find_ready(name))
-            if found.partition_count < partition_count:  # the news is still on its way
+            if found.partition_count < partition_count:  # the metadata has not propagated yet
                 raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for the partitions of topic {name}")
             return found
 
@@ -263,7 +263,7 @@ class WireAdmin:
             await ask_leaders(self._cluster, "delete records", offsets, low_watermarks, ask, settings=self._settings)
         except ExactlogError as error:
             if len(offsets) > 1:
-                told = f"the records of {len(low_watermarks)} of {len(offsets)} partitions were deleted for certain"
+                told = f"the deletion was confirmed for {len(low_watermarks)} of {len(offsets)} partitions"
                 error.hint = f"{error.hint}; {told}" if error.hint else told
             raise
         return low_watermarks
@@ -300,11 +300,11 @@ class WireAdmin:
         self._check(error_code, what, detail)
 
     async def _find_ready(self, name: str) -> TopicMetadata:
-        """The topic, once every broker asked knows it and each of its partitions has a leader."""
+        """Return the topic's metadata, or raise a retryable error until each partition has a leader."""
         self._cluster.forget(name)
         try:
             topic = await self._cluster.topic(name)
-        except NotFoundError as error:  # the news is still on its way
+        except NotFoundError as error:  # the metadata has not propagated yet
             raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}", str(error)) from error
         if any(partition.leader_id is None for partition in topic.partitions):
             raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}")
@@ -332,8 +332,8 @@ class WireAdmin:
         isolation: IsolationLevel,
         found: dict[TopicPartition, ListedOffset],
     ) -> list[KafkaError]:
-        """Ask one leader; what it knows goes into `found`, what it refuses is given back."""
-        # Version 1 is the first with one offset each, version 2 the first with an isolation level.
+        """Query one leader. Store the offsets in `found`, and return the partitions' errors."""
+        # One offset per partition needs version 1, and an isolation level needs version 2.
         version = connection.versions.pick(ApiKey.LIST_OFFSETS, at_least=1 + (isolation > 0))
         request = _list_offsets_request(timestamps, isolation, self._cluster)
         response = await connection.request(request, ListOffsetsResponse, version=version)
@@ -354,7 +354,7 @@ class WireAdmin:
         offsets: Mapping[TopicPartition, Offset],
         low_watermarks: dict[TopicPartition, Offset],
     ) -> list[KafkaError]:
-        """Ask one leader; where logs begin now goes into `low_watermarks`, what it refuses is given back."""
+        """Send one request. Store the new log starts in `low_watermarks`, and return the errors."""
         version = connection.versions.pick(ApiKey.DELETE_RECORDS)
         request = _delete_records_request(offsets, timeout_ms=self._settings.request_timeout_ms)
         response = await connection.request(request, DeleteRecordsResponse, version=version)
@@ -390,7 +390,7 @@ def _config_entry(config: DescribeConfigsResourceResult, *, version: int) -> Con
 
 
 def _source_of(config: DescribeConfigsResourceResult, *, version: int) -> ConfigSource:
-    """Version 0 tells only whether it is set on the topic; a source that nobody knows yet is unknown."""
+    """Return a value's origin. Version 0 reports only whether the value is set on the topic."""
     if version == 0:
         return ConfigSource.DEFAULT_CONFIG if config.is_default else ConfigSource.DYNAMIC_TOPIC_CONFIG
     try:

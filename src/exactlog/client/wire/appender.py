@@ -1,7 +1,7 @@
-"""Appending on terms: all records as one batch, in one delta version, if the terms hold.
+"""Conditional appends: one batch in one delta version, if the conditions hold.
 
-The terms travel in a tagged field that only a broker with the feature `exactlog.append` understands; no other is sent
-any, since it would append the records without looking at them.
+The conditions are sent in a tagged field. They are only sent to a broker with the feature `exactlog.append`, because
+any other broker would ignore the field and append unconditionally.
 """
 
 import time
@@ -51,7 +51,7 @@ _NOT_APPENDED: Final = NOT_APPENDED | {ErrorCode.KAFKA_STORAGE_ERROR}
 
 
 class _Append(msgspec.Struct, frozen=True):
-    """One append as it is sent, however often."""
+    """An append, encoded once so that every retry sends the same bytes."""
 
     place: TopicPartition
     batch: bytearray
@@ -60,12 +60,12 @@ class _Append(msgspec.Struct, frozen=True):
 
     @property
     def is_repeatable(self) -> bool:
-        """Whether the broker knows it again, and tells its first result."""
+        """Whether the broker recognizes a retry and returns the first result."""
         return self.terms.txn_id is not None
 
 
 class WireAppender:
-    """`Producer.append` over the wire."""
+    """Implements `Producer.append`."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class WireAppender:
 
     async def _append(self, append: _Append) -> Appended | Unavailable:
         place = append.place
-        is_open = False  # whether an attempt ended without a word on what became of it
+        is_open = False  # whether some attempt had an unknown outcome
 
         async def attempt() -> Appended:
             nonlocal is_open
@@ -119,12 +119,12 @@ class WireAppender:
             try:
                 return self._outcome(await self._send(connection, metadata, append), append)
             except (KafkaError, UnsupportedError, EncodeError):
-                raise  # the broker has said no, or was not asked
-            except BaseException as error:  # of cancellation too
+                raise  # rejected, or never sent
+            except BaseException as error:  # including cancellation
                 is_open = True
                 self._cluster.forget(place.topic)
                 if isinstance(error, ExactlogError) and not _may_resend(append, error):
-                    error.retryable = False  # sent again it might meet itself
+                    error.retryable = False  # a retry could duplicate it or conflict with it
                 raise
 
         try:
@@ -154,23 +154,23 @@ class WireAppender:
             timeout_ms=self._settings.request_timeout_ms,
             at_least=_FIRST_VERSION_WITH_TERMS,
         )
-        assert answer is not None, "acks=all is answered"
+        assert answer is not None, "acks=all always gets a response"
         return answer
 
     def _outcome(self, answer: PartitionProduceResponse, append: _Append) -> Appended:
-        """What the broker says became of it.
+        """Interpret the broker's response.
 
         Raises:
-            KafkaError: it was refused.
-            UnavailableError: the broker itself does not know.
-            DecodeError: the answer lacks the delta version.
+            KafkaError: the broker rejected the append.
+            UnavailableError: the error code leaves the outcome unknown.
+            DecodeError: the response has no delta version.
         """
         what, version = f"append to {append.place}", answer.delta_version
         match as_error_code(answer.error_code):
             case ErrorCode.NONE if version != NO_DELTA_VERSION:
                 return Committed(version, answer.base_offset, answer.base_offset + append.record_count - 1)
             case ErrorCode.NONE:
-                raise DecodeError(f"{what}: the broker appended the records and did not say in which delta version")
+                raise DecodeError(f"{what}: the broker appended the records but returned no delta version")
             case ErrorCode.INVALID_UPDATE_VERSION if version != NO_DELTA_VERSION:
                 return Conflicted(append.terms.expected_version, version)
             case ErrorCode.INVALID_REQUEST if version != NO_DELTA_VERSION:
@@ -193,9 +193,9 @@ def _may_resend(append: _Append, error: ExactlogError) -> bool:
 def _outcome_unknown(append: _Append, error: ExactlogError) -> OutcomeUnknownError:
     unknown = OutcomeUnknownError(
         f"append to {append.place}: outcome unknown: {error}",
-        hint="append the same records under the same txn_id again: their first result is told, nothing is added twice"
+        hint="repeat the append with the same records and txn_id; it returns the first result and adds no duplicates"
         if append.is_repeatable
-        else "whether the records were appended is not known; look before appending them again, or use a txn_id",
+        else "the records may have been appended; read the partition before appending them again, or use a txn_id",
     )
     unknown.retryable = append.is_repeatable
     unknown.kafka_error = error.kafka_error

@@ -1,4 +1,4 @@
-"""Which versions a broker serves, and which of them to speak."""
+"""API version negotiation."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -14,9 +14,9 @@ VERSION_MAX: Final = 32_767
 
 
 class BrokerVersions(msgspec.Struct, frozen=True):
-    """What a broker said it serves: versions by API key, and levels of features by name (KIP-584).
+    """The API versions and feature levels (KIP-584) that a broker reported.
 
-    `features` are the levels it can work at, `finalized` those its cluster works at.
+    `features` has the levels that the broker supports. `finalized` has the levels that its cluster uses.
     """
 
     broker: str
@@ -25,46 +25,38 @@ class BrokerVersions(msgspec.Struct, frozen=True):
     finalized: Mapping[str, int] = {}
 
     def serves(self, api_key: ApiKey) -> bool:
-        """Whether the broker serves some version of the API that this client speaks."""
+        """Return whether the broker and this client share a version of the API."""
         served = self.served.get(api_key)
         ours = APIS[api_key].versions
         return served is not None and served.lowest <= ours.highest and served.highest >= ours.lowest
 
     def pick(self, api_key: ApiKey, *, at_least: int = 0, at_most: int = VERSION_MAX) -> int:
-        """The highest version that both sides speak.
-
-        Raises:
-            UnsupportedError: there is none between `at_least` and `at_most`.
-        """
+        """Return the highest shared version from `at_least` to `at_most`, or raise `UnsupportedError`."""
         api = APIS[api_key]
         served = self.served.get(api_key)
         if served is None:
-            raise UnsupportedError(f"{self.broker} does not serve {api.name}")
+            raise UnsupportedError(f"{self.broker} does not support {api.name}")
         version = min(served.highest, api.versions.highest, at_most)
         if version < max(served.lowest, api.versions.lowest, at_least):
             raise UnsupportedError(
-                f"{self.broker} serves {api.name} {served.lowest} to {served.highest}; "
-                f"needed is {max(api.versions.lowest, at_least)} to {min(api.versions.highest, at_most)}"
+                f"{self.broker} supports {api.name} versions {served.lowest} to {served.highest}; "
+                f"this call needs {max(api.versions.lowest, at_least)} to {min(api.versions.highest, at_most)}"
             )
         return version
 
     def check_feature(self, name: str, *, level: int) -> None:
-        """See to it that the broker has the feature at that level.
-
-        Raises:
-            UnsupportedError: it has not.
-        """
+        """Raise `UnsupportedError` unless the broker supports the feature at this level."""
         levels = self.features.get(name)
         if levels is None:
             raise UnsupportedError(f"{self.broker} does not have the feature {name}")
         if level not in levels:
             raise UnsupportedError(
-                f"{self.broker} has the feature {name} at level {levels.lowest} to {levels.highest}; needed is {level}"
+                f"{self.broker} has the feature {name} at level {levels.lowest} to {levels.highest}, not {level}"
             )
 
 
 def served_versions(broker: str, response: ApiVersionsResponse) -> BrokerVersions:
-    """What an answer to ApiVersions says."""
+    """Convert an ApiVersions response."""
     served = {api.api_key: Versions(api.min_version, api.max_version) for api in response.api_keys}
     features = {
         feature.name: Versions(feature.min_version, feature.max_version) for feature in response.supported_features

@@ -1,4 +1,4 @@
-"""The client of the wire adapter: one cluster, and the ports on it."""
+"""Assembles the client from the parts that share one `Cluster`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -25,11 +25,11 @@ from exactlog.client.wire.transactional_producer import WireTransactionalProduce
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 
-_CREATION_PAUSES_MS: Final = (50, 100, 200, 400, 800)  # Apache Kafka denies a topic while it creates it
+_CREATION_PAUSES_MS: Final = (50, 100, 200, 400, 800)  # Kafka reports a topic as unknown while creating it
 
 
 class WireClient:
-    """The `Client` port over the wire: each operation is that of one of its parts, and documented in the port."""
+    """Implements `Client` by delegating each operation. `exactlog.client.ports` documents them."""
 
     def __init__(self, bootstrap: Sequence[Address], settings: ClientSettings) -> None:
         self._settings = settings
@@ -83,7 +83,7 @@ class WireClient:
         while True:
             try:
                 found = await retry(
-                    f"look at topic {topic}", lambda: self._cluster.topic(topic, may_create=True), self._settings
+                    f"find topic {topic}", lambda: self._cluster.topic(topic, may_create=True), self._settings
                 )
                 return len(found.partitions)
             except NotFoundError:

@@ -1,4 +1,4 @@
-"""The cluster as the client knows it: where brokers are, who leads which partition, and connections to them."""
+"""The client's metadata cache and connection pool."""
 
 import asyncio
 import itertools
@@ -31,9 +31,9 @@ _ATTEMPTS_PER_DEADLINE: Final = 3
 
 
 class Lane(Enum):
-    """A request that waits long holds up what comes behind it on a connection, and so has one of its own.
+    """A separate connection for requests that wait, because they block later requests on their connection.
 
-    FETCH waits for records, GROUP for the other members.
+    FETCH requests wait for records. GROUP requests wait for the other members.
     """
 
     GENERAL = "general"
@@ -42,7 +42,7 @@ class Lane(Enum):
 
 
 class TopicMetadata(msgspec.Struct, frozen=True):
-    """What is known of a topic; `topic_id` is all zeros where the broker gives none."""
+    """The cached metadata of a topic. `listing.topic_id` is all zeros if the broker reports no id."""
 
     listing: MetadataResponseTopic
     partitions: tuple[PartitionDescription, ...]
@@ -60,7 +60,7 @@ class TopicMetadata(msgspec.Struct, frozen=True):
 
 
 class Cluster:
-    """One cluster, found through the addresses of some of its brokers."""
+    """One cluster, discovered through its bootstrap addresses."""
 
     def __init__(self, bootstrap: Sequence[Address], settings: ClientSettings) -> None:
         self._bootstrap = tuple(bootstrap)
@@ -84,10 +84,10 @@ class Cluster:
     # --- connections -----------------------------------------------------------------------------------------
 
     async def any_connection(self) -> WireConnection:
-        """A connection to some broker: one that is open, else the first that can be opened.
+        """Return a connection to any broker, preferring open connections and trying failed brokers last.
 
         Raises:
-            UnavailableError: no broker can be reached; all reasons are named.
+            UnavailableError: no broker is reachable. The message has the reason for each.
         """
         failures = []
         for address in sorted(dict.fromkeys((*self._brokers.values(), *self._bootstrap)), key=self._preference):
@@ -98,10 +98,10 @@ class Cluster:
         raise UnavailableError("; ".join(map(str, failures)), hint=failures[-1].hint)
 
     async def connection_to(self, broker_id: BrokerId, lane: Lane = Lane.GENERAL) -> WireConnection:
-        """A connection to that broker.
+        """Return a connection to this broker.
 
         Raises:
-            UnavailableError: it cannot be reached, or nobody knows it any more; what was known is forgotten.
+            UnavailableError: the broker is unreachable or unknown. The metadata cache is cleared.
         """
         address = self._brokers.get(broker_id)
         if address is None:
@@ -112,24 +112,20 @@ class Cluster:
         except UnavailableError as error:
             self.forget()
             raise UnavailableError(
-                f"broker {broker_id} at {address}, as the cluster advertises it: {error}", hint=error.hint
+                f"broker {broker_id} at {address} (its advertised address): {error}", hint=error.hint
             ) from error
 
     async def every_connection(self) -> dict[BrokerId, WireConnection]:
-        """A connection to each broker that the cluster has now, for what each of them knows alone."""
+        """Return a connection to each current broker, for state that every broker reports separately."""
         await self.metadata(())
         return {broker_id: await self.connection_to(broker_id) for broker_id in sorted(self._brokers)}
 
     async def connection_at(self, address: Address, lane: Lane) -> WireConnection:
-        """A connection to the broker at that address, wherever that is known from.
-
-        Raises:
-            UnavailableError: it cannot be reached.
-        """
+        """Return a connection to this address. Raise `UnavailableError` if it is unreachable."""
         return await self._connect(address, lane)
 
     async def controller_connection(self) -> WireConnection:
-        """A connection to the controller, for changes of topics; to any broker where there is no controller."""
+        """Return a connection to the controller, or to any broker if there is no controller."""
         if self._controller_id is None:
             await self.metadata(())
         if self._controller_id is None:
@@ -137,10 +133,10 @@ class Cluster:
         return await self.connection_to(self._controller_id)
 
     async def close(self) -> None:
-        """Close every connection, also one that is being opened by somebody else just now."""
+        """Close all connections, including those that other tasks are still opening."""
         self._is_closed = True
         connections, self._connections = self._connections, {}
-        for connection in connections.values():  # at once: whoever closes may be cancelled while it waits
+        for connection in connections.values():  # first, because the wait below may be cancelled
             connection.give_up()
         await asyncio.gather(*(connection.close() for connection in connections.values()))
 
@@ -189,17 +185,17 @@ class Cluster:
     # --- metadata --------------------------------------------------------------------------------------------
 
     async def metadata(self, names: Iterable[str] | None, *, may_create: bool = False) -> MetadataResponse:
-        """Ask some broker for the cluster and for these topics, None being all; remember what it says.
+        """Request and cache the metadata of these topics, or of all topics for None.
 
         Raises:
-            UnavailableError: no broker can be reached.
-            KafkaError: it refused.
+            UnavailableError: no broker is reachable.
+            KafkaError: the broker rejected the request.
         """
         connection = await self.any_connection()
         version = connection.versions.pick(ApiKey.METADATA)
         request = _metadata_request(version, names, may_create=may_create)
         response = await connection.request(request, MetadataResponse, version=version)
-        check(response.error_code, f"{connection.address}: ask for metadata")
+        check(response.error_code, f"{connection.address}: request metadata")
         self._brokers = {
             BrokerId(broker.node_id): Address(broker.host, broker.port) for broker in response.brokers
         } or self._brokers
@@ -220,11 +216,12 @@ class Cluster:
         self._topics[topic.name] = topic
 
     async def topic(self, name: str, *, may_create: bool = False) -> TopicMetadata:
-        """The topic, as remembered or asked for.
+        """Return a topic's metadata from the cache, or request it.
 
         Raises:
-            NotFoundError: there is no such topic.
-            KafkaError: it cannot be told, or not yet.
+            NotFoundError: the topic does not exist.
+            KafkaError: the broker returned another error for the topic.
+            UnavailableError: no broker is reachable, or the response was out of date.
         """
         known = self._topics.get(name)
         if known is not None:
@@ -240,11 +237,11 @@ class Cluster:
         raise topic_refusal(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
     async def leader_of(self, place: TopicPartition, *, may_create: bool = False) -> BrokerId:
-        """Who leads the partition.
+        """Return the partition's leader.
 
         Raises:
-            NotFoundError: there is no such topic or partition.
-            KafkaError: LEADER_NOT_AVAILABLE; what was known of the topic is forgotten.
+            NotFoundError: the topic or partition does not exist.
+            KafkaError: LEADER_NOT_AVAILABLE. The topic is removed from the cache.
         """
         topic = await self.topic(place.topic, may_create=may_create)
         partition = next((found for found in topic.partitions if found.partition == place.partition), None)
@@ -264,7 +261,7 @@ class Cluster:
         return NO_LEADER_EPOCH if topic is None else topic.leader_epoch(place.partition)
 
     def forget(self, topic: str | None = None) -> None:
-        """Ask again next time: for that topic, or for everything and the controller too."""
+        """Remove a topic from the cache, or all topics and the controller for None."""
         if topic is not None:
             self._topics.pop(topic, None)
         else:
@@ -273,13 +270,13 @@ class Cluster:
 
 
 def describe(topic: MetadataResponseTopic) -> TopicMetadata:
-    """A topic as it came, with its partitions in order."""
+    """Convert a topic of a Metadata response, sorting its partitions."""
     partitions = sorted(topic.partitions, key=lambda partition: partition.partition_index)
     return TopicMetadata(topic, tuple(map(_describe_partition, partitions)))
 
 
 def topic_refusal(name: str, error_code: int) -> KafkaError | NotFoundError:
-    """The exception for a topic that has an error code."""
+    """Return the exception for a topic's error code."""
     code = as_error_code(error_code)
     if code in {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID}:
         return NotFoundError(
@@ -291,7 +288,7 @@ def topic_refusal(name: str, error_code: int) -> KafkaError | NotFoundError:
 
 
 def has_topic_id(topic: TopicMetadata) -> bool:
-    """Whether the broker gave the topic an id, so that requests may name it by that."""
+    """Return whether the topic has an id that requests can use."""
     return topic.listing.topic_id != ZERO_UUID
 
 
@@ -304,7 +301,7 @@ def pick_by_topic_id(
     at_least: int = 0,
     at_most: int = VERSION_MAX,
 ) -> int:
-    """The highest version to speak, not above `names_until`, the last with names, unless every topic has an id."""
+    """Pick an API version, at most `names_until` (the last with topic names) if a topic has no id."""
     if not all(map(has_topic_id, topics)):
         at_most = min(at_most, names_until)
     return versions.pick(api_key, at_least=at_least, at_most=at_most)
@@ -324,6 +321,6 @@ def _describe_partition(partition: MetadataResponsePartition) -> PartitionDescri
 def _metadata_request(version: int, names: Iterable[str] | None, *, may_create: bool) -> MetadataRequest:
     topics = None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
     if version == 0 and topics is None:
-        topics = ()  # all of them, in that version
-    # Before version 4 the broker creates what it is asked for whenever its settings let it.
+        topics = ()  # version 0 uses an empty list for all topics
+    # Before version 4 a request cannot turn off automatic topic creation.
     return MetadataRequest(topics=topics, allow_auto_topic_creation=may_create or version < 4)

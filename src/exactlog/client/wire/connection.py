@@ -1,4 +1,4 @@
-"""One connection to one broker: requests are pipelined, and answers matched to them by correlation id."""
+"""A connection to one broker. Requests are pipelined, and responses are matched by correlation id."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,7 @@ Response = TypeVar("Response", bound=Message)
 _CORRELATION_ID: Final = struct.Struct(">i")
 _ERROR_CODE: Final = struct.Struct(">h")
 _CORRELATION_ID_MAX: Final = 2**31 - 1
-_API_VERSIONS_VERSION: Final = 4  # the first that shows features whose lowest level is 0 (KAFKA-17011)
+_API_VERSIONS_VERSION: Final = 4  # the first that lists features whose lowest level is 0 (KAFKA-17011)
 
 
 class ConnectionOwner(Protocol):
@@ -42,11 +42,11 @@ class ConnectionOwner(Protocol):
 
 
 class WireConnection:
-    """A socket to a broker. A request that is given up closes it: what is still to come would answer nobody.
+    """A socket to a broker. A request that times out or is cancelled closes it, and fails the others.
 
     Attributes:
-        address: of the broker.
-        versions: what the broker serves.
+        address: the broker's address.
+        versions: the API versions that the broker supports.
     """
 
     def __init__(
@@ -65,16 +65,12 @@ class WireConnection:
         self._writer = writer
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._correlation_id = 0
-        self._lost: str | None = None  # why
+        self._lost: str | None = None  # the reason, once it is lost
         self._receiving = asyncio.create_task(self._receive())
 
     @classmethod
     async def open(cls, address: Address, settings: ClientSettings, owner: ConnectionOwner | None = None) -> Self:
-        """Connect and learn which versions the broker serves.
-
-        Raises:
-            UnavailableError: nobody listens, or nobody answers in time.
-        """
+        """Connect and negotiate API versions. Raise `UnavailableError` if either fails or times out."""
         timeout_ms = settings.connect_timeout_ms if owner is None else owner.cap_timeout(settings.connect_timeout_ms)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
@@ -96,7 +92,7 @@ class WireConnection:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the connection is of no more use."""
+        """Whether the connection has been closed or lost."""
         return self._lost is not None
 
     @property
@@ -108,39 +104,34 @@ class WireConnection:
     async def request(
         self, request: Message, response: type[Response], *, version: int, timeout_ms: int | None = None
     ) -> Response:
-        """Send a request and wait for its answer.
+        """Send a request and return its response.
 
         Args:
-            request: what to send.
-            response: what its answer is.
-            version: of both.
-            timeout_ms: for the answer; None is that of the settings.
+            request: the message to send.
+            response: the type of the response.
+            version: the API version of both.
+            timeout_ms: how long to wait; None selects `request_timeout_ms`.
 
         Raises:
-            UnavailableError: the connection was lost, or the answer did not come in time. The broker may have carried
-                the request out.
-            DecodeError: the answer is malformed.
+            UnavailableError: the connection was lost or the request timed out. The broker may have applied it.
+            DecodeError: the response is malformed.
         """
         frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
         return self._decode(response, frame, version=version)
 
     async def send_unanswered(self, request: Message, *, version: int) -> None:
-        """Send a request that gets no answer (Produce with acks=0).
-
-        Raises:
-            UnavailableError: the connection was lost.
-        """
+        """Send a Produce request with acks=0. Raise `UnavailableError` if the connection is lost."""
         self._write(request, version=version)
-        self._writer.transport.set_write_buffer_limits(0)  # all of it is with the system before anybody may close
+        self._writer.transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
         await self._drain()
 
     def give_up(self) -> None:
-        """Close the socket without waiting for it; whoever waits for an answer gets an `UnavailableError`."""
+        """Close the socket without waiting. Pending requests fail with `UnavailableError`."""
         self._fail("closed by the client")
         self._receiving.cancel()
 
     async def close(self) -> None:
-        """Close the socket; whoever waits for an answer gets an `UnavailableError`."""
+        """Close the socket and wait until it is closed. Pending requests fail with `UnavailableError`."""
         self.give_up()
         await stop_task(self._receiving)
         with contextlib.suppress(OSError):
@@ -149,7 +140,7 @@ class WireConnection:
     # -----------------------------------------------------------------------------------------------------------
 
     async def _negotiate(self, *, timeout_ms: int) -> None:
-        """Ask for the versions. A broker that does not know ours answers in version 0 what it knows (KIP-511)."""
+        """Request API versions. A broker that lacks our version lists its own in a version 0 response (KIP-511)."""
         version = _API_VERSIONS_VERSION
         frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
         if _begins_with_unsupported_version(frame):
@@ -158,7 +149,7 @@ class WireConnection:
             version = min(version, known.highest) if known else 0
             frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
         answer = self._decode(ApiVersionsResponse, frame, version=version)
-        check(answer.error_code, f"{self.address}: ask for API versions")
+        check(answer.error_code, f"{self.address}: request API versions")
         self.versions = served_versions(str(self.address), answer)
 
     async def _exchange(self, request: Message, *, version: int, timeout_ms: int | None = None) -> bytes:
@@ -173,10 +164,10 @@ class WireConnection:
                 return await answer
         except TimeoutError as error:
             name = APIS[request.api_key].name
-            self._fail(f"no answer to {name} within {timeout_ms} ms", timed_out=True)
-            raise UnavailableError(f"{self.address}: no answer to {name} within {timeout_ms} ms") from error
+            self._fail(f"no response to {name} within {timeout_ms} ms", timed_out=True)
+            raise UnavailableError(f"{self.address}: no response to {name} within {timeout_ms} ms") from error
         except asyncio.CancelledError:
-            self._fail("a request was given up")
+            self._fail("a request on it was cancelled")
             raise
 
     def _write(self, request: Message, *, version: int) -> int:
@@ -184,7 +175,7 @@ class WireConnection:
             raise self._lost_error()
         self._correlation_id = self._correlation_id + 1 if self._correlation_id < _CORRELATION_ID_MAX else 1
         if self._correlation_id in self._waiting:
-            raise InvariantError(f"{self.address}: correlation id {self._correlation_id} is still waited for")
+            raise InvariantError(f"{self.address}: correlation id {self._correlation_id} is still in use")
         header = RequestHeader(
             api_key=request.api_key,
             api_version=version,
@@ -208,20 +199,20 @@ class WireConnection:
             return decode(response, version, frame, position)
         except DecodeError as error:
             name = APIS[response.api_key].name
-            raise DecodeError(f"{self.address}: malformed answer to {name} version {version}: {error}") from error
+            raise DecodeError(f"{self.address}: malformed response to {name} version {version}: {error}") from error
 
     async def _receive(self) -> None:
         try:
             while True:
                 (size,) = FRAME_SIZE.unpack(await self._reader.readexactly(FRAME_SIZE.size))
                 if not _CORRELATION_ID.size <= size <= FRAME_BYTES_MAX:
-                    self._fail(f"it sent a frame of {size} bytes; is it a Kafka broker?")
+                    self._fail(f"the peer sent a frame of {size} bytes; is it a Kafka broker?")
                     return
                 frame = await self._reader.readexactly(size)
                 (correlation_id,) = _CORRELATION_ID.unpack_from(frame)
                 answer = self._waiting.pop(correlation_id, None)
                 if answer is None:
-                    self._fail(f"it answered request {correlation_id}, which was not asked; is it a Kafka broker?")
+                    self._fail(f"the peer sent the unknown correlation id {correlation_id}; is it a Kafka broker?")
                     return
                 if not answer.done():
                     answer.set_result(frame)
@@ -230,16 +221,16 @@ class WireConnection:
         except OSError as error:
             self._fail(_reason(error))
         finally:
-            self._fail("nobody receives any more")
+            self._fail("the receiving task has stopped")
 
     def _fail(self, reason: str, *, timed_out: bool = False) -> None:
-        """The connection is of no more use: tell everybody who waits."""
+        """Mark the connection as lost, and fail all pending requests."""
         if self._lost is not None:
             return
         self._lost = reason
         if self._owner is not None:
             self._owner.note_failure(self.address, timed_out=timed_out)
-        self._writer.transport.abort()  # to close would wait for a broker that reads no more
+        self._writer.transport.abort()  # close() would wait for a broker that has stopped reading
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
             if not answer.done():
@@ -259,13 +250,13 @@ def _begins_with_unsupported_version(frame: bytes) -> bool:
 
 
 def _reason(error: OSError) -> str:
-    """What went wrong, in the system's words; asyncio puts its own in their place."""
+    """Return the operating system's error text, which asyncio replaces with its own."""
     if error.errno is None or isinstance(error, socket.gaierror):
         return error.strerror or str(error)
     return os.strerror(error.errno)
 
 
 def _look_at(answer: asyncio.Future[bytes]) -> None:
-    """Whoever waited may have failed on the way; the event loop need not complain that nobody looked."""
+    """Retrieve the exception, so that asyncio does not log it if the caller has already failed."""
     if not answer.cancelled():
         answer.exception()

@@ -1,4 +1,4 @@
-"""Consuming: Fetch after Fetch from the leaders of some partitions, up to their ends or for ever."""
+"""Consuming: repeated Fetch requests to partition leaders, up to end offsets or forever."""
 
 import asyncio
 from collections import defaultdict
@@ -50,7 +50,7 @@ Failures = dict[TopicPartition, ExactlogError]
 
 
 class WireConsumer:
-    """The `Consumer` port over the wire."""
+    """Implements `Consumer.consume`."""
 
     def __init__(self, cluster: Cluster, admin: WireAdmin, settings: ClientSettings) -> None:
         self._cluster = cluster
@@ -82,12 +82,13 @@ class WireConsumer:
 
 
 class Reading:
-    """Where one reader stands in its partitions, and how it gets on.
+    """One reader's positions and fetch loop.
 
-    A partition whose leader is away does not stop the others; away for longer than the deadline, it ends the reading.
+    A position advances only past batches that were received. A partition with an unavailable leader does not stop the
+    others, but it fails the read once the deadline has passed.
 
     Attributes:
-        positions: the next offset to read of each partition, also of those that have reached their ends.
+        positions: the next offset of each partition, including those that have reached their end.
     """
 
     def __init__(
@@ -115,18 +116,18 @@ class Reading:
 
     @property
     def places(self) -> list[TopicPartition]:
-        """The partitions that have not reached their ends."""
+        """The partitions that have not reached their end."""
         ends = self._ends
         return [place for place, position in self.positions.items() if place not in ends or position < ends[place]]
 
     async def fetch_round(self) -> Fetched:
-        """What the leaders have for the partitions, perhaps nothing; at least one of them has answered."""
+        """Fetch from all leaders, retrying until one responds. The result is empty if there are no new records."""
         places = self.places
         others = f" and {len(places) - 1} others" if len(places) > 1 else ""
         return await retry(f"fetch from {min(places)}{others}", self._attempt_round, self._settings)
 
     def records(self, place: TopicPartition, fetched: PartitionData) -> Iterator[ConsumedRecord]:
-        """The records of an answer that the reader sees. The position moves behind each when the next is asked for."""
+        """Yield the visible records of a response. The position passes each record when the next is requested."""
         end = self._ends.get(place)
         for batch, records in visible_batches(
             fetched.records or b"",
@@ -155,10 +156,9 @@ class Reading:
                 break
 
     def batches(self, place: TopicPartition, fetched: PartitionData) -> Iterator[FetchedBatch]:
-        """The batches of an answer that have something for the reader, whole, though it may see only some of them.
+        """Yield the visible batches of a response. The position passes each batch when the next is requested.
 
-        The position moves behind each when the next is asked for. An answer about this partition alone that is empty
-        says that nothing is left up to where the broker looked: behind removed records there may be no batch.
+        Batches are whole, so they may include records outside the requested range.
         """
         end = self._ends.get(place)
         for batch in judged_batches(
@@ -185,9 +185,9 @@ class Reading:
             self._last_epochs[place] = leader_epoch
 
     def _has_seen_beyond(self, place: TopicPartition, fetched: PartitionData) -> bool:
-        """Whether an answer before this one had records from the same offset on, and none could be taken.
+        """Return whether an earlier response had data at this position, none of which could be used.
 
-        What it had was committed by then, so the high watermark of this answer is not older.
+        That data was already replicated, so this response's high watermark must cover it.
         """
         position = self.positions[place]
         was_asked = self._asked_at.get(place) == position
@@ -196,7 +196,7 @@ class Reading:
         return was_asked
 
     def _looked_until(self, fetched: PartitionData) -> int:
-        """The exclusive end of what the broker could have answered with."""
+        """Return the exclusive end of the offsets that the broker could have returned."""
         is_committed_only = self._isolation is IsolationLevel.READ_COMMITTED
         return fetched.last_stable_offset if is_committed_only else fetched.high_watermark
 
@@ -234,7 +234,7 @@ class Reading:
                 )
 
     def _judge(self, fetched: Fetched, failures: Failures) -> None:
-        """Raise what cannot be mended, what has lasted too long, and anything when nothing else came."""
+        """Raise an error that is not retryable, has lasted past the deadline, or came without any successful fetch."""
         now = asyncio.get_running_loop().time()
         self._failing_since = {place: self._failing_since.get(place, now) for place in failures}
         for place, error in failures.items():
@@ -315,7 +315,7 @@ class Reading:
         }
         strange = answers.keys() - self.positions.keys()
         if strange:
-            raise DecodeError(f"{connection.address}: the answer to Fetch has {min(strange)}, which was not asked for")
+            raise DecodeError(f"{connection.address}: the Fetch response has {min(strange)}, which was not requested")
         return answers
 
     async def _refusal(self, place: TopicPartition, answer: PartitionData) -> ExactlogError:
@@ -325,10 +325,10 @@ class Reading:
             earliest = (await self._admin.list_offsets({place: EARLIEST}))[place].offset
             if earliest is not None and position < earliest:
                 return OffsetOutOfRangeError(f"{place} at offset {position}", oldest=earliest)
-            return refusal(answer.error_code, f"fetch from {place}", f"offset {position} is behind the end")
+            return refusal(answer.error_code, f"fetch from {place}", f"offset {position} is past the end of the log")
         return refusal(answer.error_code, f"fetch from {place}")
 
 
 def _high_watermark(fetched: PartitionData) -> Offset | None:
-    """Up to where an answer can have records; None where it does not tell."""
+    """Return the response's high watermark, or None if it has none."""
     return Offset(fetched.high_watermark) if fetched.high_watermark > 0 else None

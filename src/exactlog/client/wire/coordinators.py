@@ -1,4 +1,4 @@
-"""Which broker coordinates a group, or a transactional id."""
+"""Finds and caches the coordinators of groups and transactional ids."""
 
 from enum import Enum
 from typing import Final, TypeVar
@@ -25,19 +25,19 @@ _MOVED: Final = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_
 
 
 class Coordinated(Enum):
-    """What is coordinated, in words; its number in FindCoordinator is `key_type`."""
+    """The kind of key that a coordinator manages. The value is its name in messages."""
 
     GROUP = "group"
     TRANSACTION = "transactional id"
 
     @property
     def key_type(self) -> int:
-        """As it travels."""
+        """The kind's number in FindCoordinator."""
         return int(self is Coordinated.TRANSACTION)
 
 
 class Coordinators:
-    """The coordinators of groups, or those of transactional ids, as remembered or asked for."""
+    """A cache of group coordinators or of transaction coordinators."""
 
     def __init__(self, cluster: Cluster, kind: Coordinated = Coordinated.GROUP) -> None:
         self._cluster = cluster
@@ -45,11 +45,11 @@ class Coordinators:
         self._addresses: dict[str, Address] = {}
 
     async def connection(self, key: str, lane: Lane = Lane.GENERAL) -> WireConnection:
-        """A connection to the coordinator of a group or of a transactional id.
+        """Return a connection to the coordinator of a group or transactional id.
 
         Raises:
-            UnavailableError: it cannot be reached; it is looked for anew next time.
-            KafkaError: it cannot be told, or not yet.
+            UnavailableError: the coordinator is unreachable. It is removed from the cache.
+            KafkaError: FindCoordinator failed.
         """
         address = await self.address(key)
         try:
@@ -59,14 +59,14 @@ class Coordinators:
             raise UnavailableError(f"coordinator of {self._kind.value} {key}: {error}", hint=error.hint) from error
 
     async def address(self, key: str) -> Address:
-        """Where the coordinator is. Raises as `connection`."""
+        """Return the coordinator's address. Raises as `connection`."""
         address = self._addresses.get(key)
         if address is None:
             address = self._addresses[key] = await self._find(key)
         return address
 
     def remember(self, key: str, address: Address) -> None:
-        """The coordinator is there: it has said so itself."""
+        """Cache the address of a broker that has listed the key as its own."""
         self._addresses[key] = address
 
     async def request(
@@ -79,11 +79,7 @@ class Coordinators:
         lane: Lane = Lane.GENERAL,
         timeout_ms: int | None = None,
     ) -> Response:
-        """The coordinator's answer to a request.
-
-        Raises:
-            UnavailableError: it did not come; the coordinator is looked for anew next time.
-        """
+        """Send a request to the coordinator. On `UnavailableError`, remove the coordinator from the cache."""
         connection = await self.connection(key, lane)
         try:
             return await connection.request(request, response, version=version, timeout_ms=timeout_ms)
@@ -92,17 +88,17 @@ class Coordinators:
             raise
 
     def check(self, key: str, error_code: int, what: str, detail: str | None = None) -> None:
-        """Raise the `KafkaError` of an error code that is not 0. A coordinator that has moved is looked for anew."""
+        """Raise `KafkaError` for a nonzero code, after calling `note`."""
         self.note(key, error_code)
         check(error_code, what, detail)
 
     def note(self, key: str, error_code: int) -> None:
-        """Ask again next time, if that error code says that the coordinator has moved."""
+        """Remove the coordinator from the cache if the code says that it has moved."""
         if as_error_code(error_code) in _MOVED:
             self.forget(key)
 
     def forget(self, key: str) -> None:
-        """Ask again next time."""
+        """Remove the coordinator from the cache."""
         self._addresses.pop(key, None)
 
     async def _find(self, key: str) -> Address:

@@ -1,4 +1,4 @@
-"""What a reader sees of fetched batches: from where it stands, and under its isolation level (KIP-98)."""
+"""Filters fetched batches by the reader's position and isolation level (KIP-98)."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -21,12 +21,11 @@ _NOTHING: Final[tuple[Record, ...]] = ()
 
 
 class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
-    """A whole batch of an answer, still as it was stored; its checksum is good.
+    """A whole, undecoded batch of a Fetch response, with a valid checksum.
 
     Attributes:
-        place: where it is from.
-        header: its header.
-        is_visible: whether the reader sees its records. It passes the others by.
+        place: its partition.
+        is_visible: False for aborted batches and unwanted control batches, which the reader skips.
     """
 
     place: TopicPartition
@@ -36,14 +35,14 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
     _position: int
 
     def records(self) -> Iterator[Record]:
-        """Its records, one by one; raises as `decode_records`."""
+        """Yield the batch's records. Raises as `decode_records`."""
         return decode_records(self._answer, self._position, header=self.header)
 
     def decompressed(self) -> bytes:
-        """Its records as bytes (`core.record.record_format`), without the header.
+        """Return the encoded records (`core.record.record_format`) without the batch header.
 
         Raises:
-            DecodeError: they are malformed, or too large; names the place and the offset.
+            DecodeError: they are malformed or too large. The message names the partition and offset.
         """
         stored = memoryview(self._answer)[self._position + BATCH_OVERHEAD : self._position + self.header.size_bytes]
         try:
@@ -63,9 +62,9 @@ def visible_batches(
     end: Offset | None = None,
     is_end_newer: bool = True,
 ) -> Iterator[tuple[BatchHeader, Iterable[Record]]]:
-    """Every batch of an answer with those of its records that the reader sees, perhaps none.
+    """Yield each batch's header with its visible records from `from_offset` on, which may be none.
 
-    Arguments and errors are those of `judged_batches`; records below `from_offset` are left out.
+    Arguments and errors are those of `judged_batches`.
     """
     for batch in judged_batches(
         records,
@@ -91,24 +90,24 @@ def judged_batches(
     end: Offset | None = None,
     is_end_newer: bool = True,
 ) -> Iterator[FetchedBatch]:
-    """Every batch of an answer, and whether the reader sees what is in it.
+    """Yield each batch of a response, marked as visible or not.
 
-    A broker names the aborted transactions that reach into the answer, by producer and first offset. Such a producer's
-    batches are left out from that offset on until its abort marker, as Kafka's consumer does it; markers of commits in
-    between change nothing.
+    The broker lists the aborted transactions that overlap the response, by producer and first offset. As in Kafka's
+    consumer, that producer's batches are hidden from that offset until its abort marker. Commit markers in between
+    change nothing.
 
     Args:
-        records: whole batches, as fetched; the first may begin below `from_offset`, the last may be cut short.
-        aborted_transactions: as fetched with them; looked at with READ_COMMITTED alone.
-        place: for messages.
-        from_offset: where the reader stands, for messages.
-        isolation: of the reader.
-        include_control: whether control records are seen.
-        end: the high watermark, as fetched with them; None: not known.
-        is_end_newer: whether no batch can lie beyond it; see `placed_headers`.
+        records: the fetched bytes. The first batch may start below `from_offset`, and the last may be truncated.
+        aborted_transactions: from the same response; used only with READ_COMMITTED.
+        place: the partition, for error messages.
+        from_offset: the fetch offset.
+        isolation: the reader's isolation level.
+        include_control: whether control batches are visible.
+        end: the response's high watermark, or None if unknown.
+        is_end_newer: see `placed_headers`.
 
     Raises:
-        DamagedBatchError: a batch is damaged, or not one is whole.
+        DamagedBatchError: a batch is corrupt, or the data holds no whole batch.
     """
     to_come = deque(sorted(aborted_transactions, key=lambda aborted: aborted.first_offset))
     aborted_producers: set[int] = set()

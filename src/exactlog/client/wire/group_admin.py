@@ -1,4 +1,4 @@
-"""Consumer groups, seen from outside."""
+"""Admin requests for consumer groups and their offsets."""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -40,7 +40,7 @@ _LAST_VERSION_WITH_NAMES: Final = 9
 
 
 class WireGroupAdmin:
-    """The `GroupAdmin` port over the wire."""
+    """Implements `GroupAdmin`."""
 
     def __init__(self, cluster: Cluster, coordinators: Coordinators, settings: ClientSettings) -> None:
         self._cluster = cluster
@@ -119,7 +119,7 @@ class WireGroupAdmin:
             for topic in response.topics:
                 for partition in topic.partitions:
                     place = TopicPartition(topic.name, partition.partition_index)
-                    if as_error_code(partition.error_code) is ErrorCode.UNKNOWN_MEMBER_ID:  # whoever is no member
+                    if as_error_code(partition.error_code) is ErrorCode.UNKNOWN_MEMBER_ID:  # the group has members
                         raise has_members(what)
                     self._coordinators.check(group_id, partition.error_code, what, str(place))
 
@@ -149,7 +149,7 @@ class WireGroupAdmin:
 
 
 def group_not_found(group_id: str) -> NotFoundError:
-    """The exception for a group that is not there."""
+    """Return the exception for a group that does not exist."""
     return NotFoundError(
         f"group {group_id} does not exist",
         kafka_error=ErrorCode.GROUP_ID_NOT_FOUND,
@@ -158,12 +158,12 @@ def group_not_found(group_id: str) -> NotFoundError:
 
 
 def has_members(what: str) -> KafkaError:
-    """The exception for what can be done to a group without members alone."""
+    """Return the exception for an operation that needs an empty group."""
     return refusal(
         ErrorCode.NON_EMPTY_GROUP,
         what,
-        "it has members",
-        hint="stop its members first; one that has died is forgotten when its session times out",
+        "the group has members",
+        hint="stop its members first; a dead member is removed when its session times out",
     )
 
 
@@ -193,7 +193,7 @@ def _member(member: DescribedGroupMember, *, is_consumer: bool) -> GroupMember:
 def _assigned(assignment: bytes) -> tuple[TopicPartition, ...] | None:
     try:
         return tuple(sorted(decode_assignment(assignment)))
-    except DecodeError:  # what members tell each other is their own affair; the rest of the group is shown
+    except DecodeError:  # assignments are opaque to the broker, so a bad one must not hide the group
         return None
 
 

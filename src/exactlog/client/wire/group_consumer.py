@@ -1,4 +1,4 @@
-"""Consuming as a member of a group: what the group gives to this member is read, and committed once it is done."""
+"""Reads the partitions that a group assigns to this member, and commits the processed offsets."""
 
 import asyncio
 import logging
@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 
 
 class WireGroupConsumer:
-    """The `GroupConsumer` port over the wire. Everything but heartbeats happens when the next record is asked for."""
+    """Implements `GroupConsumer`. All work except heartbeats happens when the caller requests a record."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class WireGroupConsumer:
         except ExactlogError as failed:
             if error is None:
                 raise
-            _log.warning("what was done was not committed on the way out, and may come again: %s", failed)
+            _log.warning("the final offset commit failed, so some records may be delivered again: %s", failed)
         finally:
             await self._membership.leave()
 
@@ -83,7 +83,7 @@ class WireGroupConsumer:
     async def _take_assignment(self) -> None:
         assigned = await self._membership.join()
         places = [place for place in assigned if self._ends is None or place in self._ends]
-        self._cluster.forget()  # a leader that moved, a topic that was made anew
+        self._cluster.forget()  # leaders may have moved, or the topic may have been recreated
         is_stable = self._isolation is IsolationLevel.READ_COMMITTED
         self._committed = await self._membership.fetch_offsets(places, is_stable=is_stable) if places else {}
         self._reading = Reading(
@@ -97,10 +97,7 @@ class WireGroupConsumer:
         )
 
     async def _find_starts(self, places: list[TopicPartition]) -> dict[TopicPartition, Offset]:
-        """Where to read on: at what was committed, or at a start; not before the first record there still is.
-
-        Who keeps progress elsewhere says where.
-        """
+        """Return the start offsets: from `find_start`, else committed, else `starts`; at least the log start."""
         earliest = await self._admin.list_offsets(dict.fromkeys(places, EARLIEST)) if places else {}
         starts: dict[TopicPartition, Offset] = {}
         for place in places:
@@ -112,7 +109,7 @@ class WireGroupConsumer:
             starts[place] = max(self._starts.get(place, oldest) if committed is None else committed, oldest)
             if committed is not None and committed < oldest:
                 _log.warning(
-                    "%s: the group was at offset %d; the first record left is %d, so %d offsets are passed over",
+                    "%s: the group was at offset %d; the log now starts at %d, so %d offsets are skipped",
                     place,
                     committed,
                     oldest,
@@ -121,9 +118,9 @@ class WireGroupConsumer:
         return starts
 
     async def _read(self) -> AsyncIterator[ConsumedRecord]:
-        """The records of the assignment, until it is stale or at its ends; with nothing to follow, it only waits."""
+        """Yield records until the assignment is stale or all ends are reached. Without partitions, just wait."""
         reading, is_stale, now = self._reading, self._membership.is_stale, asyncio.get_running_loop().time
-        assert reading is not None, "an assignment was taken"
+        assert reading is not None, "the member has joined"
         commit_at = now() + self._commit_interval_s
         while reading.places and not is_stale.is_set():
             for place, fetched in (await reading.fetch_round()).items():
@@ -140,13 +137,13 @@ class WireGroupConsumer:
             await is_stale.wait()
 
     def _move_behind(self, found: ConsumedRecord) -> None:
-        """The record is done, if its partition is still ours."""
+        """Mark the record as processed, if its partition is still assigned to this member."""
         positions = {} if self._reading is None else self._reading.positions
         if found.place in positions:
             positions[found.place] = max(positions[found.place], Offset(found.record.offset + 1))
 
     async def _commit(self) -> None:
-        """Commit what is done and was not committed yet."""
+        """Commit the positions that have changed since the last commit."""
         positions = {} if self._reading is None else self._reading.positions
         done = {place: position for place, position in positions.items() if position != self._committed.get(place)}
         if not done:
@@ -155,4 +152,4 @@ class WireGroupConsumer:
         if await self._membership.commit(done):
             self._committed |= done
         else:
-            _log.warning("%s: too late to commit, the group goes on without us; some records may come again", min(done))
+            _log.warning("%s: the group rebalanced before the commit, so records may be delivered again", min(done))

@@ -1,4 +1,4 @@
-"""Being a member of a group: JoinGroup, SyncGroup, heartbeats, LeaveGroup (the classic protocol, assignor `range`)."""
+"""Group membership with the classic protocol and the `range` assignor: join, sync, heartbeat and leave."""
 
 import asyncio
 import logging
@@ -51,23 +51,24 @@ from exactlog.core.protocol.messages.sync_group import (
 _log = logging.getLogger(__name__)
 
 _FIRST_VERSION_WITH_MEMBERS: Final = 3  # of LeaveGroup
-_JOIN_PATIENCE_MS: Final = 5_000  # on top of the rebalance: the coordinator answers when that is over
+_JOIN_PATIENCE_MS: Final = 5_000  # added to the rebalance timeout, because the response comes after the rebalance
 _NOT_A_MEMBER: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 _JOIN_AGAIN: Final = _NOT_A_MEMBER | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.MEMBER_ID_REQUIRED}
 _JOIN_HINTS: Final = {
-    ErrorCode.INCONSISTENT_GROUP_PROTOCOL: "its members share partitions by another assignor than range, or are no "
-    "consumers at all; `exactlog group describe` shows them. Choose another group",
-    ErrorCode.GROUP_MAX_SIZE_REACHED: "the broker's group.max.size allows no further member",
-    ErrorCode.INVALID_SESSION_TIMEOUT: "the broker's group.min.session.timeout.ms and group.max.session.timeout.ms say "
-    "what it allows",
+    ErrorCode.INCONSISTENT_GROUP_PROTOCOL: "the group's members do not use the range assignor, or are not "
+    "consumers; check with `exactlog group describe`, and use another group",
+    ErrorCode.GROUP_MAX_SIZE_REACHED: "the broker's group.max.size has been reached",
+    ErrorCode.INVALID_SESSION_TIMEOUT: "the session timeout must be between the broker's "
+    "group.min.session.timeout.ms and group.max.session.timeout.ms",
 }
 
 
 class GroupMembership:
-    """One member of a group that shares one topic.
+    """One member of a group, subscribed to one topic.
 
     Attributes:
-        is_stale: set once the assignment is no longer ours: the group is coming together anew, or goes on without us.
+        is_stale: set when the assignment is no longer valid, because the group is rebalancing or has removed the
+            member.
     """
 
     def __init__(
@@ -89,14 +90,14 @@ class GroupMembership:
         self._settings = member
         self._current = NOBODY
         self._beating: asyncio.Task[None] | None = None
-        self._led: dict[str, int] = {}  # of the leader: the topics of the group, and how many partitions it dealt out
+        self._led: dict[str, int] = {}  # on the leader: each topic's partition count at the last assignment
 
     async def join(self) -> tuple[TopicPartition, ...]:
-        """Join, or join again, and return what this member is to read.
+        """Join or rejoin the group, and return this member's partitions.
 
         Raises:
-            UnavailableError: the coordinator cannot be reached.
-            KafkaError: the group does not take us.
+            UnavailableError: the coordinator is unreachable.
+            KafkaError: the coordinator rejected the member.
         """
         await self._stop_beating()
         what = f"join group {self._group_id}"
@@ -109,7 +110,7 @@ class GroupMembership:
                 return assigned
 
     async def fetch_offsets(self, places: Iterable[TopicPartition], *, is_stable: bool) -> dict[TopicPartition, Offset]:
-        """The offsets that the group has committed of these partitions, where it has."""
+        """Return the group's committed offsets for these partitions, omitting those without one."""
         what = f"fetch the offsets of group {self._group_id}"
         asked = tuple(places)
         found = await retry(
@@ -122,7 +123,7 @@ class GroupMembership:
         return {place: committed.offset for place, committed in found.items()}
 
     async def commit(self, offsets: Mapping[TopicPartition, Offset]) -> bool:
-        """Commit offsets; False when the partitions are no longer ours."""
+        """Commit offsets. Return False if the partitions are no longer assigned to this member."""
         if self._current.generation_id == NOBODY.generation_id:
             return False
         what = f"commit offsets of group {self._group_id}"
@@ -145,7 +146,7 @@ class GroupMembership:
         return await retry(what, attempt, self._client)
 
     async def leave(self) -> None:
-        """Leave the group, so that the others need not wait for the session to end."""
+        """Leave the group, so that the other members need not wait for the session timeout."""
         await self._stop_beating()
         if self._current == NOBODY:
             return
@@ -168,7 +169,7 @@ class GroupMembership:
     # --- joining ---------------------------------------------------------------------------------------------
 
     async def _attempt_to_join(self) -> tuple[TopicPartition, ...] | None:
-        """The assignment, or None to begin anew: at once with the id that we were given, or when the others do."""
+        """Return the assignment, or None if the coordinator requires another JoinGroup."""
         connection = await self._coordinators.connection(self._group_id, Lane.GROUP)
         joined = await self._coordinators.request(
             self._group_id,
@@ -222,7 +223,7 @@ class GroupMembership:
     def _is_to_join_again(self, error_code: int) -> bool:
         code = as_error_code(error_code)
         if code is ErrorCode.UNKNOWN_MEMBER_ID and self._current.member_id == "":
-            return False  # an odd thing to say to somebody who has not named himself
+            return False  # no id was sent, so joining again would loop forever
         if code in _NOT_A_MEMBER:
             self._lose(error_code)
         return code in _JOIN_AGAIN
@@ -234,7 +235,7 @@ class GroupMembership:
         self._coordinators.check(self._group_id, error_code, f"join group {self._group_id}")
 
     async def _assign(self, members: Iterable[JoinGroupResponseMember]) -> tuple[SyncGroupRequestAssignment, ...]:
-        """As the leader: what everybody is to read."""
+        """Compute every member's assignment. Only the group leader does this."""
         candidates = [
             range_assignor.Candidate(
                 member.member_id, member.group_instance_id, frozenset(decode_subscription(member.metadata).topics)
@@ -250,15 +251,15 @@ class GroupMembership:
         )
 
     async def _count_partitions(self, topics: Iterable[str]) -> dict[str, int]:
-        """How many partitions each topic has; none, where there is no such topic."""
+        """Return each topic's partition count, or 0 if it does not exist."""
         known = await self._cluster.metadata(sorted(topics))
         counts = {topic.name: len(topic.partitions) for topic in known.topics if topic.name and not topic.error_code}
         return {topic: counts.get(topic, 0) for topic in topics}
 
-    # --- staying ---------------------------------------------------------------------------------------------
+    # --- heartbeats ------------------------------------------------------------------------------------------
 
     async def _beat(self) -> None:
-        """Say that this member lives, until the group has no more use for it. What fails is tried at the next beat."""
+        """Send heartbeats until the member is removed. A transient failure is retried at the next interval."""
         now = asyncio.get_running_loop().time
         look_at = now() + self._settings.metadata_interval_ms / 1000
         while True:
@@ -268,15 +269,15 @@ class GroupMembership:
                 if self._led and now() >= look_at:
                     look_at = now() + self._settings.metadata_interval_ms / 1000
                     if await self._count_partitions(self._led) != self._led:
-                        self.is_stale.set()  # a leader that joins again lets the group come together anew
+                        self.is_stale.set()  # the leader's rejoin starts a rebalance
             except ExactlogError as error:
                 _log.info("group %s: heartbeat: %s", self._group_id, error)
                 if error.retryable:
                     continue
-                self.is_stale.set()  # joining again meets the same, and says so
+                self.is_stale.set()  # the rejoin hits the same error and raises it
                 return
             if error_code is ErrorCode.REBALANCE_IN_PROGRESS:
-                self.is_stale.set()  # and it lives on until it has joined again
+                self.is_stale.set()  # heartbeats continue until the rejoin
             elif error_code in _NOT_A_MEMBER:
                 self._lose(error_code)
                 return
@@ -304,7 +305,7 @@ class GroupMembership:
             await stop_task(beating)
 
     def _lose(self, error_code: int) -> None:
-        """The group goes on without us, or will: what was assigned is no longer ours."""
+        """Mark the assignment as stale, and drop the member id or generation that the coordinator rejected."""
         _log.info("group %s: %s", self._group_id, as_error_code(error_code).name)
         self.is_stale.set()
         if as_error_code(error_code) is ErrorCode.UNKNOWN_MEMBER_ID:

@@ -1,4 +1,4 @@
-"""Asking the leaders of partitions, each for what it leads."""
+"""Sends a request to the leader of each partition."""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -20,18 +20,18 @@ async def ask_leaders(
     *,
     settings: ClientSettings,
 ) -> None:
-    """Asks the leader of each partition until all are found.
+    """Query the partitions' leaders, with retries, until every partition has a result.
 
     Args:
-        cluster: knows who leads what.
-        what: for messages.
+        cluster: the source of leaders and connections.
+        what: the operation, for error messages.
         places: the partitions.
-        found: what is known of them; those in it need not be asked for any more.
-        ask: asks one leader for some; what it says goes into `found`, what it refuses is given back.
-        settings: how long to try.
+        found: the results so far. Partitions in it are not queried again.
+        ask: queries one leader, stores the results in `found`, and returns the partitions' errors.
+        settings: the deadline and backoff.
 
     Raises:
-        ExactlogError: a refusal that is not retryable, or the deadline has passed.
+        ExactlogError: an error is not retryable, or the deadline has passed.
     """
 
     async def attempt() -> None:
@@ -46,6 +46,6 @@ async def ask_leaders(
             raise errors[0]
         missing = [place for place in places if place not in found]
         if missing:
-            raise DecodeError(f"{what}: the brokers left {min(missing)} out of their answers")
+            raise DecodeError(f"{what}: {min(missing)} is missing from the brokers' responses")
 
     await retry(what, attempt, settings)

@@ -1,4 +1,4 @@
-"""The messages about committed offsets, which travel in more than one shape."""
+"""Builds OffsetCommit and OffsetFetch requests, whose layout depends on the API version."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
@@ -28,7 +28,7 @@ from exactlog.core.protocol.messages.offset_fetch import (
 )
 
 LAST_VERSION_WITH_NAMES: Final = 9
-"""Of OffsetCommit and of OffsetFetch; later ones name topics by their ids, of which a group may hold old ones."""
+"""Later versions of both APIs use topic ids, and a group may hold offsets under outdated ids."""
 
 _FIRST_VERSION_WITH_ALL: Final = 2
 _FIRST_VERSION_WITH_STABLE: Final = 7
@@ -36,7 +36,7 @@ _FIRST_VERSION_WITH_GROUPS: Final = 8
 
 
 class Generation(msgspec.Struct, frozen=True):
-    """Who commits: a member, as of a generation of its group. The default is nobody, of a group without members."""
+    """The member id and generation of a commit. The defaults commit to a group without members."""
 
     member_id: str = ""
     generation_id: int = -1
@@ -48,7 +48,7 @@ NOBODY: Final = Generation()
 def offset_commit_request(
     group_id: str, offsets: Mapping[TopicPartition, Offset], by: Generation = NOBODY
 ) -> OffsetCommitRequest:
-    """The request that commits these offsets."""
+    """Build the request that commits these offsets."""
     by_topic: defaultdict[str, list[OffsetCommitRequestPartition]] = defaultdict(list)
     for place, offset in offsets.items():
         partition = OffsetCommitRequestPartition(partition_index=place.partition, committed_offset=offset)
@@ -71,18 +71,15 @@ async def committed_offsets(
     is_stable: bool = False,
     lane: Lane = Lane.GENERAL,
 ) -> dict[TopicPartition, CommittedOffset]:
-    """The offsets that a group has committed, of these partitions or of all; those it has not are left out.
+    """Fetch a group's committed offsets in a single attempt, omitting partitions without one.
 
     Args:
-        coordinators: to ask.
+        coordinators: the group coordinators.
         group_id: the group.
-        places: None: all.
-        what: for messages.
-        is_stable: whether an offset that an open transaction is about to commit is a retryable error (KIP-447).
-        lane: of the connection.
-
-    Raises:
-        ExactlogError: one attempt has failed.
+        places: the partitions, or None for all.
+        what: the operation, for error messages.
+        is_stable: whether a pending transactional commit is a retryable error (KIP-447).
+        lane: the connection to use.
     """
     connection = await coordinators.connection(group_id, lane)
     at_least = max(_FIRST_VERSION_WITH_ALL * (places is None), _FIRST_VERSION_WITH_STABLE * is_stable)

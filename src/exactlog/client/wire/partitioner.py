@@ -1,7 +1,7 @@
-"""Which partition a record goes to, as Kafka's Java client decides it.
+"""Chooses a record's partition as Kafka's Java client does.
 
-A key decides by its murmur2 hash, so that records of a key meet whichever client wrote them. Records without a key stay
-on one partition until a batch's worth of bytes has gone there, then move on (KIP-480, KIP-794).
+A key's murmur2 hash selects the partition, so that all clients agree on it. Records without a key stay on one partition
+until it has received a batch's worth of bytes (KIP-480, KIP-794).
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ _MASK: Final = 0xFFFFFFFF
 
 
 def murmur2(key: bytes) -> int:
-    """The 32-bit hash of a key, without its sign: `Utils.murmur2` of Kafka's clients."""
+    """Return Kafka's `Utils.murmur2` hash as an unsigned 32-bit number."""
     size = len(key)
     digest = (_SEED ^ size) & _MASK
     whole_bytes = size & ~3
@@ -33,22 +33,22 @@ def murmur2(key: bytes) -> int:
 
 
 def partition_of_key(key: bytes, *, partition_count: int) -> int:
-    """The partition of every record with that key."""
+    """Return the partition for this key."""
     return (murmur2(key) & 0x7FFFFFFF) % partition_count
 
 
 class StickyPartitioner:
-    """Spreads the records of one topic that have no key."""
+    """Spreads one topic's records without a key over its partitions."""
 
     def __init__(self, start: int) -> None:
-        """`start` says where to begin; producers that begin at random places spread over the partitions together."""
+        """Start the rotation at `start`. Random starts spread several producers evenly."""
         self._turn = start
         self._bytes_left = STICKY_BYTES
 
     def choose(self, available: Sequence[int], *, record_bytes: int) -> int:
-        """A partition for the next record, of those that have a leader."""
+        """Return one of the available partitions for the next record."""
         if not available:
-            raise InvariantError("a topic without partitions has no place for a record")
+            raise InvariantError("cannot choose a partition, because the topic has none")
         if self._bytes_left <= 0:
             self._turn += 1
             self._bytes_left = STICKY_BYTES

@@ -1,4 +1,4 @@
-"""Headers of fetched batches, each at an offset where it can lie; and where to read on behind one that is damaged."""
+"""Checks the offsets of fetched batches, and finds where to resume after a corrupt batch."""
 
 import struct
 from collections.abc import Iterator
@@ -15,22 +15,22 @@ Placed = tuple[int, BatchHeader]
 def placed_headers(
     records: Buffer, *, place: TopicPartition, from_offset: Offset, end: Offset | None, is_end_newer: bool = True
 ) -> Iterator[Placed]:
-    """Position and header of each batch of an answer; the last one may be cut short.
+    """Yield the byte position and header of each whole batch in a response.
 
-    The checksum covers neither the offset nor the length of a batch. But what was asked for begins with the batch that
-    has that offset or the next one behind it, and offsets rise.
+    The checksum covers neither a batch's offset nor its length. They are checked against two rules instead: the first
+    batch ends after the fetch offset, and offsets increase.
 
     Args:
-        records: as fetched.
-        place: for messages.
-        from_offset: what was asked for.
-        end: no batch reaches beyond; None: not known.
-        is_end_newer: whether that is certain for the first batch, which was there before `end` was told. Apache Kafka
-            looks at its high watermark before it reads: what was committed in between lies beyond it. Where it is not
-            certain, the answer ends before such a batch.
+        records: the fetched bytes. The last batch may be truncated.
+        place: the partition, for error messages.
+        from_offset: the fetch offset.
+        end: the high watermark, or None if unknown.
+        is_end_newer: whether the first batch is known to be older than `end`, so that it is corrupt if it reaches past
+            `end`. Kafka reads its high watermark before the log, so a newer batch can do that legitimately. The
+            iteration stops before such a batch.
 
     Raises:
-        DamagedBatchError: one lies where it cannot lie, or is none; or not one is whole.
+        DamagedBatchError: a batch is malformed or has impossible offsets, or the data holds no whole batch.
     """
     headers = _headers_until_damage(records)
     behind, is_first, position = int(from_offset), True, 0
@@ -50,7 +50,7 @@ def placed_headers(
             return
         if is_beyond or not is_possible:
             raise _damaged(
-                f"{place}: the batch at offset {behind} says that it is that of the offsets from {header.base_offset} "
+                f"{place}: the batch at offset {behind} claims the impossible offset range {header.base_offset} "
                 f"to {header.last_offset}",
                 records,
                 position,
@@ -61,17 +61,17 @@ def placed_headers(
     if found is not None:
         raise _damaged(f"{place}: the batch at offset {behind}: {found}", records, position, begin=behind) from found
     if is_first and len(records):
-        told = f"{place}: {len(records)} bytes were fetched from offset {from_offset}, and no whole batch"
+        told = f"{place}: {len(records)} bytes were fetched from offset {from_offset}, but they hold no whole batch"
         raise _damaged(told, records, 0, begin=behind)
 
 
 def offset_behind(records: Buffer, position: int, *, begin: int) -> int:
-    """Where to read on behind a damaged batch: where the next one begins, as far as one or the other still tells.
+    """Estimate the first offset after a corrupt batch, from its header and from the next batch's header.
 
     Args:
-        records: as fetched.
-        position: of the damaged batch.
-        begin: the first of its offsets that is asked about; the answer is higher.
+        records: the fetched bytes.
+        position: the byte position of the corrupt batch.
+        begin: the first requested offset in that batch. The result is greater.
     """
     size_bytes, count = _claims(records, position)
     claimed = None if count is None else begin + count
@@ -82,7 +82,7 @@ def offset_behind(records: Buffer, position: int, *, begin: int) -> int:
 
 
 def _headers_until_damage(records: Buffer) -> Iterator[Placed | DecodeError | None]:
-    """Each header, and at the end what was wrong with the next one, or None."""
+    """Yield each header, and finally the error that stopped the scan, or None."""
     try:
         yield from iter_headers(records, may_be_cut=True)
     except DecodeError as error:
@@ -96,7 +96,7 @@ def _damaged(message: str, records: Buffer, position: int, *, begin: int) -> Dam
 
 
 def _claims(records: Buffer, position: int) -> tuple[int, int | None]:
-    """The size that a damaged batch says it has; and how many offsets, where it says so twice alike."""
+    """Return a corrupt batch's declared size, and its record count if two header fields agree on it."""
     try:
         header = BatchHeader(*HEADER.unpack_from(records, position))
     except struct.error:

@@ -1,4 +1,4 @@
-"""One Produce request about one partition, and its answer."""
+"""Sends one Produce request for one partition."""
 
 from typing import Final
 
@@ -71,12 +71,13 @@ async def exchange_produce(
     at_most: int = VERSION_MAX,
     transactional_id: str | None = None,
 ) -> PartitionProduceResponse | None:
-    """What became of the records for one partition; None with acks=0, where nobody says.
+    """Send a batch, and return the partition's response, or None with acks=0.
 
     Raises:
-        UnsupportedError: the broker serves no version from `at_least` to `at_most`; nothing was sent.
-        UnavailableError: the connection was lost, or the answer did not come in time.
-        DecodeError: the answer is malformed, or one to another question.
+        UnsupportedError: the broker supports no version from `at_least` to `at_most`. Nothing was sent.
+        KafkaError: the batch exceeds the request size limit. Nothing was sent.
+        UnavailableError: the connection was lost or the request timed out.
+        DecodeError: the response is malformed or does not match the request.
     """
     what = f"produce to {topic.name}-{data.index}"
     if (size := len(data.records or b"")) > _BATCH_BYTES_MAX:
@@ -104,6 +105,6 @@ async def exchange_produce(
 
 
 def detail_of(answer: PartitionProduceResponse) -> str | None:
-    """What the broker says about a refusal, of the batch or of one of its records."""
+    """Return the broker's error message for the batch, or for the first record that has one."""
     records = (error.batch_index_error_message for error in answer.record_errors)
     return answer.error_message or next(filter(None, records), None)

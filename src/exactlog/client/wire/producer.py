@@ -1,4 +1,4 @@
-"""Producing without transactions: batches to leaders, once each."""
+"""Produces outside transactions, idempotently with acks=all."""
 
 import asyncio
 from collections import defaultdict
@@ -47,7 +47,7 @@ _SEQUENCE_LOST: Final = frozenset(
 
 
 class IdempotentSession:
-    """A producer id, and for each partition the sequence of the next record under it."""
+    """A producer id, and its next sequence number for each partition."""
 
     def __init__(self, identity: ProducerIdentity) -> None:
         self.identity = identity
@@ -55,14 +55,14 @@ class IdempotentSession:
 
 
 class Manner(msgspec.Struct, frozen=True):
-    """How records are to be produced."""
+    """The options of one `produce` call."""
 
     acks: int
     compression: Compression
 
 
 class WireProducer:
-    """The `Producer` port over the wire."""
+    """Implements `Producer.produce` and `Producer.init_producer_id`."""
 
     def __init__(self, cluster: Cluster, settings: ClientSettings) -> None:
         self._cluster = cluster
@@ -165,7 +165,7 @@ class WireProducer:
     def _offset_of(self, answer: PartitionProduceResponse, place: TopicPartition) -> Offset | None:
         code = as_error_code(answer.error_code)
         if code is ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
-            return None  # appended by an earlier attempt, too long ago for the broker to know where
+            return None  # an earlier attempt appended it, and the broker no longer has its offset
         if code is not ErrorCode.NONE:
             self._cluster.forget(place.topic)
             raise refusal(answer.error_code, f"produce to {place}", detail_of(answer))

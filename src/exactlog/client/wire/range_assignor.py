@@ -1,4 +1,4 @@
-"""The assignor `range` of Kafka's consumer: each member gets a stretch of each topic it subscribes to."""
+"""Kafka's `range` assignor: each member gets consecutive partitions of each topic that it subscribes to."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -11,7 +11,7 @@ NAME: Final = "range"
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A member to be given partitions."""
+    """A group member and its subscription."""
 
     member_id: str
     group_instance_id: str | None
@@ -19,7 +19,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
     @property
     def rank(self) -> tuple[bool, str]:
-        """Its place among the members of a topic: static ones first, by their instance id, then by member id."""
+        """The sort key: static members first, by instance id, then the others by member id."""
         is_dynamic = self.group_instance_id is None
         return is_dynamic, self.member_id if self.group_instance_id is None else self.group_instance_id
 
@@ -27,10 +27,10 @@ class Candidate(msgspec.Struct, frozen=True):
 def assign_ranges(
     candidates: list[Candidate], partition_counts: Mapping[str, int]
 ) -> dict[str, tuple[TopicPartition, ...]]:
-    """What each member is to read, by member id.
+    """Return the partitions of each member id.
 
-    The partitions of each topic are dealt out in order, to the members that want it in the order of their rank; where
-    they do not divide evenly the first ones get one more. A topic that is not there has no partitions.
+    Each topic's partitions are assigned in order to its subscribers, sorted by rank. If they do not divide evenly, the
+    first members get one more. A missing topic has no partitions.
     """
     assigned: dict[str, list[TopicPartition]] = {candidate.member_id: [] for candidate in candidates}
     for topic, count in sorted(partition_counts.items()):

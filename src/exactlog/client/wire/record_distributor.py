@@ -1,4 +1,4 @@
-"""Records to partitions, partitions to batches: what every producer does before it sends anything."""
+"""Assigns records to partitions and splits them into batches, for both kinds of producer."""
 
 import asyncio
 import random
@@ -21,19 +21,19 @@ from exactlog.core.model.ids import NO_TIMESTAMP, Offset, TimestampMs, TopicPart
 from exactlog.core.record.batch_builder import NewRecord
 
 ProduceBatch = Callable[[TopicPartition, Sequence[NewRecord]], Awaitable[Offset | None]]
-"""Sends one batch; the offset of its first record, None where that is not told."""
+"""Sends one batch and returns its base offset, or None if the broker reports none."""
 
-_RECORD_OVERHEAD_BYTES: Final = 32  # lengths and deltas; the most there can be
+_RECORD_OVERHEAD_BYTES: Final = 32  # upper bound for a record's lengths and deltas
 _HEADER_OVERHEAD_BYTES: Final = 10
 _TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
 
 
 async def _nothing_to_prepare(places: Collection[TopicPartition]) -> None:
-    """Most producers need nothing before they write to a partition."""
+    """Do nothing. Only a transaction has to register its partitions."""
 
 
 class RecordDistributor:
-    """Chooses partitions, cuts batches and has them sent. One batch of a partition is under way at a time."""
+    """Partitions, batches and sends records, with at most one batch in flight per partition."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class RecordDistributor:
         settings: ClientSettings,
         *,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
-        choose_start: Callable[[], int] = lambda: random.randrange(1 << 16),  # noqa: S311  spreads load, hides nothing
+        choose_start: Callable[[], int] = lambda: random.randrange(1 << 16),  # noqa: S311  spreads load; not a secret
     ) -> None:
         self._cluster = cluster
         self._settings = settings
@@ -59,17 +59,18 @@ class RecordDistributor:
         partition: int | None,
         prepare: Callable[[Collection[TopicPartition]], Awaitable[None]] = _nothing_to_prepare,
     ) -> tuple[ProducedRecord, ...]:
-        """Have the records sent and say where each went, in the order given.
+        """Send the records, and return the partition and offset of each, in the order given.
 
         Args:
-            topic: where to; the broker may create it.
-            records: what; those without a timestamp get the time of now.
-            produce_batch: sends one batch. One that is too large for the broker is tried again in two halves.
-            partition: None: the key decides, or chance.
-            prepare: called once, before anything is sent, with all partitions that will be written to.
+            topic: the topic, which the broker may create automatically.
+            records: the records. Those without a timestamp get the current time.
+            produce_batch: sends one batch. A batch that the broker rejects as too large is split in half and sent
+                again.
+            partition: None selects it by key, or with the sticky partitioner.
+            prepare: called once with all target partitions, before anything is sent.
 
         Raises:
-            ExactlogError: the first that a partition ended with, once all have ended.
+            ExactlogError: one partition's error, after all partitions have finished.
         """
         if not records:
             return ()
@@ -110,7 +111,7 @@ class RecordDistributor:
 
 
 def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:
-    """The record with the time of now, if it has none."""
+    """Return the record, with the current time if it has no timestamp."""
     if record.timestamp_ms != NO_TIMESTAMP:
         return record
     return msgspec.structs.replace(record, timestamp_ms=TimestampMs(now_ms))
@@ -119,7 +120,7 @@ def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:
 async def _produce_or_halve(
     place: TopicPartition, records: Sequence[NewRecord], produce_batch: ProduceBatch
 ) -> list[Offset | None]:
-    """The offsets of the records. What is too large for the broker in one batch is tried in two halves."""
+    """Send the records and return their offsets, halving a batch that is rejected as too large."""
     try:
         base_offset = await produce_batch(place, records)
     except KafkaError as error:
@@ -139,7 +140,7 @@ def _size_of(record: NewRecord) -> int:
 
 
 def _in_batches(indexes: Iterable[int], records: Sequence[NewRecord], *, bytes_max: int) -> Iterator[list[int]]:
-    """The indexes in groups of records that have at most so many bytes together; a larger one stays alone."""
+    """Group the indexes into batches of at most `bytes_max`. A larger record gets its own batch."""
     batch: list[int] = []
     batch_bytes = 0
     for index in indexes:
@@ -159,6 +160,6 @@ def _raise_first(endings: Iterable[BaseException | None], *, produced_count: int
         if ending is None:
             continue
         if isinstance(ending, ExactlogError) and record_count > 1:
-            told = f"{produced_count} of {record_count} records were appended for certain"
+            told = f"at least {produced_count} of {record_count} records were appended"
             ending.hint = f"{ending.hint}; {told}" if ending.hint else told
         raise ending

@@ -1,4 +1,4 @@
-"""Error codes in answers, as exceptions."""
+"""Converts error codes in responses to exceptions."""
 
 from collections.abc import Sequence
 from typing import Final, TypeVar
@@ -22,7 +22,7 @@ _CAUSES: Final = {
 
 
 def as_error_code(number: int) -> ErrorCode:
-    """The code of that number; one that nobody knows yet counts as UNKNOWN_SERVER_ERROR, as in Kafka's clients."""
+    """Return the code for a number. An unknown number is UNKNOWN_SERVER_ERROR, as in Kafka's clients."""
     try:
         return ErrorCode(number)
     except ValueError:
@@ -30,13 +30,13 @@ def as_error_code(number: int) -> ErrorCode:
 
 
 def refusal(number: int, what: str, detail: str | None = None, *, hint: str = "") -> KafkaError:
-    """The exception for an error code in an answer.
+    """Return the exception for an error code.
 
     Args:
-        number: as it came, not 0.
-        what: what was asked, as "create topic orders".
-        detail: what the broker said about it, if it did.
-        hint: what to do next.
+        number: the nonzero code in the response.
+        what: the operation, such as "create topic orders".
+        detail: the broker's error message, if any.
+        hint: what the user should do.
     """
     code = as_error_code(number)
     detail = detail or _CAUSES.get(code)
@@ -45,17 +45,13 @@ def refusal(number: int, what: str, detail: str | None = None, *, hint: str = ""
 
 
 def check(number: int, what: str, detail: str | None = None) -> None:
-    """Raise the `KafkaError` of an error code that is not 0."""
+    """Raise `KafkaError` if the code is not 0."""
     if number:
         raise refusal(number, what, detail)
 
 
 def the_only(results: Sequence[Result], what: str) -> Result:
-    """The one result of a request about one thing.
-
-    Raises:
-        DecodeError: the answer has none, or several.
-    """
+    """Return the result of a request for one item. Raise `DecodeError` if there is not exactly one."""
     if len(results) != 1:
-        raise DecodeError(f"{what}: the broker answered about {len(results)} things where one was asked for")
+        raise DecodeError(f"{what}: the broker returned {len(results)} results instead of one")
     return results[0]

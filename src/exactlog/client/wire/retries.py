@@ -1,4 +1,4 @@
-"""Trying again what may succeed later, within a deadline."""
+"""Retries transient failures until a deadline."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -13,17 +13,18 @@ _REASONS_MAX: Final = 4
 
 
 async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings) -> Result:
-    """The result of the first attempt that succeeds.
+    """Return the result of the first successful attempt.
 
     Args:
-        what: for the message, as "create topic orders".
-        attempt: one try. An `ExactlogError` with `retryable` lets it be tried again; it must have forgotten by then
-            whatever it found to be out of date.
-        settings: the deadline, and how long to wait between attempts.
+        what: the operation, such as "create topic orders".
+        attempt: runs one attempt. It is repeated after a retryable `ExactlogError`, so it must invalidate stale cache
+            entries before it raises one.
+        settings: the deadline and backoff.
 
     Raises:
-        UnavailableError: the deadline has passed; the last error is named, and is the cause.
-        ExactlogError: an attempt raised one that is not retryable.
+        UnavailableError: the deadline has passed. The message lists the distinct errors, and `kafka_error` is the last
+            code.
+        ExactlogError: an attempt raised an error that is not retryable.
     """
     errors = _Errors()
     pauses_s = _pauses_s(settings)
@@ -42,7 +43,7 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
 
 
 async def retry_patiently(what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings) -> Result:
-    """As `retry`, for attempts that may take as long as they like: the deadline counts from the first that fails."""
+    """Retry as `retry` does, but never cancel an attempt, and start the deadline at the first failure."""
     now = asyncio.get_running_loop().time
     failing_since: float | None = None
     errors = _Errors()
@@ -61,7 +62,7 @@ async def retry_patiently(what: str, attempt: Callable[[], Awaitable[Result]], s
 
 
 def _pauses_s(settings: ClientSettings) -> Iterator[float]:
-    """How long to wait before each further attempt."""
+    """Yield the backoff before each retry."""
     backoff_ms = settings.backoff_ms
     while True:
         yield backoff_ms / 1000

@@ -1,4 +1,4 @@
-"""Transactions, seen from outside, and ended from there (KIP-664)."""
+"""Admin requests that list, describe and abort transactions (KIP-664)."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -43,7 +43,7 @@ _FIRST_LIST_WITH_PATTERN: Final = 2
 
 
 class WireTransactionAdmin:
-    """The `TransactionAdmin` port over the wire."""
+    """Implements `TransactionAdmin`."""
 
     def __init__(self, cluster: Cluster, coordinators: Coordinators, settings: ClientSettings) -> None:
         self._cluster = cluster
@@ -163,7 +163,7 @@ class WireTransactionAdmin:
             transaction_result=False,
             topics=(topic,),
             coordinator_epoch=coordinator_epoch,
-            transaction_version=0,  # the marker's epoch is that of the records: no later one is known here
+            transaction_version=0,  # the marker uses the records' epoch, without the bump of version 2
         )
         done: dict[TopicPartition, bool] = {}
 

@@ -1,4 +1,4 @@
-"""DescribeTransactions: what one coordinator says of transactional ids (KIP-664)."""
+"""Sends DescribeTransactions to a coordinator (KIP-664)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -24,11 +24,7 @@ IDS_PER_REQUEST_MAX: Final = 500
 async def describe_with_coordinator(
     coordinators: Coordinators, transactional_id: str, *, settings: ClientSettings
 ) -> TransactionDescription:
-    """What the coordinator of an id says of it.
-
-    Raises:
-        NotFoundError: it does not know it.
-    """
+    """Describe a transactional id, with retries. Raise `NotFoundError` if it does not exist."""
     what = f"describe transaction {transactional_id}"
 
     async def attempt() -> TransactionDescription | None:
@@ -39,7 +35,7 @@ async def describe_with_coordinator(
         raise NotFoundError(
             f"transactional id {transactional_id} does not exist",
             kafka_error=ErrorCode.TRANSACTIONAL_ID_NOT_FOUND,
-            hint="`exactlog txn list` shows those that do; one that nobody has used for long is forgotten",
+            hint="`exactlog txn list` shows the existing ids; an idle id expires after transactional.id.expiration.ms",
         )
     return described
 
@@ -47,12 +43,9 @@ async def describe_with_coordinator(
 async def describe_once(
     coordinators: Coordinators, transactional_ids: Sequence[str]
 ) -> dict[str, TransactionDescription | None]:
-    """What the coordinator of the first of these ids says of all of them; None for one that it does not know.
+    """Describe the ids in one request to the first id's coordinator. An unknown id maps to None.
 
-    What it says of an id that it does not coordinate is an error, after which that is asked elsewhere.
-
-    Raises:
-        ExactlogError: one attempt has failed.
+    An id that belongs to another coordinator raises a retryable error, and its cached coordinator is dropped.
     """
     first = transactional_ids[0]
     connection = await coordinators.connection(first)
@@ -75,7 +68,7 @@ async def describe_once(
         raise refused
     missing = set(transactional_ids) - found.keys()
     if missing:
-        raise DecodeError(f"describe transactions: the broker left {min(missing)} out of its answer")
+        raise DecodeError(f"describe transactions: {min(missing)} is missing from the broker's response")
     return found
 
 

@@ -1,8 +1,8 @@
-"""Writing in one transaction, in the process that began it or in another.
+"""Writes in one transaction, from the process that began it or from another.
 
-At level 1 of the feature `transaction.version` partitions and groups are added to the transaction before they are
-written to (KIP-98); from level 2 on that is done by writing (KIP-890). To add is idempotent, and needs no more than the
-transactional id, the producer id and its epoch, which is what lets processes share a transaction.
+Below level 2 of the feature `transaction.version`, the client adds partitions and groups to the transaction before
+writing to them (KIP-98). From level 2, the write adds them (KIP-890). Processes can share a transaction because adding
+is idempotent and needs only the transactional id, producer id and epoch.
 """
 
 import asyncio
@@ -56,7 +56,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
 
 ADDS_BY_WRITING: Final = 2
-"""The level of `transaction.version` from which on writing to a partition adds it."""
+"""The first level of `transaction.version` at which a write adds its partition to the transaction."""
 
 _TRANSACTION_VERSION: Final = "transaction.version"
 _NEEDED_FOR_ADDING_BY_WRITING: Final = {ApiKey.END_TXN: 5, ApiKey.TXN_OFFSET_COMMIT: 5, ApiKey.PRODUCE: 12}
@@ -67,7 +67,7 @@ _LAST_OFFSET_COMMIT_WITH_NAMES: Final = 5
 
 
 def transaction_version_of(versions: BrokerVersions) -> int:
-    """Which level of `transaction.version` to work at: what the cluster has settled on, not what brokers could do."""
+    """Return the cluster's finalized `transaction.version`, lowered if the broker lacks its APIs."""
     level = versions.finalized.get(_TRANSACTION_VERSION, 0)
     if level < ADDS_BY_WRITING:
         return level
@@ -79,12 +79,11 @@ def transaction_version_of(versions: BrokerVersions) -> int:
 
 
 class WireTransactionPart:
-    """The `TransactionPart` port over the wire, for one transaction.
+    """Implements `TransactionPart` for one transaction.
 
     Attributes:
-        transaction: which one.
-        failure: the first error of a call; from then on the transaction can only be aborted.
-        has_written: whether anything was sent that lets the transaction begin.
+        failure: the first error of a write. Once it is set, the transaction can only be aborted.
+        has_written: whether a request was sent that may have started the transaction on the coordinator.
     """
 
     def __init__(
@@ -114,15 +113,15 @@ class WireTransactionPart:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a call is under way."""
+        """Whether a call is in progress."""
         return self._under_way > 0
 
     def end(self) -> None:
-        """Nothing can be written in it any more."""
+        """Reject all further writes."""
         self._is_over = True
 
     def fail(self, error: ExactlogError) -> None:
-        """From now on the transaction can only be aborted."""
+        """Record the first failure, after which the transaction can only be aborted."""
         if self.failure is None:
             self.failure = error
 
@@ -200,9 +199,9 @@ class WireTransactionPart:
 
     @contextlib.contextmanager
     def _doing(self) -> Iterator[None]:
-        """One call: what goes wrong in it is the end of the transaction."""
+        """Track one call. Any error or cancellation in it fails the transaction."""
         if self._is_over:
-            raise TransactionStateError("the transaction is over", hint="begin another one")
+            raise TransactionStateError("the transaction has ended", hint="begin a new one")
         if self.failure is not None:
             raise failed(self.failure)
         self._under_way += 1
@@ -212,7 +211,7 @@ class WireTransactionPart:
             self.fail(error)
             raise
         except BaseException as error:
-            self.fail(TransactionFailedError(f"a call was given up: {error!r}"))
+            self.fail(TransactionFailedError(f"a write was interrupted: {error!r}"))
             raise
         finally:
             self._under_way -= 1
@@ -262,10 +261,10 @@ class WireTransactionPart:
             except ExactlogError:
                 self._cluster.forget(place.topic)
                 raise
-            assert answer is not None, "all acknowledgements were asked for"
+            assert answer is not None, "acks=all always gets a response"
             code = as_error_code(answer.error_code)
             if code is ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
-                return None  # appended by an earlier attempt, too long ago for the broker to know where
+                return None  # an earlier attempt appended it, and the broker no longer has its offset
             if code is not ErrorCode.NONE:
                 if code is not ErrorCode.CONCURRENT_TRANSACTIONS:
                     self._cluster.forget(place.topic)
@@ -275,7 +274,7 @@ class WireTransactionPart:
         return await retry(f"produce to {place}", attempt, self._settings)
 
     async def _add_partitions(self, places: Collection[TopicPartition]) -> None:
-        """Tell the coordinator what will be written to, where writing does not tell it."""
+        """Register new partitions with the coordinator, unless the write itself does that."""
         if self._adds_by_writing:
             return
         async with self._add_turn:
@@ -313,7 +312,7 @@ class WireTransactionPart:
         ]
         if not refused:
             return
-        # All are refused together; those that were not at fault say only that they were not attempted.
+        # The request fails as a whole. Partitions that are not the cause report OPERATION_NOT_ATTEMPTED.
         at_fault = [found for found in refused if found[0] != ErrorCode.OPERATION_NOT_ATTEMPTED]
         number, place = (at_fault or refused)[0]
         self._transactions.note(self.transaction.transactional_id, number)
@@ -367,11 +366,11 @@ class WireTransactionPart:
 
 
 def failed(failure: ExactlogError) -> ExactlogError:
-    """The exception for a transaction that has failed before."""
+    """Return the exception for using a transaction after this failure."""
     if isinstance(failure, ProducerFencedError):
         return ProducerFencedError(failure.error_code, str(failure), hint=failure.hint)
     return TransactionFailedError(
-        f"the transaction has failed before: {failure}", hint="abort it, and do all of it again"
+        f"an earlier call in the transaction failed: {failure}", hint="abort the transaction and repeat it"
     )
 
 

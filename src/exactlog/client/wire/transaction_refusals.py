@@ -1,4 +1,4 @@
-"""Refusals that a transactional producer does not survive."""
+"""Converts error codes for a transactional producer, mapping the fencing codes to `ProducerFencedError`."""
 
 from typing import Final
 
@@ -21,7 +21,7 @@ _HINT: Final = (
 
 
 def transaction_refusal(number: int, what: str, detail: str | None = None) -> KafkaError:
-    """The exception for an error code, not 0, in an answer to a transactional producer."""
+    """Return the exception for a nonzero error code."""
     error = refusal(number, what, detail)
     code = as_error_code(number)
     hint = _EXPIRED_HINT if code is ErrorCode.INVALID_PRODUCER_ID_MAPPING else _HINT
@@ -29,6 +29,6 @@ def transaction_refusal(number: int, what: str, detail: str | None = None) -> Ka
 
 
 def check_transaction(number: int, what: str, detail: str | None = None) -> None:
-    """Raise the exception of an error code that is not 0."""
+    """Raise the exception for the code, unless it is 0."""
     if number:
         raise transaction_refusal(number, what, detail)

@@ -1,4 +1,4 @@
-"""The one producer of a transactional id: takes the id, begins transactions, and ends them (KIP-98, KIP-890)."""
+"""The transactional producer: takes the id, and begins and ends transactions (KIP-98, KIP-890)."""
 
 import asyncio
 import contextlib
@@ -77,17 +77,17 @@ decision to the transaction log.
 
 
 class _Stage(Enum):
-    """How far the producer is."""
+    """The producer's state. Each value is the error message for a call that is invalid in that state."""
 
-    NEW = "it has not taken the transactional id yet"
+    NEW = "the producer has not been initialized"
     READY = "no transaction is open"
     OPEN = "a transaction is open"
-    COMMITTING = "a commit was sent whose outcome is not known; call commit again"
-    ABORTING = "an abort was sent whose outcome is not known; call abort again"
+    COMMITTING = "the outcome of the last commit is unknown; call commit again"
+    ABORTING = "the outcome of the last abort is unknown; call abort again"
 
 
 class WireTransactionalProducer:
-    """The `TransactionalProducer` port over the wire. Its calls are one after another, but for those that write."""
+    """Implements `TransactionalProducer`. Writes may run concurrently; other calls are serialized."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class WireTransactionalProducer:
         self._session = IdempotentSession(_NOBODY)
         self._part: WireTransactionPart | None = None
         self._is_shared = False
-        self._needs_new_epoch = False  # what was sent in this one may still arrive, or nobody knows its sequences
+        self._needs_new_epoch = False  # requests of this epoch may still arrive, or its sequences are unknown
         self._end_is_unanswered = False  # the latest EndTxn got no response, so it may still arrive
         self._end_may_be_applied = False  # some EndTxn of this transaction was neither confirmed nor rejected
         self._began_at_s = 0.0
@@ -130,10 +130,10 @@ class WireTransactionalProducer:
             return
         try:
             await self._end_at_exit()
-        except ExactlogError as error:  # the coordinator does it when the transaction times out
+        except ExactlogError as error:  # the coordinator aborts it when it times out
             _log.warning("transaction %s was left open: %s", self._transactional_id, error)
 
-    # --- the producer's life ---------------------------------------------------------------------------------
+    # --- transactions ----------------------------------------------------------------------------------------
 
     async def init(self) -> ProducerIdentity:
         """See `TransactionalProducer`."""
@@ -158,12 +158,12 @@ class WireTransactionalProducer:
     async def begin_shared(self) -> SharedTransaction:
         """See `TransactionalProducer`."""
         async with self._alone():
-            # Those who share it count their records from 0: that needs an epoch in which nothing was written.
+            # Participants start their sequences at 0, which needs an unused epoch.
             self._needs_new_epoch |= bool(self._session.next_sequences)
             return await self._begin(is_shared=True)
 
     def resume(self, transaction: SharedTransaction) -> None:
-        """Be the producer of a transaction that is open already, begun by another one of this transactional id."""
+        """Adopt an open transaction that another producer of this transactional id began."""
         self._session = IdempotentSession(transaction.identity)
         self._open(transaction, is_shared=True)
 
@@ -190,7 +190,7 @@ class WireTransactionalProducer:
             yield self
         except BaseException:
             if self._stage is _Stage.OPEN and self._fenced is None:
-                with contextlib.suppress(ExactlogError):  # what came first is what is told
+                with contextlib.suppress(ExactlogError):  # the original error takes precedence
                     await self._end_at_exit()
             raise
         await self.commit()
@@ -234,16 +234,16 @@ class WireTransactionalProducer:
         """See `TransactionPart`."""
         return await self._writable().stable_offsets(group_id)
 
-    # --- whether ---------------------------------------------------------------------------------------------
+    # --- state checks ----------------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def _alone(self) -> AsyncIterator[None]:
-        """One call that changes the stage. Once fenced, every one of them says so."""
+        """Serialize a call that changes the state, and reject it if the producer is fenced or writes are in flight."""
         async with self._turn:
             if self._fenced is not None:
                 raise failed(self._fenced)
             if self._part is not None and self._part.is_busy:
-                raise TransactionStateError("records are still on their way", hint="wait for produce first")
+                raise TransactionStateError("writes are still in flight", hint="wait for produce to return")
             try:
                 yield
             except ProducerFencedError as error:
@@ -258,7 +258,7 @@ class WireTransactionalProducer:
         return self._part
 
     def _open_part(self, same_end: _Stage) -> WireTransactionPart:
-        """What is to be ended: what is open, or what is being ended this way already."""
+        """Return the transaction to end. It must be open, or already ending in the same way."""
         if self._part is None or self._stage not in {_Stage.OPEN, same_end}:
             raise TransactionStateError(self._stage.value)
         if isinstance(self._part.failure, ProducerFencedError):
@@ -268,7 +268,7 @@ class WireTransactionalProducer:
     # --- InitProducerId --------------------------------------------------------------------------------------
 
     async def _init(self, identity: ProducerIdentity) -> None:
-        """Take the id with its next epoch; with an `identity`, only from whoever has that."""
+        """Take the id with its next epoch. With an `identity`, succeed only if that identity still holds the id."""
         what = f"take the transactional id {self._transactional_id}"
         request = InitProducerIdRequest(
             transactional_id=self._transactional_id,
@@ -310,7 +310,7 @@ class WireTransactionalProducer:
         )
 
     def _let_go(self, session: IdempotentSession) -> None:
-        """There is no transaction any more; the next one is signed like that."""
+        """Clear the finished transaction, and use `session` for the next one."""
         if self._part is not None:
             self._part.end()
         self._part = None
@@ -359,7 +359,7 @@ class WireTransactionalProducer:
     # --- EndTxn ----------------------------------------------------------------------------------------------
 
     async def _end_at_exit(self) -> None:
-        """Abort, whatever is still under way: nothing of it counts."""
+        """Abort the transaction, even if writes are still in flight."""
         async with self._turn:
             if self._part is not None and self._stage is _Stage.OPEN and self._part.failure is None:
                 self._needs_new_epoch |= self._part.is_busy
@@ -386,7 +386,7 @@ class WireTransactionalProducer:
                 raise
             session = self._session
         if session is self._session:
-            # What is still on its way in this epoch could become part of the next transaction.
+            # A delayed request of this epoch could become part of the next transaction.
             self._needs_new_epoch |= part.failure is not None or self._is_shared
         self._let_go(session)
 
@@ -412,7 +412,7 @@ class WireTransactionalProducer:
         )
 
     async def _send_end(self, transaction: SharedTransaction, *, is_commit: bool) -> IdempotentSession:
-        """Send EndTxn until it is answered; what the next transaction is signed with."""
+        """Send EndTxn with retries, and return the session for the next transaction."""
         what = f"{'commit' if is_commit else 'abort'} transaction {transaction.transactional_id}"
         ends_epoch = transaction.transaction_version >= ADDS_BY_WRITING
         request = EndTxnRequest(
@@ -429,7 +429,7 @@ class WireTransactionalProducer:
                 at_least=_FIRST_END_WITH_NEXT_EPOCH if ends_epoch else 0,
                 at_most=_FIRST_END_WITH_NEXT_EPOCH if ends_epoch else _FIRST_END_WITH_NEXT_EPOCH - 1,
             )
-            # One that was sent and not answered may arrive late, and end the next transaction of this epoch.
+            # An EndTxn without a response may arrive late, and end the next transaction of this epoch.
             self._needs_new_epoch |= self._end_is_unanswered
             was_uncertain = self._end_may_be_applied
             self._end_is_unanswered = self._end_may_be_applied = True
@@ -450,7 +450,10 @@ class WireTransactionalProducer:
         )
 
     async def _had_not_begun(self, transaction: SharedTransaction, error: KafkaError, *, is_commit: bool) -> bool:
-        """Whether there is nothing to end, for nothing was written: what others have who share it is not known here."""
+        """Return whether EndTxn failed only because nothing was written.
+
+        Only the coordinator knows that for a shared transaction, or after a write that failed.
+        """
         if error.error_code is not ErrorCode.INVALID_TXN_STATE or (is_commit and not self._is_shared):
             return False
         described = await describe_with_coordinator(
@@ -459,5 +462,5 @@ class WireTransactionalProducer:
         identity = ProducerIdentity(described.producer_id, described.producer_epoch)
         if identity != transaction.identity or described.is_open:
             return False
-        # Had it begun and ended, the epoch would be another one now, or the state that of its end.
+        # If it had begun and ended, either the epoch would have changed or the state would show how it ended.
         return not is_commit or described.state == EMPTY or transaction.transaction_version >= ADDS_BY_WRITING

@@ -1,1 +1,1 @@
-"""The rules of the region write-ahead log: formats, the fold of a region's metadata, what may be deleted."""
+"""The pure logic of the WAL library: formats, region metadata, recovery and clean-up rules."""

@@ -1,4 +1,4 @@
-"""Which sequences of a table a read asks for: from one bound to another, as HoraeDB's ReadBoundary."""
+"""The sequence bounds of a read, modelled on HoraeDB's ReadBoundary."""
 
 from typing import TypeAlias
 
@@ -11,21 +11,21 @@ SEQUENCE_MIN = 0
 
 
 class Min(Struct, frozen=True):
-    """No lower bound; as an upper one, the lowest sequence there can be."""
+    """The lowest possible sequence. As a start, it means no lower bound."""
 
 
 class Max(Struct, frozen=True):
-    """No upper bound; as a lower one, the highest sequence there can be."""
+    """The highest possible sequence. As an end, it means no upper bound."""
 
 
 class Included(Struct, frozen=True):
-    """This sequence and all beyond it on the inner side."""
+    """A bound that includes its sequence."""
 
     sequence: int
 
 
 class Excluded(Struct, frozen=True):
-    """All beyond this sequence on the inner side, without it."""
+    """A bound that excludes its sequence."""
 
     sequence: int
 
@@ -34,17 +34,17 @@ Bound: TypeAlias = Min | Max | Included | Excluded | type[Min] | type[Max]
 
 
 class SequenceRange(Struct, frozen=True):
-    """The sequences from `first` to `last`, both inclusive; none where `last` is lower."""
+    """The sequences from `first` to `last`, inclusive. It is empty if `last` is lower."""
 
     first: int
     last: int
 
 
 def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> SequenceRange:
-    """The sequences between two bounds.
+    """Return the range between two bounds.
 
     Raises:
-        InvalidBoundsError: the start is above the end, or a bound excludes the last sequence on its side.
+        InvalidBoundsError: the start is above the end, or a bound is outside the possible sequences.
     """
 
     def refuse(why: str, sequence: int) -> InvalidBoundsError:
@@ -53,7 +53,7 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
             region=region,
             table=table,
             sequence=sequence,
-            hint="the start is at or below the end, as Included(5) and Included(10); Min and Max leave a side open",
+            hint="pass a start at or below the end, such as Included(5), Included(10); Min and Max are open bounds",
         )
 
     low, high = _sequence(start), _sequence(end)
@@ -61,9 +61,9 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
         if not SEQUENCE_MIN <= sequence <= SEQUENCE_MAX:
             raise refuse(f"there is no sequence {sequence}", sequence)
     if isinstance(start, Excluded) and low == SEQUENCE_MAX:
-        raise refuse("nothing lies above the highest sequence", low)
+        raise refuse("the start excludes the highest possible sequence", low)
     if isinstance(end, Excluded) and high == SEQUENCE_MIN:
-        raise refuse("nothing lies below the lowest sequence", high)
+        raise refuse("the end excludes the lowest possible sequence", high)
     if low > high:
         raise refuse("the start is above the end", low)
     return SequenceRange(low + isinstance(start, Excluded), high - isinstance(end, Excluded))

@@ -1,4 +1,4 @@
-"""What of a region may be deleted now, and what keeps the rest."""
+"""Decides how far a region's log may be trimmed."""
 
 from collections.abc import Iterable
 from enum import Enum
@@ -10,7 +10,7 @@ from exactlog.core.wal.region_meta import Pin, RegionMeta
 
 
 class KeptBy(Enum):
-    """Why not more can be deleted."""
+    """What prevents a clean-up from deleting more."""
 
     NOTHING = "nothing"
     TABLE = "table"
@@ -18,13 +18,13 @@ class KeptBy(Enum):
 
 
 class Cleaning(Struct, frozen=True):
-    """What a clean-up does.
+    """The plan for a clean-up.
 
     Attributes:
-        keep_from: the first offset that stays.
-        log_start: the first offset there was.
-        kept_by: what keeps the rest.
-        pin: the entry of a table that is longest back, whether or not a reader is further back.
+        keep_from: the first offset to keep.
+        log_start: the log start before the clean-up.
+        kept_by: why the remaining records are kept.
+        pin: the oldest unmarked entry, even if a reader is further back.
     """
 
     keep_from: int
@@ -34,24 +34,19 @@ class Cleaning(Struct, frozen=True):
 
     @property
     def delete_before(self) -> int | None:
-        """Delete the records below this offset; None: there is nothing to delete."""
+        """The offset to delete below, or None if there is nothing to delete."""
         return self.keep_from if self.keep_from > self.log_start else None
 
     @property
     def deleted_count(self) -> int:
-        """How many offsets are given up."""
+        """The number of offsets that the clean-up deletes."""
         return self.keep_from - self.log_start
 
 
 def decide_cleaning(meta: RegionMeta, *, log_start: int, reader_offsets: Iterable[int] = ()) -> Cleaning:
-    """What a clean-up of a region may delete: never what a table needs, nor what a reader has before it.
+    """Plan a clean-up that keeps every unmarked entry and everything that an open reader has yet to read.
 
-    It never runs backwards: where the log begins further on already, nothing is done.
-
-    Args:
-        meta: of the region.
-        log_start: the first offset there is.
-        reader_offsets: where each open reader stands.
+    The plan never moves the log start backwards.
     """
     pin = meta.pin()
     keep_from, kept_by = meta.safe_delete_offset, KeptBy.NOTHING if pin is None else KeptBy.TABLE
@@ -62,13 +57,13 @@ def decide_cleaning(meta: RegionMeta, *, log_start: int, reader_offsets: Iterabl
 
 
 def snapshot_is_due(*, replayed_since: int, marks_since: int, is_cleaning: bool) -> bool:
-    """Whether a clean-up writes a snapshot.
+    """Return whether a clean-up must write a snapshot.
 
-    Always before it deletes, and else when what was marked, or what recovery would read again, is worth one.
+    It does so before any deletion, after new marks, and when recovery would replay too many entries.
 
     Args:
-        replayed_since: how many entries came since the last snapshot.
-        marks_since: how many marks.
+        replayed_since: the number of entries since the last snapshot.
+        marks_since: the number of marks since the last snapshot.
         is_cleaning: whether records are about to be deleted.
     """
     return is_cleaning or marks_since > 0 or replayed_since >= SNAPSHOT_ENTRIES_DUE

@@ -1,19 +1,16 @@
-"""What can be wrong with a write-ahead log, or with what is asked of it.
-
-Each error names what it is about: the region, and where they are known the table, the sequence and the offset.
-"""
+"""The errors of the WAL library."""
 
 from exactlog.core.model.errors import ExactlogError
 
 
 class WalError(ExactlogError):
-    """What every error of the write-ahead log derives from.
+    """The base class of WAL errors. An attribute is None if it does not apply.
 
     Attributes:
-        region: the region it is about.
-        table: the table; None where it is about no single one.
-        sequence: of an entry, or a mark; None where it is about none.
-        offset: in the region's data topic, or meta topic where the message says so.
+        region: the region id.
+        table: the table id.
+        sequence: the sequence of an entry or mark.
+        offset: an offset in the data topic, or in the meta topic if the message says so.
     """
 
     code = "wal-failed"
@@ -36,72 +33,72 @@ class WalError(ExactlogError):
 
 
 class EmptyBatchError(WalError):
-    """A write without an entry."""
+    """A write has no entries."""
 
     code = "empty-batch"
 
 
 class EntryTooLargeError(WalError):
-    """An entry that the log does not take."""
+    """An entry exceeds the size limit."""
 
     code = "entry-too-large"
 
 
 class SequenceConflictError(WalError):
-    """The table's last sequence is not the one that the writer expected; nothing was written."""
+    """The table's last sequence differs from `expected_last`. Nothing was written."""
 
     code = "sequence-conflict"
 
 
 class RegionNotFoundError(WalError):
-    """There is no such region in the namespace."""
+    """The namespace has no such region."""
 
     code = "not-found"
 
 
 class TableNotFoundError(WalError):
-    """Nothing was ever written to that table of the region."""
+    """The table has never been written to."""
 
     code = "not-found"
 
 
 class TableDroppedError(WalError):
-    """The table was dropped: late writes to it are refused."""
+    """The table was dropped, so it rejects writes."""
 
     code = "table-dropped"
 
 
 class MarkOutOfRangeError(WalError):
-    """A mark beyond what was written, or below the present one."""
+    """A mark is past the last entry or below the current mark."""
 
     code = "mark-out-of-range"
 
 
 class InvalidBoundsError(WalError):
-    """Bounds of a read that are the wrong way round, or that nothing can lie between."""
+    """A read's start is above its end, or a bound is outside the possible sequences."""
 
     code = "invalid-bounds"
 
 
 class UnreadableRecordError(WalError):
-    """A record of the region's topics that is not of this format: foreign, or damaged."""
+    """A record in the region's topics is corrupt or was written by another application."""
 
     code = "damage"
 
 
 class RegionMetaLostError(WalError):
-    """The meta topic once had snapshots, and has none now."""
+    """All snapshots were deleted from the meta topic."""
 
     code = "region-meta-lost"
 
 
 class RegionDataLostError(WalError):
-    """Records are gone from the data topic that no clean-up of this region deleted.
+    """Something other than the region's clean-up deleted records from the data topic.
 
     Attributes:
-        lost: for each table the ranges of sequences that are known to be gone, both ends inclusive.
-        first_offset: the first offset that should be there.
-        log_start: the first offset that is.
+        lost: each table's inclusive range of sequences that are known to be lost.
+        first_offset: the first offset that should exist.
+        log_start: the first offset that does exist.
     """
 
     code = "region-data-lost"
@@ -123,37 +120,37 @@ class RegionDataLostError(WalError):
 
 
 class RegionTopicsError(WalError):
-    """The topics of a region are not as a region needs them."""
+    """A region's topic has several partitions, or was recreated while the region was open."""
 
     code = "region-topics"
 
 
 class RegionTrimmedError(WalError):
-    """What was being read has been deleted meanwhile, by the region's owner; read again."""
+    """The region's owner deleted entries during a read. Open the region and read again."""
 
     code = "region-trimmed"
     retryable = True
 
 
-class RegionFenced(WalError):  # noqa: N818  the name that users rely on
-    """Somebody else has opened the region since: this owner writes no more."""
+class RegionFenced(WalError):  # noqa: N818  a public name
+    """Another owner has opened the region, so this one can no longer write."""
 
     code = "fenced"
 
 
 class RegionClosedError(WalError):
-    """The region, or the whole log, was closed."""
+    """The region or the WAL is closed."""
 
     code = "region-closed"
 
 
 class RegionReadOnlyError(WalError):
-    """The region was opened to be read only."""
+    """The region was opened read-only."""
 
     code = "region-read-only"
 
 
 class WriteOutcomeUnknownError(WalError):
-    """Whether a write counts is not known yet; the region finds out before its next write."""
+    """The write may or may not be committed. The region resolves this before its next write."""
 
     code = "outcome-unknown"

@@ -1,6 +1,6 @@
-"""An entry of a region's data topic: the key and the value of one Kafka record (HoraeDB's common log format).
+"""The format of a WAL entry, which is one record of the data topic (HoraeDB's common log format).
 
-key, 26 bytes, big-endian, so that keys sort as their tables and sequences do
+key, 26 bytes, big-endian, so that keys sort by table and sequence
 offset  size  type    field
 0       1     uint8   namespace   1: log
 1       8     uint64  region
@@ -30,7 +30,7 @@ _VALUE_PREFIX: Final = bytes([VALUE_VERSION])
 
 
 class LogKey(Struct, frozen=True, gc=False):
-    """Which entry it is."""
+    """The identity of an entry."""
 
     region: int
     table: int
@@ -38,39 +38,31 @@ class LogKey(Struct, frozen=True, gc=False):
 
 
 def encode_log_key(key: LogKey) -> bytes:
-    """The 26 bytes of a key."""
+    """Encode a key as 26 bytes."""
     return _KEY.pack(LOG_NAMESPACE, key.region, key.table, key.sequence, KEY_VERSION)
 
 
 def decode_log_key(data: bytes) -> LogKey:
-    """What a key says.
-
-    Raises:
-        DecodeError: these bytes are no key of an entry.
-    """
+    """Decode a key. Raise `DecodeError` if its size, namespace or version is wrong."""
     if len(data) != _KEY.size:
-        raise DecodeError(f"a key of {len(data)} bytes; that of an entry has {_KEY.size}")
+        raise DecodeError(f"the key has {len(data)} bytes instead of {_KEY.size}")
     namespace, region, table, sequence, version = _KEY.unpack(data)
     if namespace != LOG_NAMESPACE:
-        raise DecodeError(f"a key of namespace {namespace}; that of an entry is {LOG_NAMESPACE}")
+        raise DecodeError(f"the key has namespace {namespace} instead of {LOG_NAMESPACE}")
     if version != KEY_VERSION:
-        raise DecodeError(f"a key of version {version}; {KEY_VERSION} is known")
+        raise DecodeError(f"the key has version {version}; only {KEY_VERSION} is supported")
     return LogKey(region, table, sequence)
 
 
 def encode_log_value(payload: bytes) -> bytes:
-    """A payload, with the version before it."""
+    """Prefix a payload with the format version."""
     return _VALUE_PREFIX + payload
 
 
 def decode_log_value(data: bytes) -> bytes:
-    """The payload of a value.
-
-    Raises:
-        DecodeError: it is empty, or of another version.
-    """
+    """Return a value's payload. Raise `DecodeError` if the value is empty or has an unknown version."""
     if not data:
-        raise DecodeError("an empty value; that of an entry begins with its version")
+        raise DecodeError("the value is empty, so it has no version byte")
     if data[0] != VALUE_VERSION:
-        raise DecodeError(f"a value of version {data[0]}; {VALUE_VERSION} is known")
+        raise DecodeError(f"the value has version {data[0]}; only {VALUE_VERSION} is supported")
     return data[1:]

@@ -1,4 +1,4 @@
-"""Recovery as a fold: a snapshot, and then the records behind it, in as many pieces as one likes."""
+"""Recovers a region's metadata from a snapshot and the records after it, and detects lost entries."""
 
 from msgspec import Struct
 
@@ -9,12 +9,12 @@ from exactlog.core.wal.region_snapshot_format import RegionSnapshot
 
 
 class RecoveryPlan(Struct, frozen=True):
-    """What is to be read.
+    """The part of the data topic that recovery reads.
 
     Attributes:
-        start: the first offset.
-        missing_from: the first offset that should be there and is not; None: all is there.
-        is_replaced: the log ends before what was read of it already: it is another one, or was cut off.
+        start: the first offset to read.
+        missing_from: the first required offset that is missing, or None.
+        is_replaced: the log ends before the snapshot's position, so it was recreated or truncated.
     """
 
     start: int
@@ -23,7 +23,7 @@ class RecoveryPlan(Struct, frozen=True):
 
 
 def plan_recovery(snapshot: RegionSnapshot | None, *, log_start: int, log_end: int) -> RecoveryPlan:
-    """From where to read the data topic after a snapshot."""
+    """Decide where to start reading the data topic after this snapshot."""
     wanted = recovery_start(snapshot)
     if wanted is None:
         return RecoveryPlan(log_start)
@@ -33,33 +33,25 @@ def plan_recovery(snapshot: RegionSnapshot | None, *, log_start: int, log_end: i
 
 
 class Recovery:
-    """The metadata of a region while it is being recovered.
+    """A recovery in progress.
 
     Attributes:
-        meta: so far.
-        lost: for each table the sequences that are known to be gone, ends inclusive.
-        replayed_count: how many entries were read.
+        meta: the metadata so far.
+        lost: each table's inclusive range of sequences that are known to be lost.
+        replayed_count: the number of entries read.
     """
 
     def __init__(self, region: int, snapshot: RegionSnapshot | None, *, plan: RecoveryPlan, log_start: int) -> None:
-        """Begin with a snapshot.
-
-        Raises:
-            ValueError: the snapshot contradicts itself.
-        """
+        """Start from a snapshot. Raise `ValueError` if it is inconsistent."""
         self.meta = RegionMeta(region) if snapshot is None else RegionMeta.of_snapshot(region, snapshot)
         self.replayed_count = 0
         self._plan = plan
         self._log_start = log_start
-        self._gap_end: int | None = None  # the highest offset before which sequences are missing
+        self._gap_end: int | None = None  # the offset of the last entry that followed a sequence gap
         self.lost = known_losses(self.meta, log_start=self.meta.high_watermark if plan.is_replaced else log_start)
 
     def replay(self, offset: int, key: bytes | None, value: bytes | None) -> None:
-        """The next record of the data topic.
-
-        Raises:
-            UnreadableRecordError: it is no entry, and is not one of those that are passed over.
-        """
+        """Apply the next record. Raise `UnreadableRecordError` if it is neither an entry nor skipped."""
         if offset in self.meta.skipped_offsets:
             self.meta.replay_skip(offset)
             return
@@ -70,19 +62,19 @@ class Recovery:
         self.replayed_count += 1
 
     def replay_damage(self, offset: int, next_offset: int) -> None:
-        """Records that lie together are passed over, by the offset of the first of them."""
+        """Skip a corrupt range, and record the skip under its first offset."""
         self.meta.replay_skip(offset)
         self.meta.high_watermark = max(self.meta.high_watermark, next_offset)
 
     def accept_losses(self) -> None:
-        """Go on without what is gone."""
+        """Update the metadata to continue without the lost entries."""
         self.meta.replay_loss(self.lost)
         if self._plan.is_replaced and self._plan.missing_from is not None:
             self.meta.replay_replacement(self._plan.missing_from)
         self.meta.high_watermark = max(self.meta.high_watermark, self._log_start)
 
     def check_nothing_is_lost(self) -> None:
-        """Refuse a region of which records are gone; raises `RegionDataLostError`, which says exactly which."""
+        """Raise `RegionDataLostError`, with the lost offsets and sequences, if records are missing."""
         missing_from = self._plan.missing_from
         if missing_from is None and not self.lost:
             return
@@ -91,13 +83,13 @@ class Recovery:
         last = self.meta.high_watermark - 1 if self._plan.is_replaced else (self._gap_end or self._log_start) - 1
         told = "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(self.lost.items()))
         raise RegionDataLostError(
-            f"region {self.meta.region}: the records from offset {first} to {last} are gone, and no "
-            f"clean-up of the region deleted them; lost sequences: {told or 'none that are known of'}",
+            f"region {self.meta.region}: the records from offset {first} to {last} are missing, and no "
+            f"clean-up of the region deleted them; lost sequences: {told or 'none known'}",
             region=self.meta.region,
             lost=dict(self.lost),
             first_offset=first,
             log_start=self._log_start,
-            hint="see that no retention applies to the topic; accept_loss=True opens the region without them",
+            hint="check the topic's retention settings; accept_loss=True opens the region without them",
         )
 
     def _offset_of(self, table: int, sequence: int) -> int:
@@ -115,10 +107,10 @@ class Recovery:
 
 
 def newest_snapshot_error(region: int, *, offset: int, error: Exception) -> UnreadableRecordError:
-    """The error for a snapshot that cannot be read."""
+    """Return the error for an unreadable snapshot."""
     return UnreadableRecordError(
         f"region {region}: the snapshot at offset {offset} of the meta topic cannot be read: {error}",
         region=region,
         offset=offset,
-        hint="accept_loss=True opens the region with the newest snapshot that can be read, or from its entries alone",
+        hint="accept_loss=True opens the region from the latest readable snapshot, or from its entries alone",
     )

@@ -1,8 +1,9 @@
-"""What a region knows of its tables (the seed's `RegionMeta`): a fold over its entries, from a snapshot on.
+"""A region's metadata, computed as a fold over its entries.
 
     meta = fold(snapshot, entries from `recovery_start(snapshot)` on)
 
-Any split of the entries, any snapshot between them and any entry that comes twice give the same metadata.
+The result is the same wherever the snapshot was taken, however the entries are batched, and if entries are replayed
+twice.
 """
 
 from collections.abc import Mapping
@@ -17,7 +18,7 @@ from exactlog.core.wal.table_meta import FIRST_SEQUENCE, TableMeta
 
 
 class Pin(Struct, frozen=True):
-    """The first entry of a region that must stay: nothing from its offset on can be deleted."""
+    """A region's oldest unmarked entry. Nothing from its offset on can be deleted."""
 
     table: int
     sequence: int
@@ -25,13 +26,12 @@ class Pin(Struct, frozen=True):
 
 
 class RegionMeta:
-    """A region. It changes in the `replay` methods alone, live and in recovery alike.
+    """A region's metadata. The same `replay` methods update it during operation and during recovery.
 
     Attributes:
-        region: its id.
-        tables: by their ids; those that were dropped too.
-        high_watermark: the offset behind the last record of the data topic that was looked at.
-        skipped_offsets: of records that cannot be read, and that an operator lets be passed over.
+        tables: all tables by id, including dropped ones.
+        high_watermark: the offset after the last processed record of the data topic.
+        skipped_offsets: the offsets of unreadable records that an operator has chosen to skip.
     """
 
     def __init__(self, region: int) -> None:
@@ -42,11 +42,7 @@ class RegionMeta:
 
     @classmethod
     def of_snapshot(cls, region: int, snapshot: RegionSnapshot) -> "RegionMeta":
-        """The region as it was.
-
-        Raises:
-            ValueError: the runs of a table do not rise.
-        """
+        """Restore the metadata from a snapshot. Raise `ValueError` if a table's runs are out of order."""
         meta = cls(region)
         meta.tables = {table.table: _table_of(table) for table in snapshot.tables}
         meta.skipped_offsets = set(snapshot.skipped_offsets)
@@ -57,22 +53,22 @@ class RegionMeta:
         )
         return meta
 
-    # --- looking ---------------------------------------------------------------------------------------------
+    # --- queries ---------------------------------------------------------------------------------------------
 
     def table(self, table: int) -> TableMeta:
-        """One of the tables. Raises `TableNotFoundError`."""
+        """Return a table, or raise `TableNotFoundError`."""
         found = self.tables.get(table)
         if found is None:
             raise TableNotFoundError(
                 f"region {self.region} has no table {table}",
                 region=self.region,
                 table=table,
-                hint="a table comes into being with its first entry",
+                hint="check the table id; a table is created by its first write",
             )
         return found
 
     def pin(self) -> Pin | None:
-        """What must stay longest back; None where nothing must. Tables that are flushed hold nothing up."""
+        """Return the oldest unmarked entry, or None if every table is flushed."""
         pins = (
             Pin(table.table, table.latest_mark_deleted, offset)
             for table in self.tables.values()
@@ -82,12 +78,12 @@ class RegionMeta:
 
     @property
     def safe_delete_offset(self) -> int:
-        """Everything below it may be deleted: with nothing pinned, all that was found."""
+        """The offset below which everything may be deleted: the pin, or else the high watermark."""
         pin = self.pin()
         return self.high_watermark if pin is None else pin.offset
 
     def snapshot(self, *, runs_max: int = SNAPSHOT_RUNS_MAX) -> RegionSnapshot:
-        """The region as it is; with more than `runs_max` runs in HoraeDB's shape, from which recovery reads more."""
+        """Return a snapshot. Above `runs_max` runs, use HoraeDB's smaller form, from which recovery reads more."""
         is_whole = sum(table.seq_offset_mapping.run_count for table in self.tables.values()) <= runs_max
         return RegionSnapshot(
             tables=tuple(_snapshot_of(self.tables[table], is_whole=is_whole) for table in sorted(self.tables)),
@@ -95,50 +91,50 @@ class RegionMeta:
             skipped_offsets=tuple(sorted(self.skipped_offsets)),
         )
 
-    # --- changing --------------------------------------------------------------------------------------------
+    # --- updates ---------------------------------------------------------------------------------------------
 
     def replay(self, table: int, sequence: int, offset: int) -> None:
-        """An entry was found there."""
+        """Record an entry at this offset."""
         self.tables.setdefault(table, TableMeta(table)).replay(sequence, offset)
         self.high_watermark = max(self.high_watermark, offset + 1)
 
     def replay_skip(self, offset: int) -> None:
-        """The record there is passed over."""
+        """Record that the record at this offset is skipped."""
         self.skipped_offsets.add(offset)
         self.high_watermark = max(self.high_watermark, offset + 1)
 
     def replay_mark(self, table: int, mark: int) -> None:
-        """Entries of a table below the mark may be deleted."""
+        """Allow a table's entries below `mark` to be deleted."""
         self.table(table).replay_mark(mark)
 
     def replay_drop(self, table: int) -> None:
-        """A table is no more; all of its entries may be deleted."""
+        """Drop a table, and allow all of its entries to be deleted."""
         found = self.table(table)
         found.replay_mark(found.next_seq_num)
         found.is_dropped = True
 
     def replay_trim(self, log_start: int) -> None:
-        """Nothing lies below this offset any more."""
+        """Discard the skipped offsets below the new log start."""
         self.skipped_offsets = {offset for offset in self.skipped_offsets if offset >= log_start}
 
     def replay_replacement(self, log_end: int) -> None:
-        """The log is another one than that of which something was known, and ends here."""
+        """Lower the high watermarks to the end of a log that was recreated or truncated."""
         self.high_watermark = log_end
         for table in self.tables.values():
             table.current_high_watermark = min(table.current_high_watermark, log_end)
 
     def replay_loss(self, lost: Mapping[int, tuple[int, int]]) -> None:
-        """Those entries of tables are gone, and an operator has accepted it."""
+        """Move the marks past lost entries, after an operator has accepted the loss."""
         for table, (first, last) in lost.items():
             if first == self.table(table).latest_mark_deleted:
                 self.replay_mark(table, last + 1)
 
 
 def recovery_start(snapshot: RegionSnapshot | None) -> int | None:
-    """The first offset that recovery has to read after a snapshot; None: the first one there is.
+    """Return the first offset that recovery must read, or None for the log start.
 
-    The seed's snapshot has the whole mapping, and recovery goes on from its high watermark. HoraeDB's has one offset a
-    table, and recovery reads again what must stay.
+    A full snapshot has every sequence's offset, so recovery continues at its high watermark. HoraeDB's form has one
+    offset per table, so recovery rereads all unmarked entries.
     """
     if snapshot is None:
         return None
@@ -150,7 +146,7 @@ def recovery_start(snapshot: RegionSnapshot | None) -> int | None:
 
 
 def known_losses(meta: RegionMeta, *, log_start: int) -> dict[int, tuple[int, int]]:
-    """Which sequences of each table should lie below the first offset there is, and so are gone; ends inclusive."""
+    """Return each table's inclusive range of unmarked sequences that were stored below the log start."""
     lost: dict[int, tuple[int, int]] = {}
     for table in meta.tables.values():
         safe = table.safe_delete_offset

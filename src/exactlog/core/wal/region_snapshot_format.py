@@ -1,4 +1,4 @@
-"""A snapshot of a region's metadata: the key and the value of one record of its meta topic (HoraeDB's, extended).
+"""The format of a region snapshot, which is one record of the meta topic. It extends HoraeDB's format.
 
     key, 10 bytes, big-endian
     offset  size  type    field
@@ -11,21 +11,21 @@
     1       ...   protobuf, all numbers as varints:
       message RegionMetaSnapshot {
         repeated TableMetaData entries = 2;
-        optional int64 high_watermark = 101;            // recovery goes on from here; absent: HoraeDB's shape
-        repeated int64 skipped_offsets = 102 [packed];  // records that an operator lets be passed over
+        optional int64 high_watermark = 101;            // recovery starts here; absent in HoraeDB's form
+        repeated int64 skipped_offsets = 102 [packed];  // records that an operator has chosen to skip
       }
       message TableMetaData {
         uint64 table_id = 1;
         uint64 next_sequence_num = 2;
         uint64 latest_marked_deleted = 3;
         int64 current_high_watermark = 4;
-        oneof { int64 safe_delete_offset = 5; }         // absent: nothing of the table must stay
-        repeated uint64 runs = 101 [packed];            // sequence, offset, length of each run; each a step from the
-                                                        // end of the run before, and length less one
+        oneof { int64 safe_delete_offset = 5; }         // absent if all entries are marked
+        repeated uint64 runs = 101 [packed];            // sequence, offset, length of each run: deltas from the
+                                                        // end of the previous run, and length minus one
         bool is_dropped = 102;
       }
 
-Fields that are not known are passed over, as protobuf has it; ours begin at 101, out of the way of HoraeDB's next ones.
+Unknown fields are ignored, as usual in protobuf. The added fields start at 101, to leave room for HoraeDB's own.
 """
 
 import struct
@@ -59,7 +59,7 @@ _IS_DROPPED: Final = 102
 
 
 class TableSnapshot(Struct, frozen=True):
-    """A table as it was; `runs` is None in HoraeDB's shape, which has the one `safe_delete_offset` instead."""
+    """A table's saved state. In HoraeDB's form `runs` is None, and only `safe_delete_offset` is known."""
 
     table: int
     next_seq_num: int
@@ -71,7 +71,7 @@ class TableSnapshot(Struct, frozen=True):
 
 
 class RegionSnapshot(Struct, frozen=True):
-    """A region as it was, its tables in order; `high_watermark` is None in HoraeDB's shape."""
+    """A region's saved state, with tables sorted by id. In HoraeDB's form `high_watermark` is None."""
 
     tables: tuple[TableSnapshot, ...]
     high_watermark: int | None = None
@@ -79,21 +79,17 @@ class RegionSnapshot(Struct, frozen=True):
 
 
 def encode_meta_key(region: int) -> bytes:
-    """The key of every snapshot of a region."""
+    """Encode the key that all snapshots of a region share."""
     return _KEY.pack(META_NAMESPACE, KEY_VERSION, region)
 
 
 def decode_meta_key(data: bytes) -> int:
-    """Which region the snapshot is of.
-
-    Raises:
-        DecodeError: these bytes are no key of a snapshot.
-    """
+    """Return the region id of a snapshot key. Raise `DecodeError` for any other key."""
     if len(data) != _KEY.size:
-        raise DecodeError(f"a key of {len(data)} bytes; that of a snapshot has {_KEY.size}")
+        raise DecodeError(f"the snapshot key has {len(data)} bytes instead of {_KEY.size}")
     namespace, version, region = _KEY.unpack(data)
     if (namespace, version) != (META_NAMESPACE, KEY_VERSION):
-        raise DecodeError(f"a key of namespace {namespace} and version {version}; that of a snapshot has 0 and 0")
+        raise DecodeError(f"the snapshot key has namespace {namespace} and version {version} instead of 0 and 0")
     return int(region)
 
 
@@ -101,7 +97,7 @@ def decode_meta_key(data: bytes) -> int:
 
 
 def encode_snapshot(snapshot: RegionSnapshot) -> bytes:
-    """The value for a snapshot."""
+    """Encode a snapshot as a record value."""
     parts = [bytes([VALUE_VERSION])]
     parts += (_bytes_field(_ENTRIES, _encode_table(table)) for table in snapshot.tables)
     if snapshot.high_watermark is not None:
@@ -124,7 +120,7 @@ def _encode_table(table: TableSnapshot) -> bytes:
 
 
 def _steps(runs: tuple[Run, ...]) -> Iterator[int]:
-    """Sequences and offsets as steps from the last one of the run before: small numbers, one byte each mostly."""
+    """Yield each run as deltas from the end of the previous run, so that most varints take one byte."""
     last_sequence = last_offset = 0
     for sequence, offset, length in runs:
         yield from (sequence - last_sequence, offset - last_offset, length - 1)
@@ -147,15 +143,11 @@ def _varint(value: int) -> bytes:
 
 
 def decode_snapshot(data: bytes) -> RegionSnapshot:
-    """What a value says, in either shape.
-
-    Raises:
-        DecodeError: it is no snapshot, or one of another version.
-    """
+    """Decode a snapshot in either form. Raise `DecodeError` if it is malformed or has an unknown version."""
     if not data:
-        raise DecodeError("an empty value; that of a snapshot begins with its version")
+        raise DecodeError("the snapshot is empty, so it has no version byte")
     if data[0] != VALUE_VERSION:
-        raise DecodeError(f"a snapshot of version {data[0]}; {VALUE_VERSION} is known")
+        raise DecodeError(f"the snapshot has version {data[0]}; only {VALUE_VERSION} is supported")
     tables: list[TableSnapshot] = []
     high_watermark: int | None = None
     skipped: tuple[int, ...] = ()
@@ -168,9 +160,9 @@ def decode_snapshot(data: bytes) -> RegionSnapshot:
             case (102, bytes()):
                 skipped = tuple(map(_signed, _varints(value)))
             case _:
-                pass  # of a later version
+                pass  # a field from a later version
     if len({table.table for table in tables}) != len(tables):
-        raise DecodeError("a snapshot that has a table twice")
+        raise DecodeError("the snapshot lists a table twice")
     return RegionSnapshot(tuple(sorted(tables, key=lambda table: table.table)), high_watermark, skipped)
 
 
@@ -197,14 +189,14 @@ def _decode_table(data: bytes) -> TableSnapshot:
 def _decode_runs(data: bytes) -> tuple[Run, ...]:
     steps = list(_varints(data))
     if len(steps) % 3:
-        raise DecodeError(f"runs in {len(steps)} numbers; each run has three")
+        raise DecodeError(f"the runs field has {len(steps)} numbers, but each run needs three")
     runs: list[Run] = []
     last_sequence = last_offset = 0
     for index in range(0, len(steps), 3):
         run = Run(last_sequence + steps[index], last_offset + steps[index + 1], steps[index + 2] + 1)
         last_sequence, last_offset = run.sequence + run.length - 1, run.offset + run.length - 1
         if last_sequence >= _UINT64 or last_offset > _INT64_MAX or not steps[index]:
-            raise DecodeError(f"a run of {run.length} from sequence {run.sequence} at offset {run.offset}")
+            raise DecodeError(f"invalid run of length {run.length} from sequence {run.sequence} at offset {run.offset}")
         runs.append(run)
     return tuple(runs)
 
@@ -214,13 +206,13 @@ def _signed(value: int) -> int:
 
 
 def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """The fields of a message, in the order they come; those of fixed size as bytes."""
+    """Yield the fields of a protobuf message in order. Fixed-size fields are returned as bytes."""
     position = 0
     while position < len(data):
         key, position = _read_varint(data, position)
         field, wire_type = key >> 3, key & 7
         if not field:
-            raise DecodeError("a field without a number")
+            raise DecodeError("a protobuf field has number 0")
         if wire_type == _VARINT:
             number, position = _read_varint(data, position)
             yield field, number
@@ -230,9 +222,9 @@ def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         elif wire_type in (_FIXED64, _FIXED32):
             size = 8 if wire_type == _FIXED64 else 4
         else:
-            raise DecodeError(f"field {field} is of wire type {wire_type}, which there is not")
+            raise DecodeError(f"field {field} has the unsupported wire type {wire_type}")
         if position + size > len(data):
-            raise DecodeError(f"field {field} has {size} bytes, and {len(data) - position} are left")
+            raise DecodeError(f"field {field} has {size} bytes, but only {len(data) - position} remain")
         yield field, data[position : position + size]
         position += size
 
@@ -248,9 +240,9 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     value = 0
     for index in range(_VARINT_BYTES_MAX):
         if position + index >= len(data):
-            raise DecodeError("a number that is cut short")
+            raise DecodeError("a varint is truncated")
         byte = data[position + index]
         value |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
             return value % _UINT64, position + index + 1
-    raise DecodeError(f"a number of more than {_VARINT_BYTES_MAX} bytes")
+    raise DecodeError(f"a varint is longer than {_VARINT_BYTES_MAX} bytes")

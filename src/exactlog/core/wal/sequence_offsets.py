@@ -1,7 +1,7 @@
-"""At which offset each sequence of a table lies: the seed's `seq_offset_mapping`, kept as runs.
+"""Maps a table's sequences to offsets, run-length encoded.
 
-What is written together lies together, so most neighbours in sequence are neighbours in offset: such a run is three
-numbers, however long it is. Both sequences and offsets only rise (offsets may stay: one record may hold several).
+Entries that are written together have consecutive sequences and offsets, so three numbers describe a run of any length.
+Sequences strictly increase. Offsets never decrease, but may repeat, because one record may hold several sequences.
 """
 
 from array import array
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 
 class Run(NamedTuple):
-    """So many sequences one after the other, at as many offsets one after the other."""
+    """`length` consecutive sequences at consecutive offsets."""
 
     sequence: int
     offset: int
@@ -19,7 +19,7 @@ class Run(NamedTuple):
 
 
 class SequenceOffsets:
-    """The mapping. It grows at its end and is pruned at its beginning."""
+    """A mapping from sequence to offset that grows at its end and is pruned at its start."""
 
     __slots__ = ("_lengths", "_offsets", "_sequences")
 
@@ -30,15 +30,11 @@ class SequenceOffsets:
 
     @classmethod
     def of_runs(cls, runs: tuple[Run, ...]) -> "SequenceOffsets":
-        """The mapping that has these runs.
-
-        Raises:
-            ValueError: they do not rise.
-        """
+        """Build the mapping from runs. Raise `ValueError` if they are out of order."""
         found = cls()
         for sequence, offset, length in runs:
             if length < 1 or sequence <= found.last_sequence or offset < found.last_offset:
-                raise ValueError(f"the run of {length} from sequence {sequence} at offset {offset} does not rise")
+                raise ValueError(f"the run of {length} from sequence {sequence} at offset {offset} is out of order")
             found._append(sequence, offset, length)
         return found
 
@@ -49,25 +45,25 @@ class SequenceOffsets:
 
     @property
     def run_count(self) -> int:
-        """How many runs it takes."""
+        """The number of runs."""
         return len(self._sequences)
 
     @property
     def last_sequence(self) -> int:
-        """The highest sequence; 0 where there is none."""
+        """The highest sequence, or 0 if the mapping is empty."""
         return self._sequences[-1] + self._lengths[-1] - 1 if self._sequences else 0
 
     @property
     def last_offset(self) -> int:
-        """The highest offset; 0 where there is none."""
+        """The highest offset, or 0 if the mapping is empty."""
         return self._offsets[-1] + self._lengths[-1] - 1 if self._sequences else 0
 
     def runs(self) -> tuple[Run, ...]:
-        """The runs, in order."""
+        """Return the runs in order."""
         return tuple(map(Run, self._sequences, self._offsets, self._lengths))
 
     def remember(self, sequence: int, offset: int) -> None:
-        """A sequence was found there. What is known already, or lies below what is, changes nothing."""
+        """Add a sequence at this offset. A sequence at or below the last one is ignored."""
         if not self._sequences:
             self._append(sequence, offset, 1)
             return
@@ -81,7 +77,7 @@ class SequenceOffsets:
             self._append(sequence, offset, 1)
 
     def forget_below(self, sequence: int) -> None:
-        """Only this sequence and higher ones are wanted."""
+        """Remove all sequences below this one."""
         index = bisect_right(self._sequences, sequence) - 1
         if index < 0:
             return
@@ -95,14 +91,14 @@ class SequenceOffsets:
             self._lengths[0] -= skip
 
     def offset_from(self, sequence: int) -> int | None:
-        """The offset of this sequence, or else of the next higher one; None where there is none."""
+        """Return the offset of this sequence or of the next higher one, or None if there is none."""
         index = bisect_right(self._sequences, sequence) - 1
         if index >= 0 and (into := sequence - self._sequences[index]) < self._lengths[index]:
             return self._offsets[index] + into
         return self._offsets[index + 1] if index + 1 < len(self._sequences) else None
 
     def first_sequence_from(self, offset: int) -> int | None:
-        """The first sequence that lies at this offset or behind it; None where there is none."""
+        """Return the first sequence at or after this offset, or None if there is none."""
         for run in self.runs():
             if run.offset + run.length > offset:
                 return run.sequence + max(0, offset - run.offset)

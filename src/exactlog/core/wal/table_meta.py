@@ -1,4 +1,4 @@
-"""What a region knows of one of its tables (the seed's `TableMeta`)."""
+"""A region's metadata for one table."""
 
 from exactlog.core.wal.errors import MarkOutOfRangeError, TableDroppedError
 from exactlog.core.wal.sequence_offsets import SequenceOffsets
@@ -7,15 +7,14 @@ FIRST_SEQUENCE = 1
 
 
 class TableMeta:
-    """A table. It changes in `replay` and `replay_mark` alone, live and in recovery alike.
+    """A table's metadata. The same `replay` methods update it during operation and during recovery.
 
     Attributes:
-        table: its id.
-        next_seq_num: what the next entry gets; the first one gets 1.
-        latest_mark_deleted: entries below it may be deleted.
-        current_high_watermark: the offset behind the last entry that was found.
-        seq_offset_mapping: the offset of every entry that may not be deleted.
-        is_dropped: it takes no entries any more. Its sequences are never given again, so what is late is recognised.
+        next_seq_num: the sequence of the next entry, starting at 1.
+        latest_mark_deleted: entries below this sequence may be deleted.
+        current_high_watermark: the offset after the table's last entry.
+        seq_offset_mapping: the offset of every unmarked entry.
+        is_dropped: the table rejects writes. Its metadata is kept, so that late writes are recognized.
     """
 
     __slots__ = (
@@ -46,36 +45,36 @@ class TableMeta:
 
     @property
     def last_sequence(self) -> int:
-        """The sequence of the last entry; 0: there was none."""
+        """The sequence of the last entry, or 0 if there has been none."""
         return self.next_seq_num - 1
 
     @property
     def is_flushed(self) -> bool:
-        """Whether every entry may be deleted: the table holds nothing up."""
+        """Whether all entries are marked, so that the table does not block a clean-up."""
         return self.latest_mark_deleted >= self.next_seq_num
 
     @property
     def safe_delete_offset(self) -> int | None:
-        """Where its first entry lies that must stay; None where none must."""
+        """The offset of the first unmarked entry, or None if all are marked."""
         return None if self.is_flushed else self.seq_offset_mapping.offset_from(self.latest_mark_deleted)
 
     def replay(self, sequence: int, offset: int) -> None:
-        """An entry was found there. Found once more, here or further on, it changes nothing but the high watermark."""
+        """Record an entry at this offset. A repeated sequence changes only the high watermark."""
         if sequence >= self.latest_mark_deleted:
             self.seq_offset_mapping.remember(sequence, offset)
         self.next_seq_num = max(self.next_seq_num, sequence + 1)
         self.current_high_watermark = max(self.current_high_watermark, offset + 1)
 
     def replay_mark(self, mark: int) -> None:
-        """Entries below the mark may be deleted; a mark below the present one changes nothing."""
+        """Allow entries below `mark` to be deleted. A mark below the current one is ignored."""
         self.latest_mark_deleted = max(self.latest_mark_deleted, mark)
         self.seq_offset_mapping.forget_below(self.latest_mark_deleted)
 
     def decide_mark(self, up_to: int, *, region: int) -> int:
-        """The mark that lets all up to this sequence, inclusive, be deleted.
+        """Return the mark that covers all sequences up to and including `up_to`.
 
         Raises:
-            MarkOutOfRangeError: it was not written yet, or the mark is higher already.
+            MarkOutOfRangeError: that sequence has not been written, or the current mark is higher.
         """
         mark = up_to + 1
         where = {"region": region, "table": self.table, "sequence": up_to}
@@ -88,23 +87,23 @@ class TableMeta:
             )
         if mark < self.latest_mark_deleted:
             raise MarkOutOfRangeError(
-                f"region {region}, table {self.table}: cannot mark up to {up_to}; all up to "
-                f"{self.latest_mark_deleted - 1} is marked already",
+                f"region {region}, table {self.table}: cannot mark up to {up_to}; entries up to "
+                f"{self.latest_mark_deleted - 1} are already marked",
                 **where,
-                hint="marks only rise: what was deleted does not come back",
+                hint="a mark cannot move backwards, because marked entries may already be deleted",
             )
         return mark
 
     def check_is_live(self, *, region: int) -> None:
-        """Refuse a table that was dropped; raises `TableDroppedError`."""
+        """Raise `TableDroppedError` if the table was dropped."""
         if self.is_dropped:
             raise self.dropped_error(region=region)
 
     def dropped_error(self, *, region: int) -> TableDroppedError:
-        """The error for a table that was dropped."""
+        """Return the error for using a dropped table."""
         return TableDroppedError(
             f"region {region}, table {self.table} was dropped",
             region=region,
             table=self.table,
-            hint="a table that is made anew needs an id of its own",
+            hint="use a new id for a recreated table",
         )

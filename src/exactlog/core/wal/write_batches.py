@@ -1,4 +1,4 @@
-"""Which sequences the entries of a write get: the writes of a group in turn, each of them whole or refused."""
+"""Validates writes and assigns their sequences. Each write in a group is accepted or rejected as a whole."""
 
 from collections.abc import Sequence
 
@@ -11,11 +11,11 @@ from exactlog.core.wal.region_meta import RegionMeta
 
 
 class WriteBatch(Struct, frozen=True):
-    """Entries that are written together.
+    """Entries that are written atomically.
 
     Attributes:
-        tables: payloads by table, in order.
-        expected_last: what the last sequence of the one table has to be; None: whatever it is.
+        tables: each table's payloads, in order.
+        expected_last: the required last sequence in a single-table write, or None for no check.
     """
 
     tables: tuple[tuple[int, tuple[bytes, ...]], ...]
@@ -23,17 +23,17 @@ class WriteBatch(Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """The bytes of all payloads."""
+        """The total size of the payloads."""
         return sum(len(payload) for _, payloads in self.tables for payload in payloads)
 
 
 class AssignedGroup(Struct, frozen=True):
-    """A group of writes, ready to be appended.
+    """A group of writes that is ready to append.
 
     Attributes:
-        results: for each write the last sequence of each of its tables, or why it is refused.
-        keys: which entry each record is, in order.
-        records: key and value of each.
+        results: for each write, its tables' last sequences or the error that rejects it.
+        keys: the identity of each record, in order.
+        records: the encoded key and value of each record.
     """
 
     results: tuple[dict[int, int] | WalError, ...]
@@ -42,23 +42,23 @@ class AssignedGroup(Struct, frozen=True):
 
 
 def check_batch(region: int, batch: WriteBatch) -> None:
-    """Refuse what no state of the region could take.
+    """Run the checks that do not depend on the region's state.
 
     Raises:
-        EmptyBatchError: there is no entry, or none for one of the tables.
-        EntryTooLargeError: a payload is above the limit.
+        EmptyBatchError: the batch or one of its tables has no entries.
+        EntryTooLargeError: a payload exceeds the limit.
     """
     if not batch.tables:
-        raise EmptyBatchError(f"region {region}: a write without an entry", region=region)
+        raise EmptyBatchError(f"region {region}: a write needs at least one entry", region=region)
     for table, payloads in batch.tables:
         if not payloads:
             raise EmptyBatchError(
-                f"region {region}, table {table}: a write without an entry", region=region, table=table
+                f"region {region}, table {table}: a write needs at least one entry", region=region, table=table
             )
         largest = max(map(len, payloads))
         if largest > ENTRY_BYTES_MAX:
             raise EntryTooLargeError(
-                f"region {region}, table {table}: an entry of {largest} bytes; {ENTRY_BYTES_MAX} is the limit",
+                f"region {region}, table {table}: an entry has {largest} bytes; the limit is {ENTRY_BYTES_MAX}",
                 region=region,
                 table=table,
                 hint="write it as several entries",
@@ -66,7 +66,7 @@ def check_batch(region: int, batch: WriteBatch) -> None:
 
 
 def assign_sequences(meta: RegionMeta, group: Sequence[WriteBatch]) -> AssignedGroup:
-    """The sequences of a group of writes, from the next ones of their tables on. The region stays as it is."""
+    """Assign the next sequences to a group of writes, without changing the region's metadata."""
     results: list[dict[int, int] | WalError] = []
     keys: list[LogKey] = []
     records: list[tuple[bytes, bytes]] = []
@@ -106,6 +106,6 @@ def _refusal(meta: RegionMeta, batch: WriteBatch, next_of: dict[int, int]) -> Wa
                 region=meta.region,
                 table=table,
                 sequence=last,
-                hint="somebody has written meanwhile, or this very write came through before: read from there",
+                hint="another write came first, or this one already succeeded; read the table to find out",
             )
     return None
