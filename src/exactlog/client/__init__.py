@@ -35,7 +35,7 @@ __all__ = [
     "connect",
 ]
 
-_HOMES = {
+_EXPORTS = {
     "exactlog.client.adapters": ("ClientUrlError", "connect"),
     "exactlog.client.ports": ("EARLIEST", "LATEST", "Client", "ClientSettings", "IsolationLevel"),
     "exactlog.client.transactions": ("OutcomeUnknownError",),
@@ -43,12 +43,12 @@ _HOMES = {
     "exactlog.core.model.ids": ("TopicPartition",),
     "exactlog.core.record.batch_builder": ("NewRecord",),
 }
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
+_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOME_OF:
+    if name not in _MODULE_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
 
-    return getattr(import_module(_HOME_OF[name]), name)
+    return getattr(import_module(_MODULE_OF[name]), name)

@@ -9,7 +9,7 @@ from exactlog.client.wire.client import WireClient
 from exactlog.core.model.errors import ExactlogError
 
 _DEFAULT_PORT: Final = 9092
-_NOT_YET: Final = {"embedded", "memory"}
+_UNSUPPORTED_SCHEMES: Final = {"embedded", "memory"}
 
 
 class ClientUrlError(ExactlogError):
@@ -28,7 +28,7 @@ def connect(url: str, settings: ClientSettings | None = None) -> Client:
         ClientUrlError: the URL is malformed or has an unsupported scheme.
     """
     scheme, separator, _ = url.partition(":")
-    if separator and scheme in _NOT_YET:
+    if separator and scheme in _UNSUPPORTED_SCHEMES:
         raise ClientUrlError(f"{url}: the client does not support {scheme} URLs", hint="use kafka://HOST:PORT")
     if scheme != "kafka" or "://" not in url:
         raise ClientUrlError(

@@ -76,7 +76,7 @@ class BlockingLoop:
         except BaseException:
             is_interrupted = future is None or not future.done()  # it may have started during `submit`
             if is_interrupted and not self.is_inherited and not self._loop.is_closed():
-                asyncio.run_coroutine_threadsafe(_give_up(work), self._loop).result()
+                asyncio.run_coroutine_threadsafe(_cancel(work), self._loop).result()
             raise
 
     def iterate(
@@ -84,7 +84,7 @@ class BlockingLoop:
     ) -> Generator[Item, None, None]:
         """Yield the items of an async iterator, and close it when the caller stops iterating."""
         try:
-            while batch := self.wait(_some(items, items_at_a_time)):
+            while batch := self.wait(_next_items(items, items_at_a_time)):
                 yield from batch
         finally:
             if not self.is_inherited:
@@ -101,15 +101,15 @@ class BlockingLoop:
             item = self.wait(_enter(block, entered))
         except BaseException as error:
             if entered:  # the interrupt came just after the context was entered
-                self.wait(_leave(block, error))
+                self.wait(_exit(block, error))
             raise
         try:
             yield item
         except BaseException as error:
-            if self.is_inherited or not self.wait(_leave(block, error)):
+            if self.is_inherited or not self.wait(_exit(block, error)):
                 raise
         else:
-            self.wait(_leave(block, None))
+            self.wait(_exit(block, None))
 
     def give_up_all(self) -> None:
         """Cancel all tasks on the loop and wait until they end. Do nothing in a forked child."""
@@ -154,21 +154,21 @@ async def _enter(block: AbstractAsyncContextManager[Item], entered: list[Item]) 
     return item
 
 
-async def _leave(block: AbstractAsyncContextManager[Item], error: BaseException | None) -> bool:
+async def _exit(block: AbstractAsyncContextManager[Item], error: BaseException | None) -> bool:
     """Exit the context, and return whether it suppressed the error."""
     if error is None:
         return bool(await block.__aexit__(None, None, None))
     return bool(await block.__aexit__(type(error), error, error.__traceback__))
 
 
-async def _some(items: AsyncIterator[Item], count: int) -> list[Item]:
-    some: list[Item] = []
-    while len(some) < count:
+async def _next_items(items: AsyncIterator[Item], count: int) -> list[Item]:
+    taken: list[Item] = []
+    while len(taken) < count:
         try:
-            some.append(await anext(items))
+            taken.append(await anext(items))
         except StopAsyncIteration:
             break
-    return some
+    return taken
 
 
 async def _close(items: AsyncIterator[Item]) -> None:
@@ -177,7 +177,7 @@ async def _close(items: AsyncIterator[Item]) -> None:
         await close()
 
 
-async def _give_up(work: Coroutine[Any, Any, object]) -> None:
+async def _cancel(work: Coroutine[Any, Any, object]) -> None:
     """Cancel the coroutine and wait until it ends, because a running async generator cannot be closed."""
     running = {task for task in asyncio.all_tasks() if task.get_coro() is work}
     for task in running:

@@ -20,7 +20,7 @@ WITHOUT_TRANSACTIONS: Final = "__transaction_state"
 """The topic that only coordinators write to, so it never has open transactions."""
 
 
-_COORDINATOR_AWAY: Final = frozenset(
+_COORDINATOR_UNAVAILABLE: Final = frozenset(
     {
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -44,6 +44,11 @@ class OpenTransaction(msgspec.Struct, frozen=True):
     producer: ActiveProducer
     coordinated: TransactionDescription | None
     is_undecided: bool = False
+
+    @property
+    def topic_partition(self) -> TopicPartition:
+        """The same as `place`."""
+        return self.place
 
     @property
     def start_offset(self) -> Offset:
@@ -80,7 +85,9 @@ async def open_transactions(client: Client, places: Collection[TopicPartition]) 
     omitted, because it would look like a hanging one.
     """
     before = await client.describe_producers(places)
-    seen = {(place, producer) for place, producers in before.items() for producer in _open(producers)}
+    seen = {
+        (topic_partition, producer) for topic_partition, producers in before.items() for producer in _open(producers)
+    }
     if not seen:
         return ()
     coordinated: dict[ProducerId, TransactionDescription] = {}
@@ -88,19 +95,19 @@ async def open_transactions(client: Client, places: Collection[TopicPartition]) 
     try:
         coordinated = await _coordinated(client, {producer.producer_id for _, producer in seen})
     except ExactlogError as error:
-        if error.kafka_error not in _COORDINATOR_AWAY:
+        if error.kafka_error not in _COORDINATOR_UNAVAILABLE:
             raise
         is_undecided = True
-    after = await client.describe_producers({place for place, _ in seen})
+    after = await client.describe_producers({topic_partition for topic_partition, _ in seen})
     still = {
-        (place, producer.producer_id, producer.txn_start_offset)
-        for place, producers in after.items()
+        (topic_partition, producer.producer_id, producer.txn_start_offset)
+        for topic_partition, producers in after.items()
         for producer in _open(producers)
     }
     return tuple(
-        OpenTransaction(place, producer, coordinated.get(producer.producer_id), is_undecided)
-        for place, producer in sorted(seen, key=lambda found: (found[0], found[1].txn_start_offset))
-        if (place, producer.producer_id, producer.txn_start_offset) in still
+        OpenTransaction(topic_partition, producer, coordinated.get(producer.producer_id), is_undecided)
+        for topic_partition, producer in sorted(seen, key=lambda found: (found[0], found[1].txn_start_offset))
+        if (topic_partition, producer.producer_id, producer.txn_start_offset) in still
     )
 
 
@@ -126,11 +133,13 @@ async def held_partitions(client: Client, places: Collection[TopicPartition]) ->
         return {}
     stable = await client.list_offsets(asked, isolation=IsolationLevel.READ_COMMITTED)
     ends = await client.list_offsets(asked, isolation=IsolationLevel.READ_UNCOMMITTED)
-    stable_offsets = {place: listed.offset or Offset(0) for place, listed in stable.items()}
+    stable_offsets = {topic_partition: listed.offset or Offset(0) for topic_partition, listed in stable.items()}
     groups = await _groups_at(client, stable_offsets)
     return {
-        place: HeldPartition(offset, max(offset, ends[place].offset or Offset(0)), groups.get(place, ()))
-        for place, offset in stable_offsets.items()
+        topic_partition: HeldPartition(
+            offset, max(offset, ends[topic_partition].offset or Offset(0)), groups.get(topic_partition, ())
+        )
+        for topic_partition, offset in stable_offsets.items()
     }
 
 
@@ -139,7 +148,11 @@ async def existing(client: Client, places: Collection[TopicPartition]) -> list[T
     if not places:
         return []
     counts = {topic.name: topic.partition_count for topic in await client.list_topics(include_internal=True)}
-    return [place for place in places if place.partition < counts.get(place.topic, 0)]
+    return [
+        topic_partition
+        for topic_partition in places
+        if topic_partition.partition < counts.get(topic_partition.topic, 0)
+    ]
 
 
 async def _coordinated(
@@ -159,10 +172,10 @@ async def _groups_at(client: Client, offsets: Mapping[TopicPartition, Offset]) -
     found: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for listing in await client.list_groups():
         committed = await client.list_committed_offsets(listing.group_id)
-        for place, offset in offsets.items():
-            if place in committed and committed[place].offset == offset:
-                found[place].append(listing.group_id)
-    return {place: tuple(groups) for place, groups in found.items()}
+        for topic_partition, offset in offsets.items():
+            if topic_partition in committed and committed[topic_partition].offset == offset:
+                found[topic_partition].append(listing.group_id)
+    return {topic_partition: tuple(groups) for topic_partition, groups in found.items()}
 
 
 def _open(producers: Collection[ActiveProducer]) -> list[ActiveProducer]:

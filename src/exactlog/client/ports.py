@@ -225,6 +225,11 @@ class ConsumedRecord(msgspec.Struct, frozen=True):
     record: Record
     batch: BatchHeader
 
+    @property
+    def topic_partition(self) -> TopicPartition:
+        """The same as `place`."""
+        return self.place
+
 
 class Admin(Protocol):
     """Operations on topics and the cluster."""

@@ -56,14 +56,14 @@ class AiokafkaClient:
         """See `TransactionalClient`."""
         self._deliveries = _Deliveries()
         self._pending = None
-        await self._moved(self._producer.begin_transaction(), timeout_s)
+        await self._transition(self._producer.begin_transaction(), timeout_s)
 
     async def send(self, message: Message, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
         sending = self._producer.send(
             message.topic, message.value, key=message.key, partition=message.partition, headers=message.headers
         )
-        self._deliveries.add(await self._in_time(sending, timeout_s))
+        self._deliveries.add(await self._with_timeout(sending, timeout_s))
 
     async def deliver(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
@@ -73,16 +73,18 @@ class AiokafkaClient:
         """Return the member's generation, id and partitions."""
         coordinator = self._consumer._coordinator  # noqa: SLF001
         generation = (coordinator.generation, coordinator.member_id)
-        return Membership(generation, frozenset(tuple(place) for place in self._consumer.assignment()))
+        return Membership(
+            generation, frozenset(tuple(topic_partition) for topic_partition in self._consumer.assignment())
+        )
 
     async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:
         """Return the next offset of each partition, except those that are already committed."""
         known = self._remembered(await self.membership())
         found: dict[Place, int] = {}
-        for place in self._consumer.assignment():
-            position = await self._in_time(self._consumer.position(place), timeout_s)
-            if known.get(tuple(place)) != position:
-                found[tuple(place)] = position
+        for topic_partition in self._consumer.assignment():
+            position = await self._with_timeout(self._consumer.position(topic_partition), timeout_s)
+            if known.get(tuple(topic_partition)) != position:
+                found[tuple(topic_partition)] = position
         return found
 
     async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
@@ -90,13 +92,15 @@ class AiokafkaClient:
 
         A member that gets these partitions after the heartbeat sees the offsets as pending.
         """
-        places = {self._kafka.TopicPartition(*place): offset for place, offset in offsets.items()}
+        topic_partitions = {
+            self._kafka.TopicPartition(*topic_partition): offset for topic_partition, offset in offsets.items()
+        }
         coordinator = self._consumer._coordinator  # noqa: SLF001
-        sending = self._producer.send_offsets_to_transaction(places, coordinator.group_id)
-        await self._in_time(sending, timeout_s)
+        sending = self._producer.send_offsets_to_transaction(topic_partitions, coordinator.group_id)
+        await self._with_timeout(sending, timeout_s)
         self._pending = (membership, dict(offsets))
         if coordinator.member_id:  # empty with manual assignment
-            is_alive = await self._in_time(coordinator._do_heartbeat(), timeout_s)  # noqa: SLF001
+            is_alive = await self._with_timeout(coordinator._do_heartbeat(), timeout_s)  # noqa: SLF001
             if await self.membership() != membership:
                 raise RebalancedError("the group reassigned this consumer's partitions")
             if not is_alive:
@@ -104,7 +108,7 @@ class AiokafkaClient:
 
     async def commit(self, *, timeout_s: float) -> None:
         """Commit, and remember the committed offsets."""
-        await self._moved(self._producer.commit_transaction(), timeout_s)
+        await self._transition(self._producer.commit_transaction(), timeout_s)
         if self._pending is not None:
             membership, offsets = self._pending
             _committed_last[self._consumer] = (membership, self._remembered(membership) | offsets)
@@ -115,35 +119,35 @@ class AiokafkaClient:
 
     async def abort(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
-        await self._moved(self._producer.abort_transaction(), timeout_s)
+        await self._transition(self._producer.abort_transaction(), timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:
         """Seek to the committed offsets. `auto_offset_reset` applies to a partition without one."""
         known = self._remembered(await self.membership())
-        for place in self._consumer.assignment():
-            committed = await self._in_time(self._consumer.committed(place), timeout_s)
-            offset = max(-1 if committed is None else committed, known.get(tuple(place), -1))
-            if place not in self._consumer.assignment():
+        for topic_partition in self._consumer.assignment():
+            committed = await self._with_timeout(self._consumer.committed(topic_partition), timeout_s)
+            offset = max(-1 if committed is None else committed, known.get(tuple(topic_partition), -1))
+            if topic_partition not in self._consumer.assignment():
                 continue  # revoked meanwhile; a new assignment starts at the committed offset
             if offset >= 0:
-                self._consumer.seek(place, offset)
+                self._consumer.seek(topic_partition, offset)
             elif self._consumer._auto_offset_reset == "earliest":  # noqa: SLF001
-                await self._in_time(self._consumer.seek_to_beginning(place), timeout_s)
+                await self._with_timeout(self._consumer.seek_to_beginning(topic_partition), timeout_s)
             else:
-                await self._in_time(self._consumer.seek_to_end(place), timeout_s)
+                await self._with_timeout(self._consumer.seek_to_end(topic_partition), timeout_s)
 
     async def pause(self, seconds: float) -> None:
         """See `TransactionalClient`."""
         await asyncio.sleep(seconds)
 
-    async def _moved(self, call: Awaitable[None], timeout_s: float) -> None:
+    async def _transition(self, call: Awaitable[None], timeout_s: float) -> None:
         """Run a state transition, turning aiokafka's assertion about a wrong state into `IllegalOperation`."""
         try:
-            await self._in_time(call, timeout_s)
+            await self._with_timeout(call, timeout_s)
         except AssertionError as error:
             raise self._errors.IllegalOperation(f"{error}; a producer runs one transaction at a time") from None
 
-    async def _in_time(self, call: Awaitable[Result], timeout_s: float) -> Result:
+    async def _with_timeout(self, call: Awaitable[Result], timeout_s: float) -> Result:
         return await asyncio.wait_for(call, timeout_s)
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
@@ -151,7 +155,7 @@ class AiokafkaClient:
 
         A failed delivery is fatal, because it has used sequence numbers and later records would be out of order.
         """
-        cause = self._end_of_producer()
+        cause = self._sender_error()
         is_of_producer = isinstance(error, self._errors.KafkaError | self._errors.IllegalOperation | TimeoutError)
         if cause is None and not is_of_producer:
             return None
@@ -159,17 +163,17 @@ class AiokafkaClient:
         if any(isinstance(link, self._errors.ProducerFenced) for link in chain):
             fenced = self._errors.InvalidProducerEpoch
             return error_of(f"{doing}: {chain[0]}", kafka_error=code_of(fenced.errno))
-        told = next((link for link in chain if isinstance(link, self._errors.BrokerResponseError)), chain[-1])
-        is_spent = error is self._deliveries.error or isinstance(told, self._errors.IllegalOperation)
-        is_late = isinstance(told, TimeoutError | self._errors.KafkaTimeoutError)
+        reported = next((link for link in chain if isinstance(link, self._errors.BrokerResponseError)), chain[-1])
+        is_spent = error is self._deliveries.error or isinstance(reported, self._errors.IllegalOperation)
+        is_late = isinstance(reported, TimeoutError | self._errors.KafkaTimeoutError)
         return error_of(
-            f"{doing}: {str(told) or type(told).__name__}",
-            kafka_error=code_of(getattr(told, "errno", None)),
+            f"{doing}: {str(reported) or type(reported).__name__}",
+            kafka_error=code_of(getattr(reported, "errno", None)),
             is_fatal=is_spent or cause is not None,
-            is_retriable=is_late or getattr(told, "retriable", False),
+            is_retriable=is_late or getattr(reported, "retriable", False),
         )
 
-    def _end_of_producer(self) -> BaseException | None:
+    def _sender_error(self) -> BaseException | None:
         """Return the error that stopped the sender task, or None. Afterwards aiokafka only raises assertions."""
         with suppress(AttributeError, asyncio.InvalidStateError, asyncio.CancelledError):
             error: BaseException | None = self._producer._sender.sender_task.exception()  # noqa: SLF001

@@ -86,7 +86,7 @@ class _Block:
     def _new_steps(self) -> Steps:
         return Steps(self._client, timeout_s=self._timeout_ms / 1000)
 
-    def _refuse_retries(self) -> None:
+    def _reject_retries(self) -> None:
         if self._retries:
             raise ConfigError("the body of a `with` block cannot be run again", hint="use run(work), or retries=0")
 
@@ -127,7 +127,7 @@ class Transaction(_Block):
             await asyncio.sleep(_pause_s(attempt))
 
     async def __aenter__(self) -> Self:
-        self._refuse_retries()
+        self._reject_retries()
         self._steps = self._new_steps()
         try:
             await _uninterrupted(self._steps.begin())
@@ -171,7 +171,7 @@ class SyncTransaction(_Block):
             sleep(_pause_s(attempt))
 
     def __enter__(self) -> Self:
-        self._refuse_retries()
+        self._reject_retries()
         self._steps = self._new_steps()
         finished(self._steps.begin())
         return self

@@ -32,8 +32,8 @@ class ConfluentClient:
         self._delivery_errors = []  # late reports of an aborted transaction go to the old list
         try:
             self._producer.begin_transaction()
-        except self._kafka.KafkaException as refused:
-            if refused.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001  a public client-side code
+        except self._kafka.KafkaException as rejection:
+            if rejection.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001  a public client-side code
                 raise
             if not await self._was_initialised(timeout_s):
                 raise
@@ -81,22 +81,31 @@ class ConfluentClient:
 
     async def membership(self) -> Membership:
         """Return librdkafka's opaque group metadata (generation and member id) and the assigned partitions."""
-        partitions = frozenset((place.topic, place.partition) for place in self._consumer.assignment())
+        partitions = frozenset(
+            (topic_partition.topic, topic_partition.partition) for topic_partition in self._consumer.assignment()
+        )
         return Membership(self._consumer.consumer_group_metadata(), partitions)
 
     async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:  # noqa: ARG002  sends no request
         """See `TransactionalClient`."""
-        return {(place.topic, place.partition): place.offset for place in self._read_from()}
+        return {
+            (topic_partition.topic, topic_partition.partition): topic_partition.offset
+            for topic_partition in self._read_from()
+        }
 
     def _read_from(self) -> list[Any]:
-        return [place for place in self._consumer.position(self._consumer.assignment()) if place.offset >= 0]
+        return [
+            topic_partition
+            for topic_partition in self._consumer.position(self._consumer.assignment())
+            if topic_partition.offset >= 0
+        ]
 
     async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
         """Send offsets with the generation that they were read in, which the coordinator checks (KIP-447)."""
-        places = [
+        topic_partitions = [
             self._kafka.TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()
         ]
-        await self._call(self._producer.send_offsets_to_transaction, places, membership.generation, timeout_s)
+        await self._call(self._producer.send_offsets_to_transaction, topic_partitions, membership.generation, timeout_s)
 
     async def commit(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
@@ -114,10 +123,12 @@ class ConfluentClient:
         read_from = self._read_from()
         if not read_from:
             return
-        for place in await self._call(self._consumer.committed, read_from, timeout_s):
-            if place.error is not None:
-                raise self._kafka.KafkaException(place.error)
-            beginning = self._kafka.TopicPartition(place.topic, place.partition, place.offset)
+        for topic_partition in await self._call(self._consumer.committed, read_from, timeout_s):
+            if topic_partition.error is not None:
+                raise self._kafka.KafkaException(topic_partition.error)
+            beginning = self._kafka.TopicPartition(
+                topic_partition.topic, topic_partition.partition, topic_partition.offset
+            )
             await self._call(self._consumer.seek, beginning)
 
     async def pause(self, seconds: float) -> None:
@@ -128,14 +139,14 @@ class ConfluentClient:
         """Classify an error by librdkafka's own flags as fatal, retriable or abortable."""
         if not isinstance(error, self._kafka.KafkaException):
             return None
-        told = error.args[0]
-        if told.code() == self._kafka.KafkaError._FATAL:  # noqa: SLF001
-            told = self._first_fatal_error() or told
+        reported = error.args[0]
+        if reported.code() == self._kafka.KafkaError._FATAL:  # noqa: SLF001
+            reported = self._first_fatal_error() or reported
         return error_of(
-            f"{doing}: {told.str()}",
-            kafka_error=self._code_of(told.code()),
-            is_fatal=told.fatal() or told.code() in self._misuse(),
-            is_retriable=told.retriable(),
+            f"{doing}: {reported.str()}",
+            kafka_error=self._code_of(reported.code()),
+            is_fatal=reported.fatal() or reported.code() in self._misuse(),
+            is_retriable=reported.retriable(),
         )
 
     def _first_fatal_error(self) -> Any:  # noqa: ANN401  KafkaError | None

@@ -37,7 +37,7 @@ class AbortableError(TransactionError):
 
     def __init__(self, message: str, *, kafka_error: ErrorCode | None = None, hint: str = "") -> None:
         super().__init__(message, kafka_error=kafka_error, hint=hint)
-        self.retryable = kafka_error not in _REFUSED_AGAIN
+        self.retryable = kafka_error not in _PERMANENT
 
 
 class RebalancedError(AbortableError):
@@ -72,7 +72,7 @@ class OutcomeUnknownError(FatalError):
     code = "commit-outcome-unknown"
 
 
-_REFUSED_AGAIN = frozenset(
+_PERMANENT = frozenset(
     {
         ErrorCode.MESSAGE_TOO_LARGE,
         ErrorCode.OFFSET_METADATA_TOO_LARGE,

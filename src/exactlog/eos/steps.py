@@ -39,7 +39,7 @@ class Steps:
         """Begin the transaction, and record the consumer's membership, which must be unchanged at the commit."""
         if self._client.has_consumer:
             self._membership = await self._client.membership()
-        await self._settle("cannot begin a transaction", self._client.begin)
+        await self._retry_step("cannot begin a transaction", self._client.begin)
 
     async def send(self, message: Message) -> None:
         """Send a record in the transaction."""
@@ -69,7 +69,7 @@ class Steps:
             await self._client.commit(timeout_s=timeout_s)
 
         try:
-            await self._settle("cannot commit", commit)
+            await self._retry_step("cannot commit", commit)
         except (RetriableError, FatalError) as error:
             # A fatal error settles only the first attempt. An earlier one that timed out may have committed.
             if isinstance(error, FatalError) and attempt_count == 1:
@@ -97,7 +97,7 @@ class Steps:
         if foreign := offsets.keys() - membership.partitions:
             raise RebalancedError(f"cannot commit offsets of {sorted(foreign)}: not assigned to the consumer")
         if offsets:
-            await self._settle("cannot send offsets", self._client.send_offsets, offsets, membership)
+            await self._retry_step("cannot send offsets", self._client.send_offsets, offsets, membership)
 
     async def _undo(self, error: BaseException) -> None:
         """Abort and rewind where that is safe, and report a failure of either to the caller."""
@@ -108,7 +108,7 @@ class Steps:
                 await self._abort()
         except FatalError as failure:
             await self._rewind_if_known(failure)
-            _tell(failure, error)
+            _report(failure, error)
         else:
             await self._rewind_if_known(error)
 
@@ -120,7 +120,7 @@ class Steps:
 
     async def _abort(self) -> None:
         try:
-            await self._settle("cannot abort", self._client.abort)
+            await self._retry_step("cannot abort", self._client.abort)
         except (RetriableError, AbortableError) as error:
             raise FatalError(
                 f"the transaction could not be aborted: {error}",
@@ -133,16 +133,16 @@ class Steps:
         if self._membership is None or isinstance(error, OutcomeUnknownError):
             return
         try:
-            await self._settle("cannot rewind", self._client.rewind)
+            await self._retry_step("cannot rewind", self._client.rewind)
         except Exception as failure:  # noqa: BLE001  any failure leaves the consumer at a wrong position
-            unplaced = FatalError(
+            not_rewound = FatalError(
                 f"nothing was committed, but the consumer could not be rewound and would skip records: {failure}",
                 hint="close the consumer; a new one begins at the committed offsets",
             )
-            unplaced.__cause__ = failure
-            _tell(unplaced, error)
+            not_rewound.__cause__ = failure
+            _report(not_rewound, error)
 
-    async def _settle(self, doing: str, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    async def _retry_step(self, doing: str, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Run a step, retrying transient errors until the timeout."""
         deadline = monotonic() + self._timeout_s
         while True:
@@ -164,7 +164,7 @@ class Steps:
             raise typed from error
 
 
-def _tell(failure: FatalError, error: BaseException) -> None:
+def _report(failure: FatalError, error: BaseException) -> None:
     """Raise a failure of the clean-up. An interrupt or cancellation must propagate, so it only gets a note."""
     if not isinstance(error, Exception):
         error.add_note(f"{failure} ({failure.hint})")

@@ -75,7 +75,7 @@ __all__ = [
     "WriteOutcomeUnknownError",
 ]
 
-_HOMES = {
+_EXPORTS = {
     "exactlog.core.wal.bounds": ("Excluded", "Included", "Max", "Min"),
     "exactlog.wal.entries": ("CleanResult", "RegionStats", "ScanProgress", "TableStats", "WalEntry"),
     "exactlog.wal.memory_backend": ("MemoryBackend",),
@@ -83,7 +83,7 @@ _HOMES = {
     "exactlog.wal.region": ("Region",),
     "exactlog.wal.wal": ("Wal",),
 }
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
+_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 _ERRORS = "exactlog.core.wal.errors"
 
 
@@ -92,4 +92,4 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
 
-    return getattr(import_module(_HOME_OF.get(name, _ERRORS)), name)
+    return getattr(import_module(_MODULE_OF.get(name, _ERRORS)), name)

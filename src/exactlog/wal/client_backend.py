@@ -85,19 +85,23 @@ class ClientBackend:
 
     async def bounds(self, topic: str) -> TopicBounds:
         """See `WalBackend`."""
-        place = TopicPartition(topic, 0)
-        end = (await self._client.list_offsets({place: LATEST}))[place].offset
-        stable = (await self._client.list_offsets({place: LATEST}, isolation=IsolationLevel.READ_COMMITTED))[place]
-        start = (await self._client.list_offsets({place: EARLIEST}))[place].offset
+        topic_partition = TopicPartition(topic, 0)
+        end = (await self._client.list_offsets({topic_partition: LATEST}))[topic_partition].offset
+        stable = (await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED))[
+            topic_partition
+        ]
+        start = (await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset
         return TopicBounds(start or 0, stable.offset or 0, end or 0)
 
     async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
         """See `WalBackend`."""
-        place = TopicPartition(topic, 0)
+        topic_partition = TopicPartition(topic, 0)
         if start >= end:
             return
         records = self._client.consume(
-            {place: Offset(start)}, ends={place: Offset(end)}, isolation=IsolationLevel.READ_COMMITTED
+            {topic_partition: Offset(start)},
+            ends={topic_partition: Offset(end)},
+            isolation=IsolationLevel.READ_COMMITTED,
         )
         try:
             async for found in records:

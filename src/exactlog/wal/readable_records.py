@@ -29,7 +29,7 @@ async def readable_records(
             return
 
 
-def refuse_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:
+def reject_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:
     """Return a handler that raises `UnreadableRecordError` unless the range starts at a skipped offset."""
 
     def on_damage(damage: DamagedRecordsError) -> None:

@@ -20,13 +20,13 @@ from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta_key, decode_snapshot
 from exactlog.core.wal.region_topics import META_TOPIC_CONFIGS, TOPIC_CONFIGS, RegionTopics, endangering_settings
 from exactlog.wal.ports import DamagedRecordsError, LogWriter, StoredRecord, TopicBounds, WalBackend
-from exactlog.wal.readable_records import readable_records, refuse_unless_skipped
+from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 
 _log = logging.getLogger(__name__)
 
 _STABLE_PAUSE_S: Final = 0.1
 _STABLE_TRIES: Final = 50  # completing a transaction normally takes milliseconds
-_LOOKING_TRIES: Final = 10  # a read-only opening can ignore an open transaction
+_READ_ONLY_TRIES: Final = 10  # a read-only opening can ignore an open transaction
 
 
 class OpenOptions(Struct, frozen=True):
@@ -85,7 +85,7 @@ class RegionOpening:
             UnreadableRecordError: a snapshot or an entry cannot be read.
         """
         is_meta_new = await self._find_topics()
-        await self._look_at_settings()
+        await self._check_topic_configs()
         # Fence the previous owner before reading, so that it cannot append during recovery.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
@@ -107,8 +107,8 @@ class RegionOpening:
     async def _find_topics(self) -> bool:
         """Ensure that both topics exist, and return whether the meta topic had to be created."""
         topics, options = self._topics, self._options
-        there = set(await self._backend.list_topics())
-        missing = [topic for topic in (topics.meta, topics.data) if topic not in there]
+        existing = set(await self._backend.list_topics())
+        missing = [topic for topic in (topics.meta, topics.data) if topic not in existing]
         # A single missing topic means that the creation was interrupted, so the owner completes it.
         may_create = not options.is_read_only and (options.is_created or len(missing) == 1)
         if missing and not may_create:
@@ -121,7 +121,7 @@ class RegionOpening:
             await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else TOPIC_CONFIGS)
         return topics.meta in missing
 
-    async def _look_at_settings(self) -> None:
+    async def _check_topic_configs(self) -> None:
         for topic in (self._topics.data, self._topics.meta):
             endangering = endangering_settings(await self._backend.topic_configs(topic))
             for name, value in endangering.items():
@@ -153,10 +153,10 @@ class RegionOpening:
         if damage is not None:
             self._accept(damage)
         if not is_any:
-            await self._check_never_had_any(bounds, is_meta_new=is_meta_new)
+            await self._check_no_snapshot_was_lost(bounds, is_meta_new=is_meta_new)
         return newest
 
-    async def _check_never_had_any(self, bounds: TopicBounds, *, is_meta_new: bool) -> None:
+    async def _check_no_snapshot_was_lost(self, bounds: TopicBounds, *, is_meta_new: bool) -> None:
         """Reject an empty meta topic that was trimmed, or that is newer than the data."""
         data = await self._bounds(self._topics.data)
         if bounds.start > 0 or (is_meta_new and data.end > 0):
@@ -194,10 +194,10 @@ class RegionOpening:
         recovery = Recovery(self._topics.region, snapshot, plan=plan, log_start=bounds.start)
         is_changed = bool(options.skip_offsets - recovery.meta.skipped_offsets)
         recovery.meta.skipped_offsets |= {offset for offset in options.skip_offsets if offset < bounds.end}
-        refuse = refuse_unless_skipped(self._topics.region, recovery.meta.skipped_offsets)
+        reject = reject_unless_skipped(self._topics.region, recovery.meta.skipped_offsets)
 
         def on_damage(found: DamagedRecordsError) -> None:
-            refuse(found)
+            reject(found)
             recovery.replay_damage(found.offset, min(found.next_offset, bounds.stable_end))
 
         records = readable_records(self._backend, topic, plan.start, bounds.stable_end, on_damage=on_damage)
@@ -227,7 +227,7 @@ class RegionOpening:
         is_read_only = self._options.is_read_only
         bounds = await self._backend.bounds(topic)
         seen_end = bounds.end
-        for _ in range(_LOOKING_TRIES if is_read_only else _STABLE_TRIES):
+        for _ in range(_READ_ONLY_TRIES if is_read_only else _STABLE_TRIES):
             if bounds.stable_end >= (seen_end if is_read_only else bounds.end):
                 return bounds
             await asyncio.sleep(_STABLE_PAUSE_S)

@@ -13,7 +13,7 @@ from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.wal.entries import OnProgress, ScanProgress, WalEntry
 from exactlog.wal.ports import PayloadCodec, WalBackend
-from exactlog.wal.readable_records import readable_records, refuse_unless_skipped
+from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 from exactlog.wal.region_opening import trimmed
 
 Payload = TypeVar("Payload")
@@ -63,7 +63,7 @@ class RegionReader(Generic[Payload]):
         live = LiveEntries(self._mark_of)
         count = 0
 
-        def tell(offset: int) -> None:
+        def report_progress(offset: int) -> None:
             if on_progress is not None:
                 on_progress(ScanProgress(offset, end, count, live.duplicate_count, live.last_duplicate_offset))
 
@@ -72,8 +72,8 @@ class RegionReader(Generic[Payload]):
                 yield self._decoded(entry)
                 count += 1
                 if count % every == 0:
-                    tell(entry.offset + 1)
-        tell(end)
+                    report_progress(entry.offset + 1)
+        report_progress(end)
 
     async def scan_batches(
         self, tables: Collection[int] | None, *, batch_size: int, on_progress: OnProgress | None
@@ -98,8 +98,8 @@ class RegionReader(Generic[Payload]):
         ticket = next(self._tickets)
         self.reader_offsets[ticket] = start
         try:
-            refuse = refuse_unless_skipped(self._topics.region, self._meta.skipped_offsets)
-            found = readable_records(self._backend, self._topics.data, start, end, on_damage=refuse)
+            reject = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets)
+            found = readable_records(self._backend, self._topics.data, start, end, on_damage=reject)
             async with aclosing(found) as records:
                 async for record in records:
                     self.reader_offsets[ticket] = record.offset

@@ -42,7 +42,7 @@ class RegionWriter:
         self._meta = meta
         self._meta_end = meta_end  # every snapshot below this offset is known here
         self._must_check_owner = False
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._unsettled: tuple[LogKey, ...] | None = None
 
     def check_may_write(self) -> None:
@@ -60,7 +60,7 @@ class RegionWriter:
             RegionFenced: another owner has the region. Nothing was written.
             ExactlogError: nothing was written.
         """
-        async with self._turn:
+        async with self._lock:
             await self._settle()
             assigned = assign_sequences(self._meta, group)
             if assigned.records:
@@ -70,7 +70,7 @@ class RegionWriter:
 
     async def write_snapshot(self) -> None:
         """Write a durable snapshot, and delete the older ones. Raises as `write`."""
-        async with self._turn:
+        async with self._lock:
             await self._settle()
             snapshot = self._meta.snapshot()
             replayed, marks = self.replayed_since, self.marks_since
@@ -84,12 +84,12 @@ class RegionWriter:
     async def settle(self) -> None:
         """Resolve an earlier write with an unknown outcome, if there is one. Raises as `write`."""
         if self._unsettled is not None:
-            async with self._turn:
+            async with self._lock:
                 await self._settle()
 
     async def close(self) -> None:
         """Release the writer after the current append."""
-        async with self._turn:
+        async with self._lock:
             await self._writer.close()
 
     # ---------------------------------------------------------------------------------------------------------
@@ -114,14 +114,14 @@ class RegionWriter:
             raise self._fenced() from error
         except AppendUnsettledError as error:
             self._unsettled = keys
-            return await self._settle_at_once(error)
+            return await self._settle_immediately(error)
         except asyncio.CancelledError:
             self._unsettled = keys
             raise
 
-    async def _settle_at_once(self, unsettled: AppendUnsettledError) -> list[int]:
+    async def _settle_immediately(self, unsettled: AppendUnsettledError) -> list[int]:
         try:
-            offsets = await self._ask()
+            offsets = await self._query_outcome()
         except ExactlogError as error:
             raise WriteOutcomeUnknownError(
                 f"region {self._topics.region}: the write may or may not be committed: {unsettled}",
@@ -140,7 +140,7 @@ class RegionWriter:
         keys = self._unsettled
         if keys is not None:
             try:
-                offsets = await self._ask()
+                offsets = await self._query_outcome()
             except AppendUnsettledError as error:  # the caller's own write has not been sent
                 raise UnavailableError(
                     f"region {self._topics.region} is waiting for the outcome of an earlier write: {error}"
@@ -165,7 +165,7 @@ class RegionWriter:
         async with aclosing(self._backend.read(topic, known_end, bounds.stable_end)) as records:
             return await anext(records, None) is not None
 
-    async def _ask(self) -> list[int] | None:
+    async def _query_outcome(self) -> list[int] | None:
         try:
             offsets = await self._writer.settle()
         except WriterFencedError as error:

@@ -66,7 +66,7 @@ class Wal(Generic[Payload]):
         self._replication_factor = check_replication_factor(replication_factor)
         self._backend: WalBackend | None = None
         self._regions: dict[int, Region[Payload]] = {}
-        self._turns: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._cleaners: dict[int, asyncio.Task[None]] = {}
 
     @overload
@@ -154,7 +154,7 @@ class Wal(Generic[Payload]):
         async with contextlib.AsyncExitStack() as stack:
             if isinstance(self._where, str):
                 stack.push_async_callback(backend.close)
-            for region in list(self._turns):  # includes regions that are still opening
+            for region in list(self._locks):  # includes regions that are still opening
                 stack.push_async_callback(self.close_region, region)
 
     # --- regions ---------------------------------------------------------------------------------------------
@@ -191,13 +191,13 @@ class Wal(Generic[Payload]):
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss)
-        async with self._turns[region]:
+        async with self._locks[region]:
             known = self._regions.get(region)
             if known is not None and known.is_usable and not read_only:
                 return known
             backend = self._open_backend()
             if known is not None and not read_only:
-                await self._let_go(region)
+                await self._release(region)
             opened = await RegionOpening(backend, topics, options).open()
             found = Region(backend, topics, opened, self._codec)
             if not read_only:
@@ -209,8 +209,8 @@ class Wal(Generic[Payload]):
 
     async def close_region(self, region: int) -> None:
         """Finish pending writes and release the region. Do nothing if it is not open."""
-        async with self._turns[region]:
-            await self._let_go(region)
+        async with self._locks[region]:
+            await self._release(region)
 
     async def stats(self) -> list[RegionStats]:
         """Return the statistics of all open regions."""
@@ -224,7 +224,7 @@ class Wal(Generic[Payload]):
             raise RegionClosedError("the write-ahead log is not open", hint="open it in an `async with` block")
         return self._backend
 
-    async def _let_go(self, region: int) -> None:
+    async def _release(self, region: int) -> None:
         found = self._regions.pop(region, None)
         cleaner = self._cleaners.pop(region, None)
         if cleaner is not None:
@@ -235,10 +235,10 @@ class Wal(Generic[Payload]):
 
     def _start_cleaner(self, region: Region[Payload]) -> None:
         if self._clean_interval_s is not None:
-            self._cleaners[region.region] = asyncio.create_task(_clean_now_and_then(region, self._clean_interval_s))
+            self._cleaners[region.region] = asyncio.create_task(_clean_periodically(region, self._clean_interval_s))
 
 
-async def _clean_now_and_then(region: Region[Any], interval_s: float) -> None:
+async def _clean_periodically(region: Region[Any], interval_s: float) -> None:
     """Clean a region periodically until it is closed or fenced. Log failures and retry next time."""
     while region.is_usable:
         await asyncio.sleep(interval_s)

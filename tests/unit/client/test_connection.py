@@ -226,6 +226,6 @@ async def test_what_gets_no_answer_arrives_whole_though_its_sender_closes_at_onc
         with theirs.makefile("rb") as stream:
             reading = asyncio.create_task(asyncio.to_thread(stream.read))
             for _ in range(3):
-                await connection.send_unanswered(request_of(kilobytes), version=1)
+                await connection.send_without_response(request_of(kilobytes), version=1)
             await connection.close()
             assert (await reading).count(b"x" * 1_000) == 3 * kilobytes

@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.client.ports import DamagedBatchError
-from exactlog.client.wire.placed_headers import offset_behind, placed_headers
+from exactlog.client.wire.placed_headers import offset_after, placed_headers
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -86,5 +86,5 @@ def test_a_batch_that_claims_to_be_longer_than_all_that_came_is_damaged(batches)
 
 def test_behind_a_batch_that_lies_about_its_offsets_comes_the_next_one(batches):
     records = answer(batches, 0, LAST_DELTA, b"\x00\x00\x10\x00")
-    assert offset_behind(records, 0, begin=10) == 13
-    assert offset_behind(records[: len(batches[0])], 0, begin=10) == 11  # nothing tells
+    assert offset_after(records, 0, begin=10) == 13
+    assert offset_after(records[: len(batches[0])], 0, begin=10) == 11  # nothing tells

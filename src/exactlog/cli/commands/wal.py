@@ -90,11 +90,11 @@ def describe(
 ) -> None:
     """Show the tables of REGION and which one blocks clean-up. Does not fence the region's owner."""
 
-    async def look(log: Wal[bytes]) -> tuple[RegionStats, Cleaning]:
+    async def inspect(log: Wal[bytes]) -> tuple[RegionStats, Cleaning]:
         found = await log.open_region(region, read_only=True, skip_offsets=skip_offsets, accept_loss=accept_loss)
         return await found.stats(), await found.plan_clean()
 
-    stats, cleaning = _run(settings, namespace, look)
+    stats, cleaning = _run(settings, namespace, inspect)
     tables = [_table_row(table, stats.pin) for table in stats.tables]
     row: Row = {
         "region": stats.region,
@@ -139,13 +139,13 @@ def scan(
 ) -> None:
     """Print the unmarked entries of REGION in write order. Does not fence the region's owner."""
 
-    def tell(progress: ScanProgress) -> None:
+    def report_progress(progress: ScanProgress) -> None:
         if progress.entry_count >= _PROGRESS_ENTRIES:
             settings.say(f"{progress.entry_count} entries, offset {progress.offset} of {progress.end}")
 
-    async def look(log: Wal[bytes]) -> None:
+    async def inspect(log: Wal[bytes]) -> None:
         found = await log.open_region(region, read_only=True, skip_offsets=skip_offsets, accept_loss=accept_loss)
-        scanned = found.scan(tables or None, batch_size=_PROGRESS_ENTRIES, on_progress=tell)
+        scanned = found.scan(tables or None, batch_size=_PROGRESS_ENTRIES, on_progress=report_progress)
         printed = 0
         async with aclosing(scanned) as entries:
             async for entry in entries:
@@ -155,7 +155,7 @@ def scan(
                     return
 
     with RowPrinter(settings.output_of_records(), heading="TABLE  SEQUENCE  OFFSET  PAYLOAD", line_of=_line) as printer:
-        _run(settings, namespace, look)
+        _run(settings, namespace, inspect)
 
 
 @wal.command("mark-deleted")
@@ -167,7 +167,7 @@ def scan(
 @click.pass_obj
 def mark_deleted(settings: Settings, /, *, region: int, table: int, up_to: int, namespace: str, yes: bool) -> None:
     """Mark entries of TABLE in REGION as flushed, so that they are not replayed and can be deleted."""
-    _check_meant(yes=yes, region=region)
+    _require_confirmation(yes=yes, region=region)
 
     async def mark(log: Wal[bytes]) -> None:
         found = await log.open_region(region)
@@ -198,7 +198,7 @@ def clean(
 ) -> None:
     """Delete the records that no table of REGION needs, and show why the rest is kept."""
     if not dry_run:
-        _check_meant(yes=yes, region=region)
+        _require_confirmation(yes=yes, region=region)
 
     async def work(log: Wal[bytes]) -> Row:
         found = await log.open_region(region, read_only=dry_run, skip_offsets=skip_offsets, accept_loss=accept_loss)
@@ -262,7 +262,7 @@ def _line(row: Row) -> str:
 # --- running -----------------------------------------------------------------------------------------------------
 
 
-def _check_meant(*, yes: bool, region: int) -> None:
+def _require_confirmation(*, yes: bool, region: int) -> None:
     if not yes:
         raise InvalidUsageError(
             f"this command fences the current owner of region {region}, which then cannot write to it",

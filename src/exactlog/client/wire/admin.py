@@ -22,7 +22,7 @@ from exactlog.client.replication import warn_of_single_replica
 from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_refusal
 from exactlog.client.wire.connection import WireConnection
 from exactlog.client.wire.leaders import ask_leaders
-from exactlog.client.wire.refusals import as_error_code, check, refusal, the_only
+from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
@@ -148,7 +148,7 @@ class WireAdmin:
             version = connection.versions.pick(ApiKey.CREATE_TOPICS, at_least=4 if needs_defaults else 0)
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms)
             response = await connection.request(request, CreateTopicsResponse, version=version)
-            result = the_only(response.topics, what)
+            result = single_result(response.topics, what)
             self._check(result.error_code, what, result.error_message)
 
         await self._change(what, attempt, ErrorCode.TOPIC_ALREADY_EXISTS)
@@ -170,7 +170,7 @@ class WireAdmin:
                 else DeleteTopicsRequest(topic_names=(name,), timeout_ms=timeout_ms)
             )
             response = await connection.request(request, DeleteTopicsResponse, version=version)
-            result = the_only(response.responses, what)
+            result = single_result(response.responses, what)
             self._check_topic(name, result.error_code, what, result.error_message)
 
         await self._change(what, attempt, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -186,7 +186,7 @@ class WireAdmin:
             version = connection.versions.pick(ApiKey.CREATE_PARTITIONS)
             request = CreatePartitionsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms)
             response = await connection.request(request, CreatePartitionsResponse, version=version)
-            result = the_only(response.results, what)
+            result = single_result(response.results, what)
             self._check_topic(name, result.error_code, what, result.error_message)
 
         async def grown() -> TopicListing:
@@ -212,7 +212,7 @@ class WireAdmin:
             version = connection.versions.pick(ApiKey.INCREMENTAL_ALTER_CONFIGS)
             request = IncrementalAlterConfigsRequest(resources=(resource,))
             response = await connection.request(request, IncrementalAlterConfigsResponse, version=version)
-            result = the_only(response.responses, what)
+            result = single_result(response.responses, what)
             self._check_topic(name, result.error_code, what, result.error_message)
 
         await self._retry(what, attempt)
@@ -243,11 +243,11 @@ class WireAdmin:
         """See `Admin`."""
         found: dict[TopicPartition, ListedOffset] = {}
 
-        async def ask(connection: WireConnection, places: Sequence[TopicPartition]) -> list[KafkaError]:
-            asked = {place: timestamps[place] for place in places}
-            return await self._list_offsets_of(connection, asked, isolation, found)
+        async def query(connection: WireConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
+            requested = {topic_partition: timestamps[topic_partition] for topic_partition in topic_partitions}
+            return await self._list_offsets_of(connection, requested, isolation, found)
 
-        await ask_leaders(self._cluster, "list offsets", timestamps, found, ask, settings=self._settings)
+        await ask_leaders(self._cluster, "list offsets", timestamps, found, query, settings=self._settings)
         return found
 
     async def delete_records(self, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, Offset]:
@@ -255,16 +255,16 @@ class WireAdmin:
         check_offsets(offsets)
         low_watermarks: dict[TopicPartition, Offset] = {}
 
-        async def ask(connection: WireConnection, places: Sequence[TopicPartition]) -> list[KafkaError]:
-            asked = {place: offsets[place] for place in places}
-            return await self._delete_records_of(connection, asked, low_watermarks)
+        async def query(connection: WireConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
+            requested = {topic_partition: offsets[topic_partition] for topic_partition in topic_partitions}
+            return await self._delete_records_of(connection, requested, low_watermarks)
 
         try:
-            await ask_leaders(self._cluster, "delete records", offsets, low_watermarks, ask, settings=self._settings)
+            await ask_leaders(self._cluster, "delete records", offsets, low_watermarks, query, settings=self._settings)
         except ExactlogError as error:
             if len(offsets) > 1:
-                told = f"the deletion was confirmed for {len(low_watermarks)} of {len(offsets)} partitions"
-                error.hint = f"{error.hint}; {told}" if error.hint else told
+                progress = f"the deletion was confirmed for {len(low_watermarks)} of {len(offsets)} partitions"
+                error.hint = f"{error.hint}; {progress}" if error.hint else progress
             raise
         return low_watermarks
 
@@ -320,7 +320,7 @@ class WireAdmin:
             DescribeConfigsRequest(resources=(resource,)), DescribeConfigsResponse, version=version
         )
         what = f"describe the settings of topic {name}"
-        result = the_only(response.results, what)
+        result = single_result(response.results, what)
         check(result.error_code, what, result.error_message)
         entries = (_config_entry(config, version=version) for config in result.configs)
         return tuple(sorted(entries, key=lambda entry: entry.name))
@@ -340,12 +340,12 @@ class WireAdmin:
         errors = []
         for topic in response.topics:
             for partition in topic.partitions:
-                place = TopicPartition(topic.name, partition.partition_index)
+                topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
-                    self._cluster.forget(place.topic)
-                    errors.append(refusal(partition.error_code, f"list offsets of {place}"))
+                    self._cluster.forget(topic_partition.topic)
+                    errors.append(refusal(partition.error_code, f"list offsets of {topic_partition}"))
                 else:
-                    found[place] = _listed_offset(partition)
+                    found[topic_partition] = _listed_offset(partition)
         return errors
 
     async def _delete_records_of(
@@ -361,12 +361,12 @@ class WireAdmin:
         errors = []
         for topic in response.topics:
             for partition in topic.partitions:
-                place = TopicPartition(topic.name, partition.partition_index)
+                topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
-                    self._cluster.forget(place.topic)
-                    errors.append(refusal(partition.error_code, f"delete records of {place}"))
+                    self._cluster.forget(topic_partition.topic)
+                    errors.append(refusal(partition.error_code, f"delete records of {topic_partition}"))
                 else:
-                    low_watermarks[place] = Offset(partition.low_watermark)
+                    low_watermarks[topic_partition] = Offset(partition.low_watermark)
         return errors
 
 
@@ -425,21 +425,23 @@ def _list_offsets_request(
     timestamps: Mapping[TopicPartition, TimestampMs], isolation: IsolationLevel, cluster: Cluster
 ) -> ListOffsetsRequest:
     by_topic: defaultdict[str, list[ListOffsetsPartition]] = defaultdict(list)
-    for place, timestamp_ms in timestamps.items():
-        by_topic[place.topic].append(
+    for topic_partition, timestamp_ms in timestamps.items():
+        by_topic[topic_partition.topic].append(
             ListOffsetsPartition(
-                partition_index=place.partition,
-                current_leader_epoch=cluster.leader_epoch(place),
+                partition_index=topic_partition.partition,
+                current_leader_epoch=cluster.leader_epoch(topic_partition),
                 timestamp=timestamp_ms,
             )
         )
-    topics = (ListOffsetsTopic(name=name, partitions=tuple(asked)) for name, asked in by_topic.items())
+    topics = (ListOffsetsTopic(name=name, partitions=tuple(requested)) for name, requested in by_topic.items())
     return ListOffsetsRequest(replica_id=_CONSUMER_REPLICA_ID, isolation_level=isolation, topics=tuple(topics))
 
 
 def _delete_records_request(offsets: Mapping[TopicPartition, Offset], *, timeout_ms: int) -> DeleteRecordsRequest:
     by_topic: defaultdict[str, list[DeleteRecordsPartition]] = defaultdict(list)
-    for place, offset in offsets.items():
-        by_topic[place.topic].append(DeleteRecordsPartition(partition_index=place.partition, offset=offset))
-    topics = (DeleteRecordsTopic(name=name, partitions=tuple(asked)) for name, asked in by_topic.items())
+    for topic_partition, offset in offsets.items():
+        by_topic[topic_partition.topic].append(
+            DeleteRecordsPartition(partition_index=topic_partition.partition, offset=offset)
+        )
+    topics = (DeleteRecordsTopic(name=name, partitions=tuple(requested)) for name, requested in by_topic.items())
     return DeleteRecordsRequest(topics=tuple(topics), timeout_ms=timeout_ms)

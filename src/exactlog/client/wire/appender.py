@@ -89,7 +89,7 @@ class WireAppender:
         compression: Compression = Compression.NONE,
     ) -> Appended | Unavailable:
         """See `Producer`."""
-        place = TopicPartition(topic, partition)
+        topic_partition = TopicPartition(topic, partition)
         check_write(topic, partition, records, compression)
         check_integer("partition", partition, lowest=-INT32_MAX, highest=INT32_MAX)
         if expected_version is not None:
@@ -103,17 +103,17 @@ class WireAppender:
         )
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
-        append = _Append(place, build_batch(stamped, compression=compression), len(records), terms)
+        append = _Append(topic_partition, build_batch(stamped, compression=compression), len(records), terms)
         return await self._append(append)
 
     async def _append(self, append: _Append) -> Appended | Unavailable:
-        place = append.place
-        is_open = False  # whether some attempt had an unknown outcome
+        topic_partition = append.place
+        may_be_appended = False  # whether some attempt had an unknown outcome
 
         async def attempt() -> Appended:
-            nonlocal is_open
-            leader_id = await self._cluster.leader_of(place)
-            metadata = await self._cluster.topic(place.topic)
+            nonlocal may_be_appended
+            leader_id = await self._cluster.leader_of(topic_partition)
+            metadata = await self._cluster.topic(topic_partition.topic)
             connection = await self._cluster.connection_to(leader_id)
             connection.versions.check_feature(APPEND_FEATURE, level=APPEND_FEATURE_LEVEL)
             try:
@@ -121,21 +121,21 @@ class WireAppender:
             except (KafkaError, UnsupportedError, EncodeError):
                 raise  # rejected, or never sent
             except BaseException as error:  # including cancellation
-                is_open = True
-                self._cluster.forget(place.topic)
+                may_be_appended = True
+                self._cluster.forget(topic_partition.topic)
                 if isinstance(error, ExactlogError) and not _may_resend(append, error):
                     error.retryable = False  # a retry could duplicate it or conflict with it
                 raise
 
         try:
-            outcome = await retry(f"append to {place}", attempt, self._settings)
+            outcome = await retry(f"append to {topic_partition}", attempt, self._settings)
         except ExactlogError as error:
-            if is_open:
+            if may_be_appended:
                 raise _outcome_unknown(append, error) from error
             if error.kafka_error is ErrorCode.KAFKA_STORAGE_ERROR:
                 return Unavailable(str(error))
             raise
-        if is_open and not append.is_repeatable and isinstance(outcome, Conflicted):
+        if may_be_appended and not append.is_repeatable and isinstance(outcome, Conflicted):
             cause = UnavailableError(
                 f"the retry found version {outcome.actual}, which the first attempt may have written"
             )
@@ -146,7 +146,7 @@ class WireAppender:
         self, connection: WireConnection, topic: TopicMetadata, append: _Append
     ) -> PartitionProduceResponse:
         data = PartitionProduceData(index=append.place.partition, records=append.batch, terms=append.terms)
-        answer = await exchange_produce(
+        response = await exchange_produce(
             connection,
             topic,
             data,
@@ -154,10 +154,10 @@ class WireAppender:
             timeout_ms=self._settings.request_timeout_ms,
             at_least=_FIRST_VERSION_WITH_TERMS,
         )
-        assert answer is not None, "acks=all always gets a response"
-        return answer
+        assert response is not None, "acks=all always gets a response"
+        return response
 
-    def _outcome(self, answer: PartitionProduceResponse, append: _Append) -> Appended:
+    def _outcome(self, response: PartitionProduceResponse, append: _Append) -> Appended:
         """Interpret the broker's response.
 
         Raises:
@@ -165,23 +165,23 @@ class WireAppender:
             UnavailableError: the error code leaves the outcome unknown.
             DecodeError: the response has no delta version.
         """
-        what, version = f"append to {append.place}", answer.delta_version
-        match as_error_code(answer.error_code):
+        what, version = f"append to {append.place}", response.delta_version
+        match as_error_code(response.error_code):
             case ErrorCode.NONE if version != NO_DELTA_VERSION:
-                return Committed(version, answer.base_offset, answer.base_offset + append.record_count - 1)
+                return Committed(version, response.base_offset, response.base_offset + append.record_count - 1)
             case ErrorCode.NONE:
                 raise DecodeError(f"{what}: the broker appended the records but returned no delta version")
             case ErrorCode.INVALID_UPDATE_VERSION if version != NO_DELTA_VERSION:
                 return Conflicted(append.terms.expected_version, version)
             case ErrorCode.INVALID_REQUEST if version != NO_DELTA_VERSION:
-                return PayloadDiffers(answer.error_message or what, version)
+                return PayloadDiffers(response.error_message or what, version)
             case code if code not in _NOT_APPENDED:
-                unknown = UnavailableError(str(refusal(answer.error_code, what, detail_of(answer))))
+                unknown = UnavailableError(str(refusal(response.error_code, what, detail_of(response))))
                 unknown.kafka_error, unknown.retryable = code, code.is_retriable
                 raise unknown
             case _:
                 self._cluster.forget(append.place.topic)
-                raise refusal(answer.error_code, what, detail_of(answer))
+                raise refusal(response.error_code, what, detail_of(response))
 
 
 def _may_resend(append: _Append, error: ExactlogError) -> bool:

@@ -236,29 +236,30 @@ class Cluster:
                 return self._topics[name]
         raise topic_refusal(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
-    async def leader_of(self, place: TopicPartition, *, may_create: bool = False) -> BrokerId:
+    async def leader_of(self, topic_partition: TopicPartition, *, may_create: bool = False) -> BrokerId:
         """Return the partition's leader.
 
         Raises:
             NotFoundError: the topic or partition does not exist.
             KafkaError: LEADER_NOT_AVAILABLE. The topic is removed from the cache.
         """
-        topic = await self.topic(place.topic, may_create=may_create)
-        partition = next((found for found in topic.partitions if found.partition == place.partition), None)
+        topic = await self.topic(topic_partition.topic, may_create=may_create)
+        partition = next((found for found in topic.partitions if found.partition == topic_partition.partition), None)
         if partition is None:
             raise NotFoundError(
-                f"topic {place.topic} has {len(topic.partitions)} partitions; there is no partition {place.partition}",
+                f"topic {topic_partition.topic} has {len(topic.partitions)} partitions; "
+                f"there is no partition {topic_partition.partition}",
                 kafka_error=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
             )
         if partition.leader_id is None:
-            self.forget(place.topic)
-            raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"find the leader of {place}")
+            self.forget(topic_partition.topic)
+            raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"find the leader of {topic_partition}")
         return partition.leader_id
 
-    def leader_epoch(self, place: TopicPartition) -> LeaderEpoch:
+    def leader_epoch(self, topic_partition: TopicPartition) -> LeaderEpoch:
         """Return the cached leader epoch of a partition, or -1."""
-        topic = self._topics.get(place.topic)
-        return NO_LEADER_EPOCH if topic is None else topic.leader_epoch(place.partition)
+        topic = self._topics.get(topic_partition.topic)
+        return NO_LEADER_EPOCH if topic is None else topic.leader_epoch(topic_partition.partition)
 
     def forget(self, topic: str | None = None) -> None:
         """Remove a topic from the cache, or all topics and the controller for None."""

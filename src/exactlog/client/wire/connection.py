@@ -63,7 +63,7 @@ class WireConnection:
         self._owner = owner
         self._reader = reader
         self._writer = writer
-        self._waiting: dict[int, asyncio.Future[bytes]] = {}
+        self._pending: dict[int, asyncio.Future[bytes]] = {}
         self._correlation_id = 0
         self._lost: str | None = None  # the reason, once it is lost
         self._receiving = asyncio.create_task(self._receive())
@@ -119,7 +119,7 @@ class WireConnection:
         frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
         return self._decode(response, frame, version=version)
 
-    async def send_unanswered(self, request: Message, *, version: int) -> None:
+    async def send_without_response(self, request: Message, *, version: int) -> None:
         """Send a Produce request with acks=0. Raise `UnavailableError` if the connection is lost."""
         self._write(request, version=version)
         self._writer.transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
@@ -144,24 +144,24 @@ class WireConnection:
         version = _API_VERSIONS_VERSION
         frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
         if _begins_with_unsupported_version(frame):
-            refused = self._decode(ApiVersionsResponse, frame, version=0)
-            known = served_versions(str(self.address), refused).served.get(ApiKey.API_VERSIONS)
+            rejection = self._decode(ApiVersionsResponse, frame, version=0)
+            known = served_versions(str(self.address), rejection).served.get(ApiKey.API_VERSIONS)
             version = min(version, known.highest) if known else 0
             frame = await self._exchange(_api_versions_request(), version=version, timeout_ms=timeout_ms)
-        answer = self._decode(ApiVersionsResponse, frame, version=version)
-        check(answer.error_code, f"{self.address}: request API versions")
-        self.versions = served_versions(str(self.address), answer)
+        reply = self._decode(ApiVersionsResponse, frame, version=version)
+        check(reply.error_code, f"{self.address}: request API versions")
+        self.versions = served_versions(str(self.address), reply)
 
     async def _exchange(self, request: Message, *, version: int, timeout_ms: int | None = None) -> bytes:
         correlation_id = self._write(request, version=version)
-        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        answer.add_done_callback(_look_at)
-        self._waiting[correlation_id] = answer
+        reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        reply.add_done_callback(_retrieve_exception)
+        self._pending[correlation_id] = reply
         timeout_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await self._drain()
-                return await answer
+                return await reply
         except TimeoutError as error:
             name = APIS[request.api_key].name
             self._fail(f"no response to {name} within {timeout_ms} ms", timed_out=True)
@@ -174,7 +174,7 @@ class WireConnection:
         if self._lost is not None:
             raise self._lost_error()
         self._correlation_id = self._correlation_id + 1 if self._correlation_id < _CORRELATION_ID_MAX else 1
-        if self._correlation_id in self._waiting:
+        if self._correlation_id in self._pending:
             raise InvariantError(f"{self.address}: correlation id {self._correlation_id} is still in use")
         header = RequestHeader(
             api_key=request.api_key,
@@ -210,12 +210,12 @@ class WireConnection:
                     return
                 frame = await self._reader.readexactly(size)
                 (correlation_id,) = _CORRELATION_ID.unpack_from(frame)
-                answer = self._waiting.pop(correlation_id, None)
-                if answer is None:
+                reply = self._pending.pop(correlation_id, None)
+                if reply is None:
                     self._fail(f"the peer sent the unknown correlation id {correlation_id}; is it a Kafka broker?")
                     return
-                if not answer.done():
-                    answer.set_result(frame)
+                if not reply.done():
+                    reply.set_result(frame)
         except asyncio.IncompleteReadError:
             self._fail("the broker closed the connection")
         except OSError as error:
@@ -231,10 +231,10 @@ class WireConnection:
         if self._owner is not None:
             self._owner.note_failure(self.address, timed_out=timed_out)
         self._writer.transport.abort()  # close() would wait for a broker that has stopped reading
-        waiting, self._waiting = self._waiting, {}
-        for answer in waiting.values():
-            if not answer.done():
-                answer.set_exception(self._lost_error())
+        pending, self._pending = self._pending, {}
+        for reply in pending.values():
+            if not reply.done():
+                reply.set_exception(self._lost_error())
 
     def _lost_error(self) -> UnavailableError:
         return UnavailableError(f"{self.address}: connection lost: {self._lost}")
@@ -256,7 +256,7 @@ def _reason(error: OSError) -> str:
     return os.strerror(error.errno)
 
 
-def _look_at(answer: asyncio.Future[bytes]) -> None:
+def _retrieve_exception(reply: asyncio.Future[bytes]) -> None:
     """Retrieve the exception, so that asyncio does not log it if the caller has already failed."""
-    if not answer.cancelled():
-        answer.exception()
+    if not reply.cancelled():
+        reply.exception()

@@ -18,7 +18,7 @@ from exactlog.client.tasks import all_of
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.fetched_batches import FetchedBatch, judged_batches, visible_batches
+from exactlog.client.wire.fetched_batches import FetchedBatch, classify_batches, visible_batches
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
@@ -76,8 +76,8 @@ class WireConsumer:
             include_control=include_control,
         )
         while reading.places:
-            for place, fetched in (await reading.fetch_round()).items():
-                for found in reading.records(place, fetched):
+            for topic_partition, fetched in (await reading.fetch_round()).items():
+                for found in reading.records(topic_partition, fetched):
                     yield found
 
 
@@ -110,7 +110,7 @@ class Reading:
         self._isolation = isolation
         self._include_control = include_control
         self._failing_since: dict[TopicPartition, float] = {}
-        self._asked_at: dict[TopicPartition, Offset] = {}
+        self._last_data_at: dict[TopicPartition, Offset] = {}
         self._last_epochs: dict[TopicPartition, int] = {}  # of the last batch read; the broker checks it for truncation
         self._topic_ids: dict[str, UUID] = {}
 
@@ -118,84 +118,88 @@ class Reading:
     def places(self) -> list[TopicPartition]:
         """The partitions that have not reached their end."""
         ends = self._ends
-        return [place for place, position in self.positions.items() if place not in ends or position < ends[place]]
+        return [
+            topic_partition
+            for topic_partition, position in self.positions.items()
+            if topic_partition not in ends or position < ends[topic_partition]
+        ]
 
     async def fetch_round(self) -> Fetched:
         """Fetch from all leaders, retrying until one responds. The result is empty if there are no new records."""
-        places = self.places
-        others = f" and {len(places) - 1} others" if len(places) > 1 else ""
-        return await retry(f"fetch from {min(places)}{others}", self._attempt_round, self._settings)
+        topic_partitions = self.places
+        others = f" and {len(topic_partitions) - 1} others" if len(topic_partitions) > 1 else ""
+        return await retry(f"fetch from {min(topic_partitions)}{others}", self._attempt_round, self._settings)
 
-    def records(self, place: TopicPartition, fetched: PartitionData) -> Iterator[ConsumedRecord]:
+    def records(self, topic_partition: TopicPartition, fetched: PartitionData) -> Iterator[ConsumedRecord]:
         """Yield the visible records of a response. The position passes each record when the next is requested."""
-        end = self._ends.get(place)
+        end = self._ends.get(topic_partition)
         for batch, records in visible_batches(
             fetched.records or b"",
             fetched.aborted_transactions or (),
-            place=place,
-            from_offset=self.positions[place],
+            place=topic_partition,
+            from_offset=self.positions[topic_partition],
             isolation=self._isolation,
             include_control=self._include_control,
             end=_high_watermark(fetched),
-            is_end_newer=self._has_seen_beyond(place, fetched),
+            is_end_newer=self._has_seen_beyond(topic_partition, fetched),
         ):
             try:
                 for record in records:
                     if end is None or record.offset < end:
-                        yield ConsumedRecord(place, record, batch)
-                        self.positions[place] = Offset(record.offset + 1)
+                        yield ConsumedRecord(topic_partition, record, batch)
+                        self.positions[topic_partition] = Offset(record.offset + 1)
             except DecodeError as error:
                 raise DamagedBatchError(
-                    f"{place}: the batch at offset {batch.base_offset}: {error}",
+                    f"{topic_partition}: the batch at offset {batch.base_offset}: {error}",
                     offset=batch.base_offset,
                     next_offset=batch.next_offset,
                 ) from error
-            behind = batch.next_offset if end is None else min(batch.next_offset, end)
-            self._advance(place, behind, batch.leader_epoch)
-            if self.positions[place] == end:
+            next_offset = batch.next_offset if end is None else min(batch.next_offset, end)
+            self._advance(topic_partition, next_offset, batch.leader_epoch)
+            if self.positions[topic_partition] == end:
                 break
 
-    def batches(self, place: TopicPartition, fetched: PartitionData) -> Iterator[FetchedBatch]:
+    def batches(self, topic_partition: TopicPartition, fetched: PartitionData) -> Iterator[FetchedBatch]:
         """Yield the visible batches of a response. The position passes each batch when the next is requested.
 
         Batches are whole, so they may include records outside the requested range.
         """
-        end = self._ends.get(place)
-        for batch in judged_batches(
+        end = self._ends.get(topic_partition)
+        for batch in classify_batches(
             fetched.records or b"",
             fetched.aborted_transactions or (),
-            place=place,
-            from_offset=self.positions[place],
+            place=topic_partition,
+            from_offset=self.positions[topic_partition],
             isolation=self._isolation,
             include_control=self._include_control,
             end=_high_watermark(fetched),
-            is_end_newer=self._has_seen_beyond(place, fetched),
+            is_end_newer=self._has_seen_beyond(topic_partition, fetched),
         ):
-            behind = batch.header.next_offset if end is None else min(batch.header.next_offset, end)
+            next_offset = batch.header.next_offset if end is None else min(batch.header.next_offset, end)
             is_reached = end is None or batch.header.base_offset < end
-            if batch.is_visible and is_reached and batch.header.next_offset > self.positions[place]:
+            if batch.is_visible and is_reached and batch.header.next_offset > self.positions[topic_partition]:
                 yield batch
-            self._advance(place, behind, batch.header.leader_epoch)
-            if self.positions[place] == end:
+            self._advance(topic_partition, next_offset, batch.header.leader_epoch)
+            if self.positions[topic_partition] == end:
                 return
 
-    def _advance(self, place: TopicPartition, offset: Offset, leader_epoch: int) -> None:
-        if offset >= self.positions[place]:
-            self.positions[place] = offset
-            self._last_epochs[place] = leader_epoch
+    def _advance(self, topic_partition: TopicPartition, offset: Offset, leader_epoch: int) -> None:
+        if offset >= self.positions[topic_partition]:
+            self.positions[topic_partition] = offset
+            self._last_epochs[topic_partition] = leader_epoch
 
-    def _has_seen_beyond(self, place: TopicPartition, fetched: PartitionData) -> bool:
+    def _has_seen_beyond(self, topic_partition: TopicPartition, fetched: PartitionData) -> bool:
         """Return whether an earlier response had data at this position, none of which could be used.
 
         That data was already replicated, so this response's high watermark must cover it.
         """
-        position = self.positions[place]
-        was_asked = self._asked_at.get(place) == position
+        position = self.positions[topic_partition]
+        had_data = self._last_data_at.get(topic_partition) == position
         if fetched.records:
-            self._asked_at[place] = position
-        return was_asked
+            self._last_data_at[topic_partition] = position
+        return had_data
 
-    def _looked_until(self, fetched: PartitionData) -> int:
+    def _readable_end(self, fetched: PartitionData) -> int:
         """Return the exclusive end of the offsets that the broker could have returned."""
         is_committed_only = self._isolation is IsolationLevel.READ_COMMITTED
         return fetched.last_stable_offset if is_committed_only else fetched.high_watermark
@@ -204,16 +208,16 @@ class Reading:
         fetched: Fetched = {}
         failures: Failures = {}
         by_leader: defaultdict[BrokerId, list[TopicPartition]] = defaultdict(list)
-        for place in self.places:
+        for topic_partition in self.places:
             try:
-                by_leader[await self._cluster.leader_of(place)].append(place)
+                by_leader[await self._cluster.leader_of(topic_partition)].append(topic_partition)
             except ExactlogError as error:
-                failures[place] = error
-        answers = (self._fetch_from(leader_id, places) for leader_id, places in by_leader.items())
-        for leader_fetched, leader_failures in await all_of(answers):
+                failures[topic_partition] = error
+        results = (self._fetch_from(leader_id, topic_partitions) for leader_id, topic_partitions in by_leader.items())
+        for leader_fetched, leader_failures in await all_of(results):
             fetched |= leader_fetched
             failures |= leader_failures
-        self._judge(fetched, failures)
+        self._check_failures(fetched, failures)
         self._check_progress(fetched)
         return fetched
 
@@ -225,39 +229,52 @@ class Reading:
         """
         if any(data.records for data in fetched.values()):
             return
-        for place, data in fetched.items():
-            if self.positions[place] < self._looked_until(data):
+        for topic_partition, data in fetched.items():
+            if self.positions[topic_partition] < self._readable_end(data):
                 raise UnavailableError(
-                    f"{place}: the broker returned no records at offset {self.positions[place]}, although its log "
-                    f"reaches offset {self._looked_until(data)}",
+                    f"{topic_partition}: the broker returned no records at offset {self.positions[topic_partition]}, "
+                    f"although its log reaches offset {self._readable_end(data)}",
                     hint="reads from tiered storage may be slow or throttled; retry, or raise the client's deadline_ms",
                 )
 
-    def _judge(self, fetched: Fetched, failures: Failures) -> None:
+    def _check_failures(self, fetched: Fetched, failures: Failures) -> None:
         """Raise an error that is not retryable, has lasted past the deadline, or came without any successful fetch."""
         now = asyncio.get_running_loop().time()
-        self._failing_since = {place: self._failing_since.get(place, now) for place in failures}
-        for place, error in failures.items():
+        self._failing_since = {
+            topic_partition: self._failing_since.get(topic_partition, now) for topic_partition in failures
+        }
+        for topic_partition, error in failures.items():
             if not error.retryable or not fetched:
                 raise error
-            if now - self._failing_since[place] > self._settings.deadline_ms / 1000:
-                raise UnavailableError(f"{place}: gave up after {self._settings.deadline_ms} ms: {error}") from error
+            if now - self._failing_since[topic_partition] > self._settings.deadline_ms / 1000:
+                raise UnavailableError(
+                    f"{topic_partition}: gave up after {self._settings.deadline_ms} ms: {error}"
+                ) from error
 
-    async def _fetch_from(self, leader_id: BrokerId, places: Sequence[TopicPartition]) -> tuple[Fetched, Failures]:
+    async def _fetch_from(
+        self, leader_id: BrokerId, topic_partitions: Sequence[TopicPartition]
+    ) -> tuple[Fetched, Failures]:
         try:
             connection = await self._cluster.connection_to(leader_id, Lane.FETCH)
-            topics = {place.topic: await self._cluster.topic(place.topic) for place in places}
+            topics = {
+                topic_partition.topic: await self._cluster.topic(topic_partition.topic)
+                for topic_partition in topic_partitions
+            }
             self._check_topic_ids(topics)
-            answers = await self._fetch(connection, places, topics)
+            results = await self._fetch(connection, topic_partitions, topics)
         except ExactlogError as error:
-            for place in places:
-                self._cluster.forget(place.topic)
-            return {}, dict.fromkeys(places, error)
-        good = {place: answer for place, answer in answers.items() if not answer.error_code}
-        bad = {place: await self._refusal(place, answer) for place, answer in answers.items() if answer.error_code}
-        for place, answer in good.items():
-            if answer.diverging_epoch.end_offset >= 0:
-                self._check_truncation(place, answer.diverging_epoch.end_offset)
+            for topic_partition in topic_partitions:
+                self._cluster.forget(topic_partition.topic)
+            return {}, dict.fromkeys(topic_partitions, error)
+        good = {topic_partition: result for topic_partition, result in results.items() if not result.error_code}
+        bad = {
+            topic_partition: await self._partition_error(topic_partition, result)
+            for topic_partition, result in results.items()
+            if result.error_code
+        }
+        for topic_partition, result in good.items():
+            if result.diverging_epoch.end_offset >= 0:
+                self._check_truncation(topic_partition, result.diverging_epoch.end_offset)
         return good, bad
 
     def _check_topic_ids(self, topics: Mapping[str, TopicMetadata]) -> None:
@@ -270,27 +287,32 @@ class Reading:
                     hint="read the new topic from its start",
                 )
 
-    def _check_truncation(self, place: TopicPartition, epoch_end: int) -> None:
+    def _check_truncation(self, topic_partition: TopicPartition, epoch_end: int) -> None:
         """Handle a leader whose log diverges from the last epoch read (KIP-595)."""
-        if epoch_end < self.positions[place]:
-            raise LogTruncatedError(place, offset=epoch_end, position=self.positions[place])
-        self._last_epochs.pop(place, None)  # the logs agree up to the position; the leader only lacks that epoch
+        if epoch_end < self.positions[topic_partition]:
+            raise LogTruncatedError(topic_partition, offset=epoch_end, position=self.positions[topic_partition])
+        self._last_epochs.pop(
+            topic_partition, None
+        )  # the logs agree up to the position; the leader only lacks that epoch
 
     async def _fetch(
-        self, connection: WireConnection, places: Iterable[TopicPartition], topics: Mapping[str, TopicMetadata]
+        self,
+        connection: WireConnection,
+        topic_partitions: Iterable[TopicPartition],
+        topics: Mapping[str, TopicMetadata],
     ) -> Fetched:
         version = pick_by_topic_id(
             connection.versions, ApiKey.FETCH, topics.values(), names_until=_LAST_VERSION_WITH_NAMES
         )
         last_epochs = self._last_epochs if version >= _FIRST_VERSION_WITH_LAST_EPOCH else {}
-        asked: defaultdict[str, list[FetchPartition]] = defaultdict(list)
-        for place in places:
-            asked[place.topic].append(
+        requested: defaultdict[str, list[FetchPartition]] = defaultdict(list)
+        for topic_partition in topic_partitions:
+            requested[topic_partition.topic].append(
                 FetchPartition(
-                    partition=place.partition,
-                    current_leader_epoch=topics[place.topic].leader_epoch(place.partition),
-                    fetch_offset=self.positions[place],
-                    last_fetched_epoch=last_epochs.get(place, NO_LEADER_EPOCH),
+                    partition=topic_partition.partition,
+                    current_leader_epoch=topics[topic_partition.topic].leader_epoch(topic_partition.partition),
+                    fetch_offset=self.positions[topic_partition],
+                    last_fetched_epoch=last_epochs.get(topic_partition, NO_LEADER_EPOCH),
                     partition_max_bytes=_PARTITION_BYTES_MAX,
                 )
             )
@@ -301,32 +323,36 @@ class Reading:
             isolation_level=self._isolation,
             topics=tuple(
                 FetchTopic(topic=name, topic_id=topics[name].listing.topic_id, partitions=tuple(partitions))
-                for name, partitions in asked.items()
+                for name, partitions in requested.items()
             ),
         )
         timeout_ms = connection.request_timeout_ms + self._settings.fetch_wait_ms_max
         response = await connection.request(request, FetchResponse, version=version, timeout_ms=timeout_ms)
         check(response.error_code, f"{connection.address}: fetch")
         names = {topic.listing.topic_id: name for name, topic in topics.items()}
-        answers = {
+        results = {
             TopicPartition(topic.topic or names.get(topic.topic_id, ""), partition.partition_index): partition
             for topic in response.responses
             for partition in topic.partitions
         }
-        strange = answers.keys() - self.positions.keys()
-        if strange:
-            raise DecodeError(f"{connection.address}: the Fetch response has {min(strange)}, which was not requested")
-        return answers
+        unexpected = results.keys() - self.positions.keys()
+        if unexpected:
+            raise DecodeError(
+                f"{connection.address}: the Fetch response has {min(unexpected)}, which was not requested"
+            )
+        return results
 
-    async def _refusal(self, place: TopicPartition, answer: PartitionData) -> ExactlogError:
-        self._cluster.forget(place.topic)
-        if as_error_code(answer.error_code) is ErrorCode.OFFSET_OUT_OF_RANGE:
-            position = self.positions[place]
-            earliest = (await self._admin.list_offsets({place: EARLIEST}))[place].offset
+    async def _partition_error(self, topic_partition: TopicPartition, result: PartitionData) -> ExactlogError:
+        self._cluster.forget(topic_partition.topic)
+        if as_error_code(result.error_code) is ErrorCode.OFFSET_OUT_OF_RANGE:
+            position = self.positions[topic_partition]
+            earliest = (await self._admin.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset
             if earliest is not None and position < earliest:
-                return OffsetOutOfRangeError(f"{place} at offset {position}", oldest=earliest)
-            return refusal(answer.error_code, f"fetch from {place}", f"offset {position} is past the end of the log")
-        return refusal(answer.error_code, f"fetch from {place}")
+                return OffsetOutOfRangeError(f"{topic_partition} at offset {position}", oldest=earliest)
+            return refusal(
+                result.error_code, f"fetch from {topic_partition}", f"offset {position} is past the end of the log"
+            )
+        return refusal(result.error_code, f"fetch from {topic_partition}")
 
 
 def _high_watermark(fetched: PartitionData) -> Offset | None:

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.cluster import Cluster, Lane
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.refusals import as_error_code, check, the_only
+from exactlog.client.wire.refusals import as_error_code, check, single_result
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import UnavailableError
@@ -113,7 +113,7 @@ class Coordinators:
         )
         response = await connection.request(request, FindCoordinatorResponse, version=version)
         found: FindCoordinatorResponse | Coordinator = (
-            the_only(response.coordinators, what) if version >= _FIRST_VERSION_WITH_MANY else response
+            single_result(response.coordinators, what) if version >= _FIRST_VERSION_WITH_MANY else response
         )
         check(found.error_code, what, found.error_message)
         return Address(found.host, found.port)

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from exactlog.client.ports import DamagedBatchError, IsolationLevel
-from exactlog.client.wire.placed_headers import offset_behind, placed_headers
+from exactlog.client.wire.placed_headers import offset_after, placed_headers
 from exactlog.core.codec.compression import decompress
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
@@ -31,12 +31,12 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
     place: TopicPartition
     header: BatchHeader
     is_visible: bool
-    _answer: Buffer
+    _buffer: Buffer
     _position: int
 
     def records(self) -> Iterator[Record]:
         """Yield the batch's records. Raises as `decode_records`."""
-        return decode_records(self._answer, self._position, header=self.header)
+        return decode_records(self._buffer, self._position, header=self.header)
 
     def decompressed(self) -> bytes:
         """Return the encoded records (`core.record.record_format`) without the batch header.
@@ -44,7 +44,7 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
         Raises:
             DecodeError: they are malformed or too large. The message names the partition and offset.
         """
-        stored = memoryview(self._answer)[self._position + BATCH_OVERHEAD : self._position + self.header.size_bytes]
+        stored = memoryview(self._buffer)[self._position + BATCH_OVERHEAD : self._position + self.header.size_bytes]
         try:
             return decompress(self.header.compression, stored) if stored else b""
         except DecodeError as error:
@@ -64,9 +64,9 @@ def visible_batches(
 ) -> Iterator[tuple[BatchHeader, Iterable[Record]]]:
     """Yield each batch's header with its visible records from `from_offset` on, which may be none.
 
-    Arguments and errors are those of `judged_batches`.
+    Arguments and errors are those of `classify_batches`.
     """
-    for batch in judged_batches(
+    for batch in classify_batches(
         records,
         aborted_transactions,
         place=place,
@@ -79,7 +79,7 @@ def visible_batches(
         yield batch.header, _records_from(batch, from_offset) if batch.is_visible else _NOTHING
 
 
-def judged_batches(
+def classify_batches(
     records: Buffer,
     aborted_transactions: Iterable[AbortedTransaction],
     *,
@@ -109,7 +109,7 @@ def judged_batches(
     Raises:
         DamagedBatchError: a batch is corrupt, or the data holds no whole batch.
     """
-    to_come = deque(sorted(aborted_transactions, key=lambda aborted: aborted.first_offset))
+    upcoming = deque(sorted(aborted_transactions, key=lambda aborted: aborted.first_offset))
     aborted_producers: set[int] = set()
     placed = placed_headers(records, place=place, from_offset=from_offset, end=end, is_end_newer=is_end_newer)
     for position, header in placed:
@@ -117,12 +117,12 @@ def judged_batches(
             raise DamagedBatchError(
                 f"{place}: the batch at offset {header.base_offset} fails its checksum",
                 offset=header.base_offset,
-                next_offset=offset_behind(records, position, begin=header.base_offset),
+                next_offset=offset_after(records, position, begin=header.base_offset),
             )
         is_visible = include_control or not header.is_control
         if isolation is IsolationLevel.READ_COMMITTED and header.has_producer_id:
-            while to_come and to_come[0].first_offset <= header.last_offset:
-                aborted_producers.add(to_come.popleft().producer_id)
+            while upcoming and upcoming[0].first_offset <= header.last_offset:
+                aborted_producers.add(upcoming.popleft().producer_id)
             if header.is_control:
                 if _is_abort(records, position, header):
                     aborted_producers.discard(header.producer_id)

@@ -10,7 +10,7 @@ from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
-from exactlog.client.wire.refusals import as_error_code, check, refusal, the_only
+from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
@@ -73,7 +73,7 @@ class WireGroupAdmin:
             version = connection.versions.pick(ApiKey.DESCRIBE_GROUPS)
             request = DescribeGroupsRequest(groups=(group_id,))
             response = await self._coordinators.request(group_id, request, DescribeGroupsResponse, version=version)
-            group = the_only(response.groups, what)
+            group = single_result(response.groups, what)
             if group.group_state == _DEAD or as_error_code(group.error_code) is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise group_not_found(group_id)
             self._coordinators.check(group_id, group.error_code, what, group.error_message)
@@ -90,7 +90,7 @@ class WireGroupAdmin:
             version = connection.versions.pick(ApiKey.DELETE_GROUPS)
             request = DeleteGroupsRequest(groups_names=(group_id,))
             response = await self._coordinators.request(group_id, request, DeleteGroupsResponse, version=version)
-            result = the_only(response.results, what)
+            result = single_result(response.results, what)
             code = as_error_code(result.error_code)
             if code is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise group_not_found(group_id)
@@ -118,10 +118,10 @@ class WireGroupAdmin:
             response = await self._coordinators.request(group_id, request, OffsetCommitResponse, version=version)
             for topic in response.topics:
                 for partition in topic.partitions:
-                    place = TopicPartition(topic.name, partition.partition_index)
+                    topic_partition = TopicPartition(topic.name, partition.partition_index)
                     if as_error_code(partition.error_code) is ErrorCode.UNKNOWN_MEMBER_ID:  # the group has members
                         raise has_members(what)
-                    self._coordinators.check(group_id, partition.error_code, what, str(place))
+                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition))
 
         await self._retry(what, attempt)
 
@@ -139,8 +139,8 @@ class WireGroupAdmin:
             self._coordinators.check(group_id, response.error_code, what)
             for topic in response.topics:
                 for partition in topic.partitions:
-                    place = TopicPartition(topic.name, partition.partition_index)
-                    self._coordinators.check(group_id, partition.error_code, what, str(place))
+                    topic_partition = TopicPartition(topic.name, partition.partition_index)
+                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition))
 
         await self._retry(what, attempt)
 
@@ -197,9 +197,9 @@ def _assigned(assignment: bytes) -> tuple[TopicPartition, ...] | None:
         return None
 
 
-def _offset_delete_request(group_id: str, places: Iterable[TopicPartition]) -> OffsetDeleteRequest:
+def _offset_delete_request(group_id: str, topic_partitions: Iterable[TopicPartition]) -> OffsetDeleteRequest:
     by_topic: defaultdict[str, list[OffsetDeleteRequestPartition]] = defaultdict(list)
-    for place in places:
-        by_topic[place.topic].append(OffsetDeleteRequestPartition(partition_index=place.partition))
-    topics = (OffsetDeleteRequestTopic(name=name, partitions=tuple(asked)) for name, asked in by_topic.items())
+    for topic_partition in topic_partitions:
+        by_topic[topic_partition.topic].append(OffsetDeleteRequestPartition(partition_index=topic_partition.partition))
+    topics = (OffsetDeleteRequestTopic(name=name, partitions=tuple(requested)) for name, requested in by_topic.items())
     return OffsetDeleteRequest(group_id=group_id, topics=tuple(topics))

@@ -76,41 +76,47 @@ class WireGroupConsumer:
     def done(self) -> None:
         """See `GroupConsumer`."""
         if self._last is not None:
-            self._move_behind(self._last)
+            self._mark_processed(self._last)
 
     # -----------------------------------------------------------------------------------------------------------
 
     async def _take_assignment(self) -> None:
         assigned = await self._membership.join()
-        places = [place for place in assigned if self._ends is None or place in self._ends]
+        topic_partitions = [
+            topic_partition for topic_partition in assigned if self._ends is None or topic_partition in self._ends
+        ]
         self._cluster.forget()  # leaders may have moved, or the topic may have been recreated
         is_stable = self._isolation is IsolationLevel.READ_COMMITTED
-        self._committed = await self._membership.fetch_offsets(places, is_stable=is_stable) if places else {}
+        self._committed = (
+            await self._membership.fetch_offsets(topic_partitions, is_stable=is_stable) if topic_partitions else {}
+        )
         self._reading = Reading(
             self._cluster,
             self._admin,
             self._settings,
-            await self._find_starts(places),
+            await self._find_starts(topic_partitions),
             ends=self._ends or {},
             isolation=self._isolation,
             include_control=self._include_control,
         )
 
-    async def _find_starts(self, places: list[TopicPartition]) -> dict[TopicPartition, Offset]:
+    async def _find_starts(self, topic_partitions: list[TopicPartition]) -> dict[TopicPartition, Offset]:
         """Return the start offsets: from `find_start`, else committed, else `starts`; at least the log start."""
-        earliest = await self._admin.list_offsets(dict.fromkeys(places, EARLIEST)) if places else {}
+        earliest = await self._admin.list_offsets(dict.fromkeys(topic_partitions, EARLIEST)) if topic_partitions else {}
         starts: dict[TopicPartition, Offset] = {}
-        for place in places:
-            oldest = earliest[place].offset or Offset(0)
-            committed = self._committed.get(place)
+        for topic_partition in topic_partitions:
+            oldest = earliest[topic_partition].offset or Offset(0)
+            committed = self._committed.get(topic_partition)
             if self._find_start is not None:
-                starts[place] = max(await self._find_start(place), oldest)
+                starts[topic_partition] = max(await self._find_start(topic_partition), oldest)
                 continue
-            starts[place] = max(self._starts.get(place, oldest) if committed is None else committed, oldest)
+            starts[topic_partition] = max(
+                self._starts.get(topic_partition, oldest) if committed is None else committed, oldest
+            )
             if committed is not None and committed < oldest:
                 _log.warning(
                     "%s: the group was at offset %d; the log now starts at %d, so %d offsets are skipped",
-                    place,
+                    topic_partition,
                     committed,
                     oldest,
                     oldest - committed,
@@ -123,12 +129,12 @@ class WireGroupConsumer:
         assert reading is not None, "the member has joined"
         commit_at = now() + self._commit_interval_s
         while reading.places and not is_stale.is_set():
-            for place, fetched in (await reading.fetch_round()).items():
-                for found in reading.records(place, fetched):
+            for topic_partition, fetched in (await reading.fetch_round()).items():
+                for found in reading.records(topic_partition, fetched):
                     self._last = found
                     yield found
                     if is_stale.is_set():
-                        self._move_behind(found)
+                        self._mark_processed(found)
                         return
             if now() >= commit_at:
                 await self._commit()
@@ -136,7 +142,7 @@ class WireGroupConsumer:
         if self._ends is None:
             await is_stale.wait()
 
-    def _move_behind(self, found: ConsumedRecord) -> None:
+    def _mark_processed(self, found: ConsumedRecord) -> None:
         """Mark the record as processed, if its partition is still assigned to this member."""
         positions = {} if self._reading is None else self._reading.positions
         if found.place in positions:
@@ -145,7 +151,11 @@ class WireGroupConsumer:
     async def _commit(self) -> None:
         """Commit the positions that have changed since the last commit."""
         positions = {} if self._reading is None else self._reading.positions
-        done = {place: position for place, position in positions.items() if position != self._committed.get(place)}
+        done = {
+            topic_partition: position
+            for topic_partition, position in positions.items()
+            if position != self._committed.get(topic_partition)
+        }
         if not done:
             return
         self._before_commit()

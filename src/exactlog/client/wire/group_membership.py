@@ -15,13 +15,13 @@ from exactlog.client.wire.cluster import Cluster, Lane
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.offsets import (
     LAST_VERSION_WITH_NAMES,
-    NOBODY,
+    NO_MEMBER,
     Generation,
     committed_offsets,
     offset_commit_request,
 )
 from exactlog.client.wire.refusals import as_error_code, refusal
-from exactlog.client.wire.retries import retry, retry_patiently
+from exactlog.client.wire.retries import retry, retry_from_first_failure
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -51,7 +51,7 @@ from exactlog.core.protocol.messages.sync_group import (
 _log = logging.getLogger(__name__)
 
 _FIRST_VERSION_WITH_MEMBERS: Final = 3  # of LeaveGroup
-_JOIN_PATIENCE_MS: Final = 5_000  # added to the rebalance timeout, because the response comes after the rebalance
+_JOIN_MARGIN_MS: Final = 5_000  # added to the rebalance timeout, because the response comes after the rebalance
 _NOT_A_MEMBER: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 _JOIN_AGAIN: Final = _NOT_A_MEMBER | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.MEMBER_ID_REQUIRED}
 _JOIN_HINTS: Final = {
@@ -88,9 +88,9 @@ class GroupMembership:
         self._topic = topic
         self._client = client
         self._settings = member
-        self._current = NOBODY
-        self._beating: asyncio.Task[None] | None = None
-        self._led: dict[str, int] = {}  # on the leader: each topic's partition count at the last assignment
+        self._current = NO_MEMBER
+        self._heartbeat_task: asyncio.Task[None] | None = None
+        self._assigned_counts: dict[str, int] = {}  # on the leader: each topic's partition count at the last assignment
 
     async def join(self) -> tuple[TopicPartition, ...]:
         """Join or rejoin the group, and return this member's partitions.
@@ -99,32 +99,34 @@ class GroupMembership:
             UnavailableError: the coordinator is unreachable.
             KafkaError: the coordinator rejected the member.
         """
-        await self._stop_beating()
+        await self._stop_heartbeats()
         what = f"join group {self._group_id}"
         while True:
-            assigned = await retry_patiently(what, self._attempt_to_join, self._client)
+            assigned = await retry_from_first_failure(what, self._attempt_to_join, self._client)
             if assigned is not None:
                 self.is_stale.clear()
-                self._beating = asyncio.create_task(self._beat())
+                self._heartbeat_task = asyncio.create_task(self._heartbeat_loop())
                 _log.info("group %s generation %d: %s", self._group_id, self._current.generation_id, assigned)
                 return assigned
 
-    async def fetch_offsets(self, places: Iterable[TopicPartition], *, is_stable: bool) -> dict[TopicPartition, Offset]:
+    async def fetch_offsets(
+        self, topic_partitions: Iterable[TopicPartition], *, is_stable: bool
+    ) -> dict[TopicPartition, Offset]:
         """Return the group's committed offsets for these partitions, omitting those without one."""
         what = f"fetch the offsets of group {self._group_id}"
-        asked = tuple(places)
+        requested = tuple(topic_partitions)
         found = await retry(
             what,
             lambda: committed_offsets(
-                self._coordinators, self._group_id, asked, what=what, is_stable=is_stable, lane=Lane.GROUP
+                self._coordinators, self._group_id, requested, what=what, is_stable=is_stable, lane=Lane.GROUP
             ),
             self._client,
         )
-        return {place: committed.offset for place, committed in found.items()}
+        return {topic_partition: committed.offset for topic_partition, committed in found.items()}
 
     async def commit(self, offsets: Mapping[TopicPartition, Offset]) -> bool:
         """Commit offsets. Return False if the partitions are no longer assigned to this member."""
-        if self._current.generation_id == NOBODY.generation_id:
+        if self._current.generation_id == NO_MEMBER.generation_id:
             return False
         what = f"commit offsets of group {self._group_id}"
         request = offset_commit_request(self._group_id, offsets, by=self._current)
@@ -138,7 +140,7 @@ class GroupMembership:
             for topic in response.topics:
                 for partition in topic.partitions:
                     if as_error_code(partition.error_code) in _JOIN_AGAIN:
-                        self._lose(partition.error_code)
+                        self._invalidate_assignment(partition.error_code)
                         return False
                     self._coordinators.check(self._group_id, partition.error_code, what)
             return True
@@ -147,8 +149,8 @@ class GroupMembership:
 
     async def leave(self) -> None:
         """Leave the group, so that the other members need not wait for the session timeout."""
-        await self._stop_beating()
-        if self._current == NOBODY:
+        await self._stop_heartbeats()
+        if self._current == NO_MEMBER:
             return
         try:
             connection = await self._coordinators.connection(self._group_id, Lane.GROUP)
@@ -164,7 +166,7 @@ class GroupMembership:
             )
         except ExactlogError as error:
             _log.info("group %s: leaving: %s", self._group_id, error)
-        self._current = NOBODY
+        self._current = NO_MEMBER
 
     # --- joining ---------------------------------------------------------------------------------------------
 
@@ -177,17 +179,17 @@ class GroupMembership:
             JoinGroupResponse,
             version=connection.versions.pick(ApiKey.JOIN_GROUP),
             lane=Lane.GROUP,
-            timeout_ms=self._settings.rebalance_timeout_ms + _JOIN_PATIENCE_MS,
+            timeout_ms=self._settings.rebalance_timeout_ms + _JOIN_MARGIN_MS,
         )
         if as_error_code(joined.error_code) is ErrorCode.MEMBER_ID_REQUIRED:
             self._current = Generation(joined.member_id)
             return None
-        if self._is_to_join_again(joined.error_code):
+        if self._must_rejoin(joined.error_code):
             return None
         self._check_join(joined.error_code)
         self._current = Generation(joined.member_id, joined.generation_id)
         is_leader = joined.leader == joined.member_id and not joined.skip_assignment
-        self._led = {}
+        self._assigned_counts = {}
         request = SyncGroupRequest(
             group_id=self._group_id,
             generation_id=joined.generation_id,
@@ -202,9 +204,9 @@ class GroupMembership:
             SyncGroupResponse,
             version=connection.versions.pick(ApiKey.SYNC_GROUP),
             lane=Lane.GROUP,
-            timeout_ms=self._settings.rebalance_timeout_ms + _JOIN_PATIENCE_MS,
+            timeout_ms=self._settings.rebalance_timeout_ms + _JOIN_MARGIN_MS,
         )
-        if self._is_to_join_again(synced.error_code):
+        if self._must_rejoin(synced.error_code):
             return None
         self._check_join(synced.error_code)
         return tuple(sorted(decode_assignment(synced.assignment)))
@@ -220,12 +222,12 @@ class GroupMembership:
             protocols=(protocol,),
         )
 
-    def _is_to_join_again(self, error_code: int) -> bool:
+    def _must_rejoin(self, error_code: int) -> bool:
         code = as_error_code(error_code)
         if code is ErrorCode.UNKNOWN_MEMBER_ID and self._current.member_id == "":
             return False  # no id was sent, so joining again would loop forever
         if code in _NOT_A_MEMBER:
-            self._lose(error_code)
+            self._invalidate_assignment(error_code)
         return code in _JOIN_AGAIN
 
     def _check_join(self, error_code: int) -> None:
@@ -243,11 +245,11 @@ class GroupMembership:
             for member in members
         ]
         topics = frozenset[str]().union(*(candidate.topics for candidate in candidates))
-        self._led = await self._count_partitions(topics)
-        assigned = range_assignor.assign_ranges(candidates, self._led)
+        self._assigned_counts = await self._count_partitions(topics)
+        assigned = range_assignor.assign_ranges(candidates, self._assigned_counts)
         return tuple(
-            SyncGroupRequestAssignment(member_id=member_id, assignment=encode_assignment(places))
-            for member_id, places in assigned.items()
+            SyncGroupRequestAssignment(member_id=member_id, assignment=encode_assignment(topic_partitions))
+            for member_id, topic_partitions in assigned.items()
         )
 
     async def _count_partitions(self, topics: Iterable[str]) -> dict[str, int]:
@@ -258,17 +260,17 @@ class GroupMembership:
 
     # --- heartbeats ------------------------------------------------------------------------------------------
 
-    async def _beat(self) -> None:
+    async def _heartbeat_loop(self) -> None:
         """Send heartbeats until the member is removed. A transient failure is retried at the next interval."""
         now = asyncio.get_running_loop().time
-        look_at = now() + self._settings.metadata_interval_ms / 1000
+        refresh_at = now() + self._settings.metadata_interval_ms / 1000
         while True:
             await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
             try:
                 error_code = await self._send_heartbeat()
-                if self._led and now() >= look_at:
-                    look_at = now() + self._settings.metadata_interval_ms / 1000
-                    if await self._count_partitions(self._led) != self._led:
+                if self._assigned_counts and now() >= refresh_at:
+                    refresh_at = now() + self._settings.metadata_interval_ms / 1000
+                    if await self._count_partitions(self._assigned_counts) != self._assigned_counts:
                         self.is_stale.set()  # the leader's rejoin starts a rebalance
             except ExactlogError as error:
                 _log.info("group %s: heartbeat: %s", self._group_id, error)
@@ -279,7 +281,7 @@ class GroupMembership:
             if error_code is ErrorCode.REBALANCE_IN_PROGRESS:
                 self.is_stale.set()  # heartbeats continue until the rejoin
             elif error_code in _NOT_A_MEMBER:
-                self._lose(error_code)
+                self._invalidate_assignment(error_code)
                 return
 
     async def _send_heartbeat(self) -> ErrorCode:
@@ -299,16 +301,16 @@ class GroupMembership:
             self._coordinators.check(self._group_id, response.error_code, f"heartbeat of group {self._group_id}")
         return code
 
-    async def _stop_beating(self) -> None:
-        beating, self._beating = self._beating, None
-        if beating is not None:
-            await stop_task(beating)
+    async def _stop_heartbeats(self) -> None:
+        task, self._heartbeat_task = self._heartbeat_task, None
+        if task is not None:
+            await stop_task(task)
 
-    def _lose(self, error_code: int) -> None:
+    def _invalidate_assignment(self, error_code: int) -> None:
         """Mark the assignment as stale, and drop the member id or generation that the coordinator rejected."""
         _log.info("group %s: %s", self._group_id, as_error_code(error_code).name)
         self.is_stale.set()
         if as_error_code(error_code) is ErrorCode.UNKNOWN_MEMBER_ID:
-            self._current = NOBODY
+            self._current = NO_MEMBER
         elif as_error_code(error_code) is not ErrorCode.REBALANCE_IN_PROGRESS:
-            self._current = msgspec.structs.replace(self._current, generation_id=NOBODY.generation_id)
+            self._current = msgspec.structs.replace(self._current, generation_id=NO_MEMBER.generation_id)

@@ -14,7 +14,7 @@ from exactlog.core.model.ids import BrokerId, TopicPartition
 async def ask_leaders(
     cluster: Cluster,
     what: str,
-    places: Collection[TopicPartition],
+    topic_partitions: Collection[TopicPartition],
     found: Mapping[TopicPartition, object],
     ask: Callable[[WireConnection, Sequence[TopicPartition]], Awaitable[list[KafkaError]]],
     *,
@@ -25,7 +25,7 @@ async def ask_leaders(
     Args:
         cluster: the source of leaders and connections.
         what: the operation, for error messages.
-        places: the partitions.
+        topic_partitions: the partitions.
         found: the results so far. Partitions in it are not queried again.
         ask: queries one leader, stores the results in `found`, and returns the partitions' errors.
         settings: the deadline and backoff.
@@ -36,15 +36,15 @@ async def ask_leaders(
 
     async def attempt() -> None:
         by_leader: defaultdict[BrokerId, list[TopicPartition]] = defaultdict(list)
-        for place in places:
-            if place not in found:
-                by_leader[await cluster.leader_of(place)].append(place)
+        for topic_partition in topic_partitions:
+            if topic_partition not in found:
+                by_leader[await cluster.leader_of(topic_partition)].append(topic_partition)
         errors: list[KafkaError] = []
         for leader_id, led in by_leader.items():
             errors += await ask(await cluster.connection_to(leader_id), led)
         if errors:
             raise errors[0]
-        missing = [place for place in places if place not in found]
+        missing = [topic_partition for topic_partition in topic_partitions if topic_partition not in found]
         if missing:
             raise DecodeError(f"{what}: {min(missing)} is missing from the brokers' responses")
 

@@ -9,7 +9,7 @@ import msgspec
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.wire.cluster import Lane
 from exactlog.client.wire.coordinators import Coordinators
-from exactlog.client.wire.refusals import the_only
+from exactlog.client.wire.refusals import single_result
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.offset_commit import (
@@ -42,17 +42,17 @@ class Generation(msgspec.Struct, frozen=True):
     generation_id: int = -1
 
 
-NOBODY: Final = Generation()
+NO_MEMBER: Final = Generation()
 
 
 def offset_commit_request(
-    group_id: str, offsets: Mapping[TopicPartition, Offset], by: Generation = NOBODY
+    group_id: str, offsets: Mapping[TopicPartition, Offset], by: Generation = NO_MEMBER
 ) -> OffsetCommitRequest:
     """Build the request that commits these offsets."""
     by_topic: defaultdict[str, list[OffsetCommitRequestPartition]] = defaultdict(list)
-    for place, offset in offsets.items():
-        partition = OffsetCommitRequestPartition(partition_index=place.partition, committed_offset=offset)
-        by_topic[place.topic].append(partition)
+    for topic_partition, offset in offsets.items():
+        partition = OffsetCommitRequestPartition(partition_index=topic_partition.partition, committed_offset=offset)
+        by_topic[topic_partition.topic].append(partition)
     topics = (OffsetCommitRequestTopic(name=name, partitions=tuple(found)) for name, found in by_topic.items())
     return OffsetCommitRequest(
         group_id=group_id,
@@ -65,7 +65,7 @@ def offset_commit_request(
 async def committed_offsets(
     coordinators: Coordinators,
     group_id: str,
-    places: Collection[TopicPartition] | None = None,
+    topic_partitions: Collection[TopicPartition] | None = None,
     *,
     what: str,
     is_stable: bool = False,
@@ -76,25 +76,25 @@ async def committed_offsets(
     Args:
         coordinators: the group coordinators.
         group_id: the group.
-        places: the partitions, or None for all.
+        topic_partitions: the partitions, or None for all.
         what: the operation, for error messages.
         is_stable: whether a pending transactional commit is a retryable error (KIP-447).
         lane: the connection to use.
     """
     connection = await coordinators.connection(group_id, lane)
-    at_least = max(_FIRST_VERSION_WITH_ALL * (places is None), _FIRST_VERSION_WITH_STABLE * is_stable)
+    at_least = max(_FIRST_VERSION_WITH_ALL * (topic_partitions is None), _FIRST_VERSION_WITH_STABLE * is_stable)
     version = connection.versions.pick(ApiKey.OFFSET_FETCH, at_least=at_least, at_most=LAST_VERSION_WITH_NAMES)
-    request = _offset_fetch_request(group_id, places, version=version, is_stable=is_stable)
+    request = _offset_fetch_request(group_id, topic_partitions, version=version, is_stable=is_stable)
     response = await coordinators.request(group_id, request, OffsetFetchResponse, version=version, lane=lane)
-    answer = the_only(response.groups, what) if version >= _FIRST_VERSION_WITH_GROUPS else response
-    coordinators.check(group_id, answer.error_code, what)
+    result = single_result(response.groups, what) if version >= _FIRST_VERSION_WITH_GROUPS else response
+    coordinators.check(group_id, result.error_code, what)
     found: dict[TopicPartition, CommittedOffset] = {}
-    for topic in answer.topics:
+    for topic in result.topics:
         for partition in topic.partitions:
-            place = TopicPartition(topic.name, partition.partition_index)
-            coordinators.check(group_id, partition.error_code, what, str(place))
+            topic_partition = TopicPartition(topic.name, partition.partition_index)
+            coordinators.check(group_id, partition.error_code, what, str(topic_partition))
             if partition.committed_offset >= 0:
-                found[place] = _committed(partition)
+                found[topic_partition] = _committed(partition)
     return found
 
 
@@ -105,15 +105,15 @@ def _committed(partition: OffsetFetchResponsePartition | OffsetFetchResponsePart
 
 
 def _offset_fetch_request(
-    group_id: str, places: Iterable[TopicPartition] | None, *, version: int, is_stable: bool
+    group_id: str, topic_partitions: Iterable[TopicPartition] | None, *, version: int, is_stable: bool
 ) -> OffsetFetchRequest:
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
-    for place in places or ():
-        by_topic[place.topic].append(place.partition)
+    for topic_partition in topic_partitions or ():
+        by_topic[topic_partition.topic].append(topic_partition.partition)
     if version < _FIRST_VERSION_WITH_GROUPS:
-        asked = tuple(OffsetFetchRequestTopic(name=n, partition_indexes=tuple(p)) for n, p in by_topic.items())
-        topics = None if places is None else asked
+        requested = tuple(OffsetFetchRequestTopic(name=n, partition_indexes=tuple(p)) for n, p in by_topic.items())
+        topics = None if topic_partitions is None else requested
         return OffsetFetchRequest(group_id=group_id, topics=topics, require_stable=is_stable)
     named = tuple(OffsetFetchRequestTopics(name=n, partition_indexes=tuple(p)) for n, p in by_topic.items())
-    group = OffsetFetchRequestGroup(group_id=group_id, topics=None if places is None else named)
+    group = OffsetFetchRequestGroup(group_id=group_id, topics=None if topic_partitions is None else named)
     return OffsetFetchRequest(groups=(group,), require_stable=is_stable)

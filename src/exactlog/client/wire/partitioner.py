@@ -42,7 +42,7 @@ class StickyPartitioner:
 
     def __init__(self, start: int) -> None:
         """Start the rotation at `start`. Random starts spread several producers evenly."""
-        self._turn = start
+        self._index = start
         self._bytes_left = STICKY_BYTES
 
     def choose(self, available: Sequence[int], *, record_bytes: int) -> int:
@@ -50,7 +50,7 @@ class StickyPartitioner:
         if not available:
             raise InvariantError("cannot choose a partition, because the topic has none")
         if self._bytes_left <= 0:
-            self._turn += 1
+            self._index += 1
             self._bytes_left = STICKY_BYTES
         self._bytes_left -= record_bytes
-        return available[self._turn % len(available)]
+        return available[self._index % len(available)]

@@ -9,12 +9,12 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_format import HEADER, BatchHeader, iter_headers
 
-Placed = tuple[int, BatchHeader]
+PositionedHeader = tuple[int, BatchHeader]
 
 
 def placed_headers(
     records: Buffer, *, place: TopicPartition, from_offset: Offset, end: Offset | None, is_end_newer: bool = True
-) -> Iterator[Placed]:
+) -> Iterator[PositionedHeader]:
     """Yield the byte position and header of each whole batch in a response.
 
     The checksum covers neither a batch's offset nor its length. They are checked against two rules instead: the first
@@ -33,14 +33,14 @@ def placed_headers(
         DamagedBatchError: a batch is malformed or has impossible offsets, or the data holds no whole batch.
     """
     headers = _headers_until_damage(records)
-    behind, is_first, position = int(from_offset), True, 0
+    next_offset, is_first, position = int(from_offset), True, 0
     found = next(headers)
     while isinstance(found, tuple):
         position, header = found
         following = next(headers)
-        reaches = header.next_offset > behind if is_first else header.base_offset >= behind
+        reaches = header.next_offset > next_offset if is_first else header.base_offset >= next_offset
         overlaps = (
-            header.base_offset > behind
+            header.base_offset > next_offset
             and isinstance(following, tuple)
             and following[1].base_offset < header.next_offset
         )
@@ -50,22 +50,24 @@ def placed_headers(
             return
         if is_beyond or not is_possible:
             raise _damaged(
-                f"{place}: the batch at offset {behind} claims the impossible offset range {header.base_offset} "
+                f"{place}: the batch at offset {next_offset} claims the impossible offset range {header.base_offset} "
                 f"to {header.last_offset}",
                 records,
                 position,
-                begin=behind,
+                begin=next_offset,
             )
         yield found
-        behind, is_first, found, position = header.next_offset, False, following, position + header.size_bytes
+        next_offset, is_first, found, position = header.next_offset, False, following, position + header.size_bytes
     if found is not None:
-        raise _damaged(f"{place}: the batch at offset {behind}: {found}", records, position, begin=behind) from found
+        raise _damaged(
+            f"{place}: the batch at offset {next_offset}: {found}", records, position, begin=next_offset
+        ) from found
     if is_first and len(records):
-        told = f"{place}: {len(records)} bytes were fetched from offset {from_offset}, but they hold no whole batch"
-        raise _damaged(told, records, 0, begin=behind)
+        message = f"{place}: {len(records)} bytes were fetched from offset {from_offset}, but they hold no whole batch"
+        raise _damaged(message, records, 0, begin=next_offset)
 
 
-def offset_behind(records: Buffer, position: int, *, begin: int) -> int:
+def offset_after(records: Buffer, position: int, *, begin: int) -> int:
     """Estimate the first offset after a corrupt batch, from its header and from the next batch's header.
 
     Args:
@@ -81,7 +83,7 @@ def offset_behind(records: Buffer, position: int, *, begin: int) -> int:
     return begin + 1 if claimed is None else claimed
 
 
-def _headers_until_damage(records: Buffer) -> Iterator[Placed | DecodeError | None]:
+def _headers_until_damage(records: Buffer) -> Iterator[PositionedHeader | DecodeError | None]:
     """Yield each header, and finally the error that stopped the scan, or None."""
     try:
         yield from iter_headers(records, may_be_cut=True)
@@ -92,7 +94,7 @@ def _headers_until_damage(records: Buffer) -> Iterator[Placed | DecodeError | No
 
 
 def _damaged(message: str, records: Buffer, position: int, *, begin: int) -> DamagedBatchError:
-    return DamagedBatchError(message, offset=begin, next_offset=offset_behind(records, position, begin=begin))
+    return DamagedBatchError(message, offset=begin, next_offset=offset_after(records, position, begin=begin))
 
 
 def _claims(records: Buffer, position: int) -> tuple[int, int | None]:

@@ -6,7 +6,7 @@ from exactlog.client.ports import ACKS_NONE
 from exactlog.client.wire.broker_versions import VERSION_MAX
 from exactlog.client.wire.cluster import TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import WireConnection
-from exactlog.client.wire.refusals import refusal, the_only
+from exactlog.client.wire.refusals import refusal, single_result
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.protocol.api_keys import ApiKey
@@ -98,13 +98,13 @@ async def exchange_produce(
         topic_data=(TopicProduceData(name=topic.name, topic_id=topic.listing.topic_id, partition_data=(data,)),),
     )
     if acks == ACKS_NONE:
-        await connection.send_unanswered(request, version=version)
+        await connection.send_without_response(request, version=version)
         return None
     response = await connection.request(request, ProduceResponse, version=version)
-    return the_only(the_only(response.responses, what).partition_responses, what)
+    return single_result(single_result(response.responses, what).partition_responses, what)
 
 
-def detail_of(answer: PartitionProduceResponse) -> str | None:
+def detail_of(response: PartitionProduceResponse) -> str | None:
     """Return the broker's error message for the batch, or for the first record that has one."""
-    records = (error.batch_index_error_message for error in answer.record_errors)
-    return answer.error_message or next(filter(None, records), None)
+    records = (error.batch_index_error_message for error in response.record_errors)
+    return response.error_message or next(filter(None, records), None)

@@ -54,7 +54,7 @@ class IdempotentSession:
         self.next_sequences: defaultdict[TopicPartition, int] = defaultdict(int)
 
 
-class Manner(msgspec.Struct, frozen=True):
+class ProduceOptions(msgspec.Struct, frozen=True):
     """The options of one `produce` call."""
 
     acks: int
@@ -69,7 +69,7 @@ class WireProducer:
         self._settings = settings
         self._distributor = RecordDistributor(cluster, settings)
         self._session: IdempotentSession | None = None
-        self._session_turn = asyncio.Lock()
+        self._session_lock = asyncio.Lock()
 
     async def produce(
         self,
@@ -83,10 +83,10 @@ class WireProducer:
         """See `Producer`."""
         check_write(topic, partition, records, compression)
         check_integer("acks", acks, lowest=ACKS_ALL, highest=ACKS_LEADER)
-        manner = Manner(acks, compression)
+        options = ProduceOptions(acks, compression)
 
-        async def produce_batch(place: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
-            return await self._append(place, batch, manner)
+        async def produce_batch(topic_partition: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
+            return await self._append(topic_partition, batch, options)
 
         return await self._distributor.produce(topic, records, produce_batch, partition=partition)
 
@@ -106,28 +106,30 @@ class WireProducer:
 
     # --- one batch -------------------------------------------------------------------------------------------
 
-    async def _append(self, place: TopicPartition, records: Sequence[NewRecord], manner: Manner) -> Offset | None:
-        session = await self._current_session() if manner.acks == ACKS_ALL else None
-        batch = _build(records, manner, session, place)
+    async def _append(
+        self, topic_partition: TopicPartition, records: Sequence[NewRecord], options: ProduceOptions
+    ) -> Offset | None:
+        session = await self._current_session() if options.acks == ACKS_ALL else None
+        batch = _build(records, options, session, topic_partition)
         may_be_appended = False  # once set, only a successful attempt settles the outcome
 
         async def attempt() -> Offset | None:
             nonlocal may_be_appended
-            leader_id = await self._cluster.leader_of(place, may_create=True)
+            leader_id = await self._cluster.leader_of(topic_partition, may_create=True)
             connection = await self._cluster.connection_to(leader_id)
-            topic = await self._cluster.topic(place.topic)
+            topic = await self._cluster.topic(topic_partition.topic)
             try:
-                return await self._send(connection, topic, place, batch, manner)
+                return await self._send(connection, topic, topic_partition, batch, options)
             except BaseException as error:  # including cancellation
-                if not _is_rejection(error, acks=manner.acks):
+                if not _is_rejection(error, acks=options.acks):
                     may_be_appended = True
-                    self._cluster.forget(place.topic)
+                    self._cluster.forget(topic_partition.topic)
                     if session is None and isinstance(error, ExactlogError):
                         error.retryable = False  # without a sequence number the broker would append it again
                 raise
 
         try:
-            base_offset = await retry(f"produce to {place}", attempt, self._settings)
+            base_offset = await retry(f"produce to {topic_partition}", attempt, self._settings)
         except BaseException as error:
             is_sequence_lost = isinstance(error, ExactlogError) and error.kafka_error in _SEQUENCE_LOST
             if (may_be_appended or is_sequence_lost) and self._session is session:
@@ -141,52 +143,57 @@ class WireProducer:
                 ) from error
             raise
         if session is not None:
-            session.next_sequences[place] = add_to_sequence(session.next_sequences[place], len(records))
+            session.next_sequences[topic_partition] = add_to_sequence(
+                session.next_sequences[topic_partition], len(records)
+            )
         return base_offset
 
     async def _send(
         self,
         connection: WireConnection,
         topic: TopicMetadata,
-        place: TopicPartition,
+        topic_partition: TopicPartition,
         batch: bytearray,
-        manner: Manner,
+        options: ProduceOptions,
     ) -> Offset | None:
-        answer = await exchange_produce(
+        response = await exchange_produce(
             connection,
             topic,
-            PartitionProduceData(index=place.partition, records=batch),
-            acks=manner.acks,
+            PartitionProduceData(index=topic_partition.partition, records=batch),
+            acks=options.acks,
             timeout_ms=self._settings.request_timeout_ms,
-            at_least=FIRST_VERSION_WITH_ZSTD if manner.compression is Compression.ZSTD else 0,
+            at_least=FIRST_VERSION_WITH_ZSTD if options.compression is Compression.ZSTD else 0,
         )
-        return None if answer is None else self._offset_of(answer, place)
+        return None if response is None else self._offset_of(response, topic_partition)
 
-    def _offset_of(self, answer: PartitionProduceResponse, place: TopicPartition) -> Offset | None:
-        code = as_error_code(answer.error_code)
+    def _offset_of(self, response: PartitionProduceResponse, topic_partition: TopicPartition) -> Offset | None:
+        code = as_error_code(response.error_code)
         if code is ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
             return None  # an earlier attempt appended it, and the broker no longer has its offset
         if code is not ErrorCode.NONE:
-            self._cluster.forget(place.topic)
-            raise refusal(answer.error_code, f"produce to {place}", detail_of(answer))
-        return Offset(answer.base_offset)
+            self._cluster.forget(topic_partition.topic)
+            raise refusal(response.error_code, f"produce to {topic_partition}", detail_of(response))
+        return Offset(response.base_offset)
 
     async def _current_session(self) -> IdempotentSession:
-        async with self._session_turn:
+        async with self._session_lock:
             if self._session is None:
                 self._session = IdempotentSession(await self.init_producer_id())
             return self._session
 
 
 def _build(
-    records: Sequence[NewRecord], manner: Manner, session: IdempotentSession | None, place: TopicPartition
+    records: Sequence[NewRecord],
+    options: ProduceOptions,
+    session: IdempotentSession | None,
+    topic_partition: TopicPartition,
 ) -> bytearray:
     return build_batch(
         records,
-        compression=manner.compression,
+        compression=options.compression,
         producer_id=NO_PRODUCER_ID if session is None else session.identity.producer_id,
         producer_epoch=NO_PRODUCER_EPOCH if session is None else session.identity.producer_epoch,
-        base_sequence=NO_SEQUENCE if session is None else session.next_sequences[place],
+        base_sequence=NO_SEQUENCE if session is None else session.next_sequences[topic_partition],
     )
 
 

@@ -34,10 +34,12 @@ def assign_ranges(
     """
     assigned: dict[str, list[TopicPartition]] = {candidate.member_id: [] for candidate in candidates}
     for topic, count in sorted(partition_counts.items()):
-        wanting = sorted((member for member in candidates if topic in member.topics), key=lambda member: member.rank)
+        subscribers = sorted(
+            (member for member in candidates if topic in member.topics), key=lambda member: member.rank
+        )
         first = 0
-        for index, member in enumerate(wanting):
-            behind = first + count // len(wanting) + (index < count % len(wanting))
-            assigned[member.member_id] += [TopicPartition(topic, partition) for partition in range(first, behind)]
-            first = behind
-    return {member_id: tuple(places) for member_id, places in assigned.items()}
+        for index, member in enumerate(subscribers):
+            end = first + count // len(subscribers) + (index < count % len(subscribers))
+            assigned[member.member_id] += [TopicPartition(topic, partition) for partition in range(first, end)]
+            first = end
+    return {member_id: tuple(topic_partitions) for member_id, topic_partitions in assigned.items()}

@@ -28,7 +28,7 @@ _HEADER_OVERHEAD_BYTES: Final = 10
 _TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
 
 
-async def _nothing_to_prepare(places: Collection[TopicPartition]) -> None:
+async def _nothing_to_prepare(topic_partitions: Collection[TopicPartition]) -> None:
     """Do nothing. Only a transaction has to register its partitions."""
 
 
@@ -48,7 +48,7 @@ class RecordDistributor:
         self._now_ms = now_ms
         self._choose_start = choose_start
         self._sticky: dict[str, StickyPartitioner] = {}
-        self._turns: defaultdict[TopicPartition, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[TopicPartition, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def produce(
         self,
@@ -78,25 +78,26 @@ class RecordDistributor:
         metadata = await retry(what, lambda: self._cluster.topic(topic, may_create=True), self._settings)
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
-        by_place: defaultdict[TopicPartition, list[int]] = defaultdict(list)
+        by_partition: defaultdict[TopicPartition, list[int]] = defaultdict(list)
         for index, record in enumerate(stamped):
             chosen = self._choose(metadata, record) if partition is None else partition
-            by_place[TopicPartition(topic, chosen)].append(index)
-        await prepare(by_place)
+            by_partition[TopicPartition(topic, chosen)].append(index)
+        await prepare(by_partition)
         produced: dict[int, ProducedRecord] = {}
 
-        async def produce_to(place: TopicPartition, indexes: list[int]) -> None:
-            async with self._turns[place]:
+        async def produce_to(topic_partition: TopicPartition, indexes: list[int]) -> None:
+            async with self._locks[topic_partition]:
                 for batch in _in_batches(indexes, stamped, bytes_max=self._settings.batch_bytes_max):
                     batch_records = [stamped[index] for index in batch]
-                    offsets = await _produce_or_halve(place, batch_records, produce_batch)
+                    offsets = await _produce_or_halve(topic_partition, batch_records, produce_batch)
                     for index, offset in zip(batch, offsets, strict=True):
-                        produced[index] = ProducedRecord(place.partition, offset)
+                        produced[index] = ProducedRecord(topic_partition.partition, offset)
 
-        endings = await asyncio.gather(
-            *(produce_to(place, indexes) for place, indexes in by_place.items()), return_exceptions=True
+        outcomes = await asyncio.gather(
+            *(produce_to(topic_partition, indexes) for topic_partition, indexes in by_partition.items()),
+            return_exceptions=True,
         )
-        _raise_first(endings, produced_count=len(produced), record_count=len(records))
+        _raise_first(outcomes, produced_count=len(produced), record_count=len(records))
         return tuple(produced[index] for index in range(len(records)))
 
     def _choose(self, topic: TopicMetadata, record: NewRecord) -> int:
@@ -118,17 +119,17 @@ def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:
 
 
 async def _produce_or_halve(
-    place: TopicPartition, records: Sequence[NewRecord], produce_batch: ProduceBatch
+    topic_partition: TopicPartition, records: Sequence[NewRecord], produce_batch: ProduceBatch
 ) -> list[Offset | None]:
     """Send the records and return their offsets, halving a batch that is rejected as too large."""
     try:
-        base_offset = await produce_batch(place, records)
+        base_offset = await produce_batch(topic_partition, records)
     except KafkaError as error:
         if error.kafka_error not in _TOO_LARGE or len(records) == 1:
             raise
         middle = len(records) // 2
-        first_half = await _produce_or_halve(place, records[:middle], produce_batch)
-        return first_half + await _produce_or_halve(place, records[middle:], produce_batch)
+        first_half = await _produce_or_halve(topic_partition, records[:middle], produce_batch)
+        return first_half + await _produce_or_halve(topic_partition, records[middle:], produce_batch)
     if base_offset is None:
         return [None] * len(records)
     return [Offset(base_offset + delta) for delta in range(len(records))]
@@ -154,12 +155,12 @@ def _in_batches(indexes: Iterable[int], records: Sequence[NewRecord], *, bytes_m
         yield batch
 
 
-def _raise_first(endings: Iterable[BaseException | None], *, produced_count: int, record_count: int) -> None:
+def _raise_first(outcomes: Iterable[BaseException | None], *, produced_count: int, record_count: int) -> None:
     # An unknown outcome comes first: a rejection would suggest that all other records are absent.
-    for ending in sorted(endings, key=lambda ending: not isinstance(ending, OutcomeUnknownError)):
-        if ending is None:
+    for outcome in sorted(outcomes, key=lambda outcome: not isinstance(outcome, OutcomeUnknownError)):
+        if outcome is None:
             continue
-        if isinstance(ending, ExactlogError) and record_count > 1:
-            told = f"at least {produced_count} of {record_count} records were appended"
-            ending.hint = f"{ending.hint}; {told}" if ending.hint else told
-        raise ending
+        if isinstance(outcome, ExactlogError) and record_count > 1:
+            progress = f"at least {produced_count} of {record_count} records were appended"
+            outcome.hint = f"{outcome.hint}; {progress}" if outcome.hint else progress
+        raise outcome

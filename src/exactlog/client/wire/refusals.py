@@ -50,7 +50,7 @@ def check(number: int, what: str, detail: str | None = None) -> None:
         raise refusal(number, what, detail)
 
 
-def the_only(results: Sequence[Result], what: str) -> Result:
+def single_result(results: Sequence[Result], what: str) -> Result:
     """Return the result of a request for one item. Raise `DecodeError` if there is not exactly one."""
     if len(results) != 1:
         raise DecodeError(f"{what}: the broker returned {len(results)} results instead of one")

@@ -42,7 +42,9 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
         raise errors.gave_up(what, settings) from (errors.last or timeout)
 
 
-async def retry_patiently(what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings) -> Result:
+async def retry_from_first_failure(
+    what: str, attempt: Callable[[], Awaitable[Result]], settings: ClientSettings
+) -> Result:
     """Retry as `retry` does, but never cancel an attempt, and start the deadline at the first failure."""
     now = asyncio.get_running_loop().time
     failing_since: float | None = None

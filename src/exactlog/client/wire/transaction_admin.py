@@ -94,20 +94,20 @@ class WireTransactionAdmin:
 
     async def describe_transactions(self, transactional_ids: Collection[str]) -> dict[str, TransactionDescription]:
         """See `TransactionAdmin`."""
-        told: dict[str, TransactionDescription | None] = {}
+        described: dict[str, TransactionDescription | None] = {}
 
         async def attempt() -> None:
             by_address: defaultdict[Address, list[str]] = defaultdict(list)
-            for transactional_id in sorted(set(transactional_ids) - told.keys()):
+            for transactional_id in sorted(set(transactional_ids) - described.keys()):
                 by_address[await self._coordinators.address(transactional_id)].append(transactional_id)
-            for asked in by_address.values():
-                for position in range(0, len(asked), IDS_PER_REQUEST_MAX):
-                    told.update(
-                        await describe_once(self._coordinators, asked[position : position + IDS_PER_REQUEST_MAX])
+            for requested in by_address.values():
+                for position in range(0, len(requested), IDS_PER_REQUEST_MAX):
+                    described.update(
+                        await describe_once(self._coordinators, requested[position : position + IDS_PER_REQUEST_MAX])
                     )
 
         await retry("describe transactions", attempt, self._settings)
-        return {transactional_id: found for transactional_id, found in sorted(told.items()) if found is not None}
+        return {transactional_id: found for transactional_id, found in sorted(described.items()) if found is not None}
 
     async def describe_producers(
         self, places: Collection[TopicPartition]
@@ -115,24 +115,24 @@ class WireTransactionAdmin:
         """See `TransactionAdmin`."""
         found: dict[TopicPartition, tuple[ActiveProducer, ...]] = {}
 
-        async def ask(connection: WireConnection, asked: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: WireConnection, requested: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.DESCRIBE_PRODUCERS)
-            request = DescribeProducersRequest(topics=_topics_to_describe(asked))
+            request = DescribeProducersRequest(topics=_topics_to_describe(requested))
             response = await connection.request(request, DescribeProducersResponse, version=version)
             errors = []
             for topic in response.topics:
                 for partition in topic.partitions:
-                    place = TopicPartition(topic.name, partition.partition_index)
+                    topic_partition = TopicPartition(topic.name, partition.partition_index)
                     if partition.error_code:
-                        self._cluster.forget(place.topic)
-                        what = f"describe the producers of {place}"
+                        self._cluster.forget(topic_partition.topic)
+                        what = f"describe the producers of {topic_partition}"
                         errors.append(refusal(partition.error_code, what, partition.error_message))
                     else:
                         producers = map(_active_producer, partition.active_producers)
-                        found[place] = tuple(sorted(producers, key=lambda producer: producer.producer_id))
+                        found[topic_partition] = tuple(sorted(producers, key=lambda producer: producer.producer_id))
             return errors
 
-        await ask_leaders(self._cluster, "describe producers", places, found, ask, settings=self._settings)
+        await ask_leaders(self._cluster, "describe producers", places, found, query, settings=self._settings)
         return found
 
     async def fence_producers(self, transactional_id: str, *, timeout_ms: int) -> ProducerIdentity:
@@ -167,37 +167,39 @@ class WireTransactionAdmin:
         )
         done: dict[TopicPartition, bool] = {}
 
-        async def ask(connection: WireConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: WireConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.WRITE_TXN_MARKERS)
             request = WriteTxnMarkersRequest(markers=(marker,))
             response = await connection.request(request, WriteTxnMarkersResponse, version=version)
             errors = []
-            for code, answered in _marker_results(response):
+            for code, topic_partition in _marker_results(response):
                 if as_error_code(code) is not ErrorCode.NONE:
                     self._cluster.forget(place.topic)
                     errors.append(refusal(code, what))
                 else:
-                    done[answered] = True
+                    done[topic_partition] = True
             return errors
 
-        await ask_leaders(self._cluster, what, (place,), done, ask, settings=self._settings)
+        await ask_leaders(self._cluster, what, (place,), done, query, settings=self._settings)
 
 
-def _topics_to_describe(places: Iterable[TopicPartition]) -> tuple[DescribeProducersTopic, ...]:
+def _topics_to_describe(topic_partitions: Iterable[TopicPartition]) -> tuple[DescribeProducersTopic, ...]:
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
-    for place in places:
-        by_topic[place.topic].append(place.partition)
+    for topic_partition in topic_partitions:
+        by_topic[topic_partition.topic].append(topic_partition.partition)
     return tuple(DescribeProducersTopic(name=name, partition_indexes=tuple(found)) for name, found in by_topic.items())
 
 
-def _active_producer(told: describe_producers.ActiveProducer) -> ActiveProducer:
+def _active_producer(described: describe_producers.ActiveProducer) -> ActiveProducer:
     return ActiveProducer(
-        producer_id=ProducerId(told.producer_id),
-        producer_epoch=ProducerEpoch(told.producer_epoch),
-        last_sequence=told.last_sequence if told.last_sequence >= 0 else None,
-        last_timestamp_ms=TimestampMs(told.last_timestamp) if told.last_timestamp >= 0 else None,
-        coordinator_epoch=told.coordinator_epoch if told.coordinator_epoch >= 0 else None,
-        txn_start_offset=Offset(told.current_txn_start_offset) if told.current_txn_start_offset >= 0 else None,
+        producer_id=ProducerId(described.producer_id),
+        producer_epoch=ProducerEpoch(described.producer_epoch),
+        last_sequence=described.last_sequence if described.last_sequence >= 0 else None,
+        last_timestamp_ms=TimestampMs(described.last_timestamp) if described.last_timestamp >= 0 else None,
+        coordinator_epoch=described.coordinator_epoch if described.coordinator_epoch >= 0 else None,
+        txn_start_offset=Offset(described.current_txn_start_offset)
+        if described.current_txn_start_offset >= 0
+        else None,
     )
 
 

@@ -53,7 +53,7 @@ async def describe_once(
     request = DescribeTransactionsRequest(transactional_ids=tuple(transactional_ids))
     response = await coordinators.request(first, request, DescribeTransactionsResponse, version=version)
     found: dict[str, TransactionDescription | None] = {}
-    refused: KafkaError | None = None
+    rejection: KafkaError | None = None
     for described in response.transaction_states:
         transactional_id = described.transactional_id
         code = as_error_code(described.error_code)
@@ -61,11 +61,11 @@ async def describe_once(
             found[transactional_id] = None
         elif code is not ErrorCode.NONE:
             coordinators.note(transactional_id, described.error_code)
-            refused = refusal(described.error_code, f"describe transaction {transactional_id}")
+            rejection = refusal(described.error_code, f"describe transaction {transactional_id}")
         else:
             found[transactional_id] = _description(described, coordinator=str(connection.address))
-    if refused is not None:
-        raise refused
+    if rejection is not None:
+        raise rejection
     missing = set(transactional_ids) - found.keys()
     if missing:
         raise DecodeError(f"describe transactions: {min(missing)} is missing from the broker's response")

@@ -31,7 +31,7 @@ from exactlog.client.wire.producer import IdempotentSession
 from exactlog.client.wire.record_distributor import RecordDistributor
 from exactlog.client.wire.refusals import as_error_code
 from exactlog.client.wire.retries import retry
-from exactlog.client.wire.transaction_refusals import check_transaction, transaction_refusal
+from exactlog.client.wire.transaction_refusals import check_transaction, transaction_error
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
@@ -107,14 +107,14 @@ class WireTransactionPart:
         self._session = session or IdempotentSession(transaction.identity)
         self._distributor = distributor or RecordDistributor(cluster, settings)
         self._added: set[TopicPartition] = set()
-        self._add_turn = asyncio.Lock()
-        self._under_way = 0
+        self._add_lock = asyncio.Lock()
+        self._calls_in_flight = 0
         self._is_over = False
 
     @property
     def is_busy(self) -> bool:
         """Whether a call is in progress."""
-        return self._under_way > 0
+        return self._calls_in_flight > 0
 
     def end(self) -> None:
         """Reject all further writes."""
@@ -136,10 +136,10 @@ class WireTransactionPart:
         """See `TransactionPart`."""
         check_write(topic, partition, records, compression)
 
-        async def produce_batch(place: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
-            return await self._append(place, batch, compression)
+        async def produce_batch(topic_partition: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
+            return await self._append(topic_partition, batch, compression)
 
-        with self._doing():
+        with self._tracking_call():
             return await self._distributor.produce(
                 topic, records, produce_batch, partition=partition, prepare=self._add_partitions
             )
@@ -147,7 +147,7 @@ class WireTransactionPart:
     async def send_batch(self, place: TopicPartition, batch: Buffer) -> Offset | None:
         """See `TransactionPart`."""
         compression = decode_header(batch).compression
-        with self._doing():
+        with self._tracking_call():
             await self._add_partitions([place])
             try:
                 return await self._send(place, batch, compression)
@@ -192,19 +192,19 @@ class WireTransactionPart:
             topics=_offsets_by_topic(offsets, metadata),
         )
         is_member = bool(member_id) or generation_id >= 0 or group_instance_id is not None
-        with self._doing():
+        with self._tracking_call():
             if not self._adds_by_writing:
                 await self._add_offsets(group_id)
             await self._commit_offsets(group_id, request, is_member=is_member)
 
     @contextlib.contextmanager
-    def _doing(self) -> Iterator[None]:
+    def _tracking_call(self) -> Iterator[None]:
         """Track one call. Any error or cancellation in it fails the transaction."""
         if self._is_over:
             raise TransactionStateError("the transaction has ended", hint="begin a new one")
         if self.failure is not None:
             raise failed(self.failure)
-        self._under_way += 1
+        self._calls_in_flight += 1
         try:
             yield
         except ExactlogError as error:
@@ -214,7 +214,7 @@ class WireTransactionPart:
             self.fail(TransactionFailedError(f"a write was interrupted: {error!r}"))
             raise
         finally:
-            self._under_way -= 1
+            self._calls_in_flight -= 1
 
     @property
     def _adds_by_writing(self) -> bool:
@@ -223,7 +223,7 @@ class WireTransactionPart:
     # --- records ---------------------------------------------------------------------------------------------
 
     async def _append(
-        self, place: TopicPartition, records: Sequence[NewRecord], compression: Compression
+        self, topic_partition: TopicPartition, records: Sequence[NewRecord], compression: Compression
     ) -> Offset | None:
         session = self._session
         batch = build_batch(
@@ -231,27 +231,27 @@ class WireTransactionPart:
             compression=compression,
             producer_id=session.identity.producer_id,
             producer_epoch=session.identity.producer_epoch,
-            base_sequence=session.next_sequences[place],
+            base_sequence=session.next_sequences[topic_partition],
             is_transactional=True,
         )
-        base_offset = await self._send(place, batch, compression)
-        session.next_sequences[place] = add_to_sequence(session.next_sequences[place], len(records))
+        base_offset = await self._send(topic_partition, batch, compression)
+        session.next_sequences[topic_partition] = add_to_sequence(session.next_sequences[topic_partition], len(records))
         return base_offset
 
-    async def _send(self, place: TopicPartition, batch: Buffer, compression: Compression) -> Offset | None:
+    async def _send(self, topic_partition: TopicPartition, batch: Buffer, compression: Compression) -> Offset | None:
         first_capable = FIRST_VERSION_WITH_ZSTD if compression is Compression.ZSTD else _FIRST_PRODUCE
         first_adding = _NEEDED_FOR_ADDING_BY_WRITING[ApiKey.PRODUCE]
 
         async def attempt() -> Offset | None:
-            leader_id = await self._cluster.leader_of(place)
+            leader_id = await self._cluster.leader_of(topic_partition)
             connection = await self._cluster.connection_to(leader_id)
-            topic = await self._cluster.topic(place.topic)
+            topic = await self._cluster.topic(topic_partition.topic)
             self.has_written = True
             try:
-                answer = await exchange_produce(
+                response = await exchange_produce(
                     connection,
                     topic,
-                    PartitionProduceData(index=place.partition, records=batch),
+                    PartitionProduceData(index=topic_partition.partition, records=batch),
                     acks=ACKS_ALL,
                     timeout_ms=self._settings.request_timeout_ms,
                     at_least=first_adding if self._adds_by_writing else first_capable,
@@ -259,26 +259,26 @@ class WireTransactionPart:
                     transactional_id=self.transaction.transactional_id,
                 )
             except ExactlogError:
-                self._cluster.forget(place.topic)
+                self._cluster.forget(topic_partition.topic)
                 raise
-            assert answer is not None, "acks=all always gets a response"
-            code = as_error_code(answer.error_code)
+            assert response is not None, "acks=all always gets a response"
+            code = as_error_code(response.error_code)
             if code is ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
                 return None  # an earlier attempt appended it, and the broker no longer has its offset
             if code is not ErrorCode.NONE:
                 if code is not ErrorCode.CONCURRENT_TRANSACTIONS:
-                    self._cluster.forget(place.topic)
-                raise transaction_refusal(answer.error_code, f"produce to {place}", detail_of(answer))
-            return Offset(answer.base_offset)
+                    self._cluster.forget(topic_partition.topic)
+                raise transaction_error(response.error_code, f"produce to {topic_partition}", detail_of(response))
+            return Offset(response.base_offset)
 
-        return await retry(f"produce to {place}", attempt, self._settings)
+        return await retry(f"produce to {topic_partition}", attempt, self._settings)
 
-    async def _add_partitions(self, places: Collection[TopicPartition]) -> None:
+    async def _add_partitions(self, topic_partitions: Collection[TopicPartition]) -> None:
         """Register new partitions with the coordinator, unless the write itself does that."""
         if self._adds_by_writing:
             return
-        async with self._add_turn:
-            new = sorted(set(places) - self._added)
+        async with self._add_lock:
+            new = sorted(set(topic_partitions) - self._added)
             if not new:
                 return
             transaction = self.transaction
@@ -304,19 +304,19 @@ class WireTransactionPart:
             self._added.update(new)
 
     def _check_added(self, response: AddPartitionsToTxnResponse) -> None:
-        refused = [
+        rejected = [
             (partition.partition_error_code, TopicPartition(topic.name, partition.partition_index))
             for topic in response.results_by_topic_v3_and_below
             for partition in topic.results_by_partition
             if partition.partition_error_code
         ]
-        if not refused:
+        if not rejected:
             return
         # The request fails as a whole. Partitions that are not the cause report OPERATION_NOT_ATTEMPTED.
-        at_fault = [found for found in refused if found[0] != ErrorCode.OPERATION_NOT_ATTEMPTED]
-        number, place = (at_fault or refused)[0]
+        at_fault = [found for found in rejected if found[0] != ErrorCode.OPERATION_NOT_ATTEMPTED]
+        number, topic_partition = (at_fault or rejected)[0]
         self._transactions.note(self.transaction.transactional_id, number)
-        raise transaction_refusal(number, f"add {place} to transaction {self.transaction.transactional_id}")
+        raise transaction_error(number, f"add {topic_partition} to transaction {self.transaction.transactional_id}")
 
     # --- offsets ---------------------------------------------------------------------------------------------
 
@@ -359,8 +359,8 @@ class WireTransactionPart:
             for topic in response.topics:
                 for partition in topic.partitions:
                     self._groups.note(group_id, partition.error_code)
-                    place = TopicPartition(topic.name, partition.partition_index)
-                    check_transaction(partition.error_code, what, str(place))
+                    topic_partition = TopicPartition(topic.name, partition.partition_index)
+                    check_transaction(partition.error_code, what, str(topic_partition))
 
         await retry(what, attempt, self._settings)
 
@@ -374,10 +374,10 @@ def failed(failure: ExactlogError) -> ExactlogError:
     )
 
 
-def _partitions_by_topic(places: Sequence[TopicPartition]) -> tuple[AddPartitionsToTxnTopic, ...]:
+def _partitions_by_topic(topic_partitions: Sequence[TopicPartition]) -> tuple[AddPartitionsToTxnTopic, ...]:
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
-    for place in places:
-        by_topic[place.topic].append(place.partition)
+    for topic_partition in topic_partitions:
+        by_topic[topic_partition.topic].append(topic_partition.partition)
     return tuple(AddPartitionsToTxnTopic(name=name, partitions=tuple(found)) for name, found in by_topic.items())
 
 
@@ -385,9 +385,9 @@ def _offsets_by_topic(
     offsets: Mapping[TopicPartition, Offset], metadata: str
 ) -> tuple[TxnOffsetCommitRequestTopic, ...]:
     by_topic: defaultdict[str, list[TxnOffsetCommitRequestPartition]] = defaultdict(list)
-    for place, offset in offsets.items():
+    for topic_partition, offset in offsets.items():
         partition = TxnOffsetCommitRequestPartition(
-            partition_index=place.partition, committed_offset=offset, committed_metadata=metadata
+            partition_index=topic_partition.partition, committed_offset=offset, committed_metadata=metadata
         )
-        by_topic[place.topic].append(partition)
+        by_topic[topic_partition.topic].append(partition)
     return tuple(TxnOffsetCommitRequestTopic(name=name, partitions=tuple(found)) for name, found in by_topic.items())

@@ -20,7 +20,7 @@ _HINT: Final = (
 )
 
 
-def transaction_refusal(number: int, what: str, detail: str | None = None) -> KafkaError:
+def transaction_error(number: int, what: str, detail: str | None = None) -> KafkaError:
     """Return the exception for a nonzero error code."""
     error = refusal(number, what, detail)
     code = as_error_code(number)
@@ -31,4 +31,4 @@ def transaction_refusal(number: int, what: str, detail: str | None = None) -> Ka
 def check_transaction(number: int, what: str, detail: str | None = None) -> None:
     """Raise the exception for the code, unless it is 0."""
     if number:
-        raise transaction_refusal(number, what, detail)
+        raise transaction_error(number, what, detail)

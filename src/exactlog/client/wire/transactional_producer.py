@@ -51,7 +51,7 @@ from exactlog.core.record.batch_builder import NewRecord
 
 _log = logging.getLogger(__name__)
 
-_NOBODY: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
+_NO_IDENTITY: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 _FIRST_INIT_WITH_IDENTITY: Final = 3
 _FIRST_END_WITH_NEXT_EPOCH: Final = 5
 _ABORTED: Final = frozenset({PREPARE_ABORT, "CompleteAbort"})
@@ -107,15 +107,15 @@ class WireTransactionalProducer:
         self._timeout_ms = timeout_ms
         self._distributor = RecordDistributor(cluster, settings)
         self._stage = _Stage.NEW
-        self._session = IdempotentSession(_NOBODY)
+        self._session = IdempotentSession(_NO_IDENTITY)
         self._part: WireTransactionPart | None = None
         self._is_shared = False
         self._needs_new_epoch = False  # requests of this epoch may still arrive, or its sequences are unknown
-        self._end_is_unanswered = False  # the latest EndTxn got no response, so it may still arrive
+        self._end_is_in_flight = False  # the latest EndTxn got no response, so it may still arrive
         self._end_may_be_applied = False  # some EndTxn of this transaction was neither confirmed nor rejected
         self._began_at_s = 0.0
         self._fenced: ProducerFencedError | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def identity(self) -> ProducerIdentity | None:
@@ -137,27 +137,27 @@ class WireTransactionalProducer:
 
     async def init(self) -> ProducerIdentity:
         """See `TransactionalProducer`."""
-        async with self._alone():
-            await self._init(_NOBODY)
+        async with self._exclusive():
+            await self._init(_NO_IDENTITY)
             return self._session.identity
 
     async def recover(self) -> bool:
         """See `TransactionalProducer`."""
-        async with self._turn:
+        async with self._lock:
             if not await self._has_lapsed():
                 return False
-            await self._init(_NOBODY)
+            await self._init(_NO_IDENTITY)
             self._fenced = None
             return True
 
     async def begin(self) -> None:
         """See `TransactionalProducer`."""
-        async with self._alone():
+        async with self._exclusive():
             await self._begin(is_shared=False)
 
     async def begin_shared(self) -> SharedTransaction:
         """See `TransactionalProducer`."""
-        async with self._alone():
+        async with self._exclusive():
             # Participants start their sequences at 0, which needs an unused epoch.
             self._needs_new_epoch |= bool(self._session.next_sequences)
             return await self._begin(is_shared=True)
@@ -171,7 +171,7 @@ class WireTransactionalProducer:
         """See `TransactionalProducer`."""
         if self._fenced is not None and self._stage is _Stage.COMMITTING:
             raise self._outcome_unknown(self._fenced)
-        async with self._alone():
+        async with self._exclusive():
             part = self._open_part(_Stage.COMMITTING)
             if part.failure is not None:
                 raise failed(part.failure)
@@ -179,7 +179,7 @@ class WireTransactionalProducer:
 
     async def abort(self) -> None:
         """See `TransactionalProducer`."""
-        async with self._alone():
+        async with self._exclusive():
             await self._end(self._open_part(_Stage.ABORTING), is_commit=False)
 
     @contextlib.asynccontextmanager
@@ -237,9 +237,9 @@ class WireTransactionalProducer:
     # --- state checks ----------------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
-    async def _alone(self) -> AsyncIterator[None]:
+    async def _exclusive(self) -> AsyncIterator[None]:
         """Serialize a call that changes the state, and reject it if the producer is fenced or writes are in flight."""
-        async with self._turn:
+        async with self._lock:
             if self._fenced is not None:
                 raise failed(self._fenced)
             if self._part is not None and self._part.is_busy:
@@ -276,7 +276,7 @@ class WireTransactionalProducer:
             producer_id=identity.producer_id,
             producer_epoch=identity.producer_epoch,
         )
-        at_least = 0 if identity is _NOBODY else _FIRST_INIT_WITH_IDENTITY
+        at_least = 0 if identity is _NO_IDENTITY else _FIRST_INIT_WITH_IDENTITY
 
         async def attempt() -> ProducerIdentity:
             connection = await self._transactions.connection(self._transactional_id)
@@ -289,7 +289,7 @@ class WireTransactionalProducer:
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 
         taken = await retry(what, attempt, self._settings)
-        self._let_go(IdempotentSession(taken))
+        self._reset(IdempotentSession(taken))
 
     async def _has_lapsed(self) -> bool:
         """Return whether the id expired or our transaction timed out, as opposed to being taken over."""
@@ -309,7 +309,7 @@ class WireTransactionalProducer:
             and (current.producer_id, current.producer_epoch) == (ours.producer_id, ours.producer_epoch + 1)
         )
 
-    def _let_go(self, session: IdempotentSession) -> None:
+    def _reset(self, session: IdempotentSession) -> None:
         """Clear the finished transaction, and use `session` for the next one."""
         if self._part is not None:
             self._part.end()
@@ -317,14 +317,14 @@ class WireTransactionalProducer:
         if session is not self._session:
             self._needs_new_epoch = False
         self._session = session
-        self._end_is_unanswered = self._end_may_be_applied = False
+        self._end_is_in_flight = self._end_may_be_applied = False
         self._stage = _Stage.READY
 
     async def _begin(self, *, is_shared: bool) -> SharedTransaction:
         if self._stage not in {_Stage.NEW, _Stage.READY}:
             raise TransactionStateError(self._stage.value)
         if self._stage is _Stage.NEW:
-            await self._init(_NOBODY)
+            await self._init(_NO_IDENTITY)
         elif self._needs_new_epoch:
             await self._init(self._session.identity)
         connection = await retry(
@@ -360,7 +360,7 @@ class WireTransactionalProducer:
 
     async def _end_at_exit(self) -> None:
         """Abort the transaction, even if writes are still in flight."""
-        async with self._turn:
+        async with self._lock:
             if self._part is not None and self._stage is _Stage.OPEN and self._part.failure is None:
                 self._needs_new_epoch |= self._part.is_busy
             if self._part is not None and not isinstance(self._part.failure, ProducerFencedError):
@@ -368,7 +368,7 @@ class WireTransactionalProducer:
 
     async def _end(self, part: WireTransactionPart, *, is_commit: bool) -> None:
         if not part.has_written and not self._is_shared:
-            self._let_go(self._session)
+            self._reset(self._session)
             return
         self._stage = _Stage.COMMITTING if is_commit else _Stage.ABORTING
         try:
@@ -381,14 +381,14 @@ class WireTransactionalProducer:
             self._stage, self._end_may_be_applied = _Stage.OPEN, False
             if not isinstance(error, KafkaError):
                 raise
-            if not await self._had_not_begun(part.transaction, error, is_commit=is_commit):
+            if not await self._never_started(part.transaction, error, is_commit=is_commit):
                 part.fail(error)
                 raise
             session = self._session
         if session is self._session:
             # A delayed request of this epoch could become part of the next transaction.
             self._needs_new_epoch |= part.failure is not None or self._is_shared
-        self._let_go(session)
+        self._reset(session)
 
     def _is_unsettled(self, error: ExactlogError) -> bool:
         """Return whether the transaction may have ended as requested although EndTxn failed with this error."""
@@ -430,13 +430,13 @@ class WireTransactionalProducer:
                 at_most=_FIRST_END_WITH_NEXT_EPOCH if ends_epoch else _FIRST_END_WITH_NEXT_EPOCH - 1,
             )
             # An EndTxn without a response may arrive late, and end the next transaction of this epoch.
-            self._needs_new_epoch |= self._end_is_unanswered
+            self._needs_new_epoch |= self._end_is_in_flight
             was_uncertain = self._end_may_be_applied
-            self._end_is_unanswered = self._end_may_be_applied = True
+            self._end_is_in_flight = self._end_may_be_applied = True
             response = await self._transactions.request(
                 transaction.transactional_id, request, EndTxnResponse, version=version
             )
-            self._end_is_unanswered = False
+            self._end_is_in_flight = False
             self._end_may_be_applied = was_uncertain or response.error_code not in _END_NOT_APPLIED
             self._transactions.note(transaction.transactional_id, response.error_code)
             check_transaction(response.error_code, what)
@@ -449,7 +449,7 @@ class WireTransactionalProducer:
             ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
         )
 
-    async def _had_not_begun(self, transaction: SharedTransaction, error: KafkaError, *, is_commit: bool) -> bool:
+    async def _never_started(self, transaction: SharedTransaction, error: KafkaError, *, is_commit: bool) -> bool:
         """Return whether EndTxn failed only because nothing was written.
 
         Only the coordinator knows that for a shared transaction, or after a write that failed.

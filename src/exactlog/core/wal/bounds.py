@@ -47,7 +47,7 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
         InvalidBoundsError: the start is above the end, or a bound is outside the possible sequences.
     """
 
-    def refuse(why: str, sequence: int) -> InvalidBoundsError:
+    def invalid(why: str, sequence: int) -> InvalidBoundsError:
         return InvalidBoundsError(
             f"region {region}, table {table}: cannot read from {_shown(start)} to {_shown(end)}: {why}",
             region=region,
@@ -59,13 +59,13 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
     low, high = _sequence(start), _sequence(end)
     for sequence in (low, high):
         if not SEQUENCE_MIN <= sequence <= SEQUENCE_MAX:
-            raise refuse(f"there is no sequence {sequence}", sequence)
+            raise invalid(f"there is no sequence {sequence}", sequence)
     if isinstance(start, Excluded) and low == SEQUENCE_MAX:
-        raise refuse("the start excludes the highest possible sequence", low)
+        raise invalid("the start excludes the highest possible sequence", low)
     if isinstance(end, Excluded) and high == SEQUENCE_MIN:
-        raise refuse("the end excludes the lowest possible sequence", high)
+        raise invalid("the end excludes the lowest possible sequence", high)
     if low > high:
-        raise refuse("the start is above the end", low)
+        raise invalid("the start is above the end", low)
     return SequenceRange(low + isinstance(start, Excluded), high - isinstance(end, Excluded))
 
 

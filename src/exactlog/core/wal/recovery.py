@@ -81,10 +81,10 @@ class Recovery:
         lost_offsets = [self._offset_of(table, first) for table, (first, _) in self.lost.items()]
         first = min(lost_offsets if missing_from is None else [missing_from, *lost_offsets])
         last = self.meta.high_watermark - 1 if self._plan.is_replaced else (self._gap_end or self._log_start) - 1
-        told = "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(self.lost.items()))
+        ranges = "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(self.lost.items()))
         raise RegionDataLostError(
             f"region {self.meta.region}: the records from offset {first} to {last} are missing, and no "
-            f"clean-up of the region deleted them; lost sequences: {told or 'none known'}",
+            f"clean-up of the region deleted them; lost sequences: {ranges or 'none known'}",
             region=self.meta.region,
             lost=dict(self.lost),
             first_offset=first,

@@ -72,9 +72,9 @@ def assign_sequences(meta: RegionMeta, group: Sequence[WriteBatch]) -> AssignedG
     records: list[tuple[bytes, bytes]] = []
     next_of: dict[int, int] = {}
     for batch in group:
-        refused = _refusal(meta, batch, next_of)
-        if refused is not None:
-            results.append(refused)
+        rejection = _rejection(meta, batch, next_of)
+        if rejection is not None:
+            results.append(rejection)
             continue
         last: dict[int, int] = {}
         for table, payloads in batch.tables:
@@ -94,7 +94,7 @@ def _next_of(meta: RegionMeta, next_of: dict[int, int], table: int) -> int:
     return next_of.get(table, 1 if known is None else known.next_seq_num)
 
 
-def _refusal(meta: RegionMeta, batch: WriteBatch, next_of: dict[int, int]) -> WalError | None:
+def _rejection(meta: RegionMeta, batch: WriteBatch, next_of: dict[int, int]) -> WalError | None:
     for table, _ in batch.tables:
         known = meta.tables.get(table)
         if known is not None and known.is_dropped:
