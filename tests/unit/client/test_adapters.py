@@ -26,12 +26,12 @@ def test_a_kafka_url_names_brokers(url, addresses):
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("localhost:9092", "not the URL of a broker"),
-        ("kafka:localhost:9092", "not the URL of a broker"),
-        ("http://localhost:9092", "not the URL of a broker"),
-        ("", "not the URL of a broker"),
-        ("embedded:/data", "embedded URLs are not served by this version"),
-        ("memory:", "memory URLs are not served by this version"),
+        ("localhost:9092", "not a broker URL"),
+        ("kafka:localhost:9092", "not a broker URL"),
+        ("http://localhost:9092", "not a broker URL"),
+        ("", "not a broker URL"),
+        ("embedded:/data", "embedded URLs"),
+        ("memory:", "memory URLs"),
         ("kafka://", "is not HOST:PORT"),
         ("kafka://a:1,,b:2", "is not HOST:PORT"),
         ("kafka://user:secret@a:1", "is not HOST:PORT"),

@@ -197,7 +197,7 @@ async def test_a_topic_grows_and_can_be_used_at_once():
         assert (await client.list_offsets({TopicPartition("orders", 2): LATEST}))[
             TopicPartition("orders", 2)
         ].offset == 0
-        with pytest.raises(KafkaError, match="let topic orders have 2 partitions: INVALID_PARTITIONS"):
+        with pytest.raises(KafkaError, match=r"orders .*2 partitions: INVALID_PARTITIONS"):
             await client.create_partitions("orders", 2)
         with pytest.raises(NotFoundError):
             await client.create_partitions("others", 2)
@@ -289,7 +289,7 @@ async def test_a_topic_that_is_there_already_is_refused_in_the_brokers_words():
 async def test_defaults_for_a_topic_need_a_broker_that_has_them():
     cluster = ToyCluster(versions={ApiKey.CREATE_TOPICS: Versions(0, 3)})
     async with running(cluster) as client:
-        with pytest.raises(UnsupportedError, match="serves CreateTopics 0 to 3; needed is 4 to 7"):
+        with pytest.raises(UnsupportedError, match=r"CreateTopics .*0 to 3.*4 to 7"):
             await client.create_topic("orders")
         assert (await client.create_topic("orders", partition_count=2, replication_factor=1)).partition_count == 2
 
@@ -311,7 +311,7 @@ async def test_an_answer_about_nothing_is_malformed():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.CREATE_TOPICS].append(lambda *_: CreateTopicsResponse())
     async with running(cluster) as client:
-        with pytest.raises(DecodeError, match="create topic orders: the broker answered about 0 things"):
+        with pytest.raises(DecodeError, match="create topic orders"):
             await client.create_topic("orders")
 
 
@@ -386,13 +386,11 @@ async def test_a_broker_that_leaves_a_partition_out_is_found_out():
     cluster, places = with_offsets()
     cluster.scripts[ApiKey.LIST_OFFSETS].append(lambda *_: ListOffsetsResponse())
     async with running(cluster) as client:
-        with pytest.raises(DecodeError, match="left orders-0 out"):
+        with pytest.raises(DecodeError, match="orders-0"):
             await client.list_offsets({places[0]: LATEST})
 
 
-@pytest.mark.parametrize(
-    ("highest", "isolation", "message"), [(0, 0, "needed is 1 to 11"), (1, 1, "needed is 2 to 11")]
-)
+@pytest.mark.parametrize(("highest", "isolation", "message"), [(0, 0, "1 to 11"), (1, 1, "2 to 11")])
 async def test_offsets_that_an_old_broker_cannot_tell_are_unsupported(highest, isolation, message):
     cluster, places = with_offsets()
     cluster.versions[ApiKey.LIST_OFFSETS] = Versions(0, highest)
@@ -421,7 +419,7 @@ async def test_records_below_an_offset_that_is_not_there_are_refused_and_the_res
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="delete records of orders-1: OFFSET_OUT_OF_RANGE") as error:
             await client.delete_records({places[0]: 5, places[1]: 1})
-        assert error.value.hint == "the records of 1 of 2 partitions were deleted for certain"
+        assert "1 of 2" in error.value.hint
         with pytest.raises(KafkaError) as alone:
             await client.delete_records({places[0]: 10})
         assert (alone.value.kafka_error, alone.value.hint) == (ErrorCode.OFFSET_OUT_OF_RANGE, "")

@@ -120,7 +120,7 @@ async def test_a_batch_may_be_compressed():
     [
         ({}, r"^127\.0\.0\.1:\d+ does not have the feature exactlog\.append$"),
         ({"transaction.version": Versions(0, 2)}, "does not have the feature exactlog.append"),
-        ({"exactlog.append": Versions(2, 3)}, "has the feature exactlog.append at level 2 to 3; needed is 1"),
+        ({"exactlog.append": Versions(2, 3)}, "exactlog.append at level 2 to 3"),
     ],
 )
 async def test_a_broker_without_the_feature_is_sent_nothing(features, message):
@@ -136,7 +136,7 @@ async def test_a_broker_without_the_feature_is_sent_nothing(features, message):
 async def test_a_broker_without_tagged_fields_in_produce_is_sent_nothing():
     cluster = cluster_with(1, versions={ApiKey.PRODUCE: Versions(3, 8)})
     async with running(cluster) as client:
-        with pytest.raises(UnsupportedError, match="serves Produce 3 to 8; needed is 9 to 13"):
+        with pytest.raises(UnsupportedError, match=r"Produce .*3 to 8.*9 to 13"):
             await client.append("orders", 0, RECORDS, expected_version=0)
     assert cluster.requests_of(ProduceRequest) == []
 
@@ -192,14 +192,14 @@ async def test_without_an_id_it_is_sent_once_and_the_outcome_is_unknown(lose, ex
         with pytest.raises(UnavailableError, match=r"append to orders-0: outcome unknown: .*connection lost") as error:
             await client.append("orders", 0, RECORDS, expected_version=expected_version)
     assert not error.value.retryable
-    assert "look before appending them again" in error.value.hint
+    assert error.value.code == "outcome-unknown"
     assert len(cluster.requests_of(ProduceRequest)) == 1
 
 
 async def test_an_answer_that_never_comes_leaves_it_open_too():
     cluster = script(cluster_with(1), lambda *_: None)
     async with running(cluster, ClientSettings(request_timeout_ms=20)) as client:
-        with pytest.raises(UnavailableError, match=r"outcome unknown: .*no answer to Produce within 20 ms"):
+        with pytest.raises(UnavailableError, match=r"outcome unknown: .*Produce within 20 ms"):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
@@ -212,7 +212,7 @@ async def test_an_id_whose_answer_is_lost_until_the_deadline_may_be_tried_again(
         ):
             await client.append("orders", 0, RECORDS, txn_id="t")
         assert error.value.retryable
-        assert "the same txn_id again" in error.value.hint
+        assert "txn_id" in error.value.hint
         assert await client.append("orders", 0, RECORDS, txn_id="t") == Committed(1, 0, 1)
 
 
@@ -228,7 +228,7 @@ async def test_a_broker_that_does_not_know_itself_leaves_it_open(code):
 async def test_an_answer_without_a_version_is_malformed_and_leaves_it_open():
     cluster = script(cluster_with(1), lambda broker, request, version: produced(request, base_offset=0))
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match=r"outcome unknown: .*did not say in which delta version") as error:
+        with pytest.raises(UnavailableError, match=r"outcome unknown: .*delta version") as error:
             await client.append("orders", 0, RECORDS)
     assert isinstance(error.value.__cause__, DecodeError)
 

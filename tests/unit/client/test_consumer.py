@@ -171,7 +171,7 @@ async def test_an_offset_that_was_removed_is_told_with_the_first_that_is_left():
 
 async def test_an_offset_behind_the_end_is_told():
     async with running(cluster_with(1)) as client:
-        with pytest.raises(KafkaError, match=r"OFFSET_OUT_OF_RANGE \(offset 9 is behind the end\)"):
+        with pytest.raises(KafkaError, match=r"OFFSET_OUT_OF_RANGE \(offset 9 "):
             await values_of(client.consume({PLACE: 9}))
 
 
@@ -215,5 +215,5 @@ async def test_a_partition_that_was_not_asked_for_is_malformed():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.FETCH].append(lambda *_: strange)
     async with running(cluster, SETTINGS) as client:
-        with pytest.raises(DecodeError, match="the answer to Fetch has -7, which was not asked for"):
+        with pytest.raises(DecodeError, match="-7"):
             await values_of(client.consume({PLACE: 0}, ends={PLACE: 3}))

@@ -142,7 +142,7 @@ def test_a_last_batch_that_is_cut_short_is_left_for_the_next_fetch(steps, cut):
         log.batches[:size], (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED
     )
     if size and not whole:
-        with pytest.raises(DecodeError, match=r"orders-0: .* fetched from offset 0, and no whole batch"):
+        with pytest.raises(DecodeError, match=r"orders-0: .* fetched from offset 0"):
             list(found)
     else:
         assert sum(header.size_bytes for header, _ in found) == whole

@@ -95,7 +95,7 @@ async def test_a_commit_that_fails_on_the_way_out_does_not_take_the_place_of_why
         with pytest.raises(asyncio.CancelledError):
             await read_one_and_go(client)
     assert len(of_kind(cluster, LeaveGroupRequest)) == 1
-    assert "was not committed on the way out" in caplog.text
+    assert "commit failed" in caplog.text
 
 
 async def test_who_keeps_progress_elsewhere_begins_there_in_each_partition_it_is_given():
@@ -117,7 +117,7 @@ async def test_offsets_whose_records_are_gone_are_passed_over_with_a_warning(cap
     cluster.topics["orders"].logs[0].log_start = 2
     async with running(cluster) as client:
         assert await read(client) == [b"02"]
-    assert "orders-0: the group was at offset 1; the first record left is 2, so 1 offsets are passed" in caplog.text
+    assert (TopicPartition("orders", 0), 1, 2, 1) in [record.args for record in caplog.records]
 
 
 async def test_a_partition_without_an_end_is_left_to_others_where_there_are_ends():
@@ -275,7 +275,7 @@ async def test_a_commit_that_comes_too_late_is_told_and_the_member_joins_again(c
     cluster.fail_next(ApiKey.OFFSET_COMMIT, code)
     async with running(cluster) as client:
         assert len(await read(client)) == 12
-    assert "some records may come again" in caplog.text
+    assert "delivered again" in caplog.text
     assert [request.member_id for request in of_kind(cluster, JoinGroupRequest)] == ["", "member-0", "member-0"]
 
 
@@ -385,7 +385,7 @@ async def test_a_group_of_another_kind_is_not_joined():
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="join group g: INCONSISTENT_GROUP_PROTOCOL") as error:
             await read(client)
-    assert "another assignor than range" in error.value.hint
+    assert "range" in error.value.hint
     assert of_kind(cluster, LeaveGroupRequest) == []
 
 

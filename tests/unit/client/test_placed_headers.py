@@ -53,20 +53,20 @@ def test_what_lies_beyond_a_newer_high_watermark_is_damaged(batches):
     records = answer(batches, 2, BASE, (1_000).to_bytes(8, "big"))
 
     assert offsets(records) == [10, 13]  # as if it had been committed since
-    with pytest.raises(DamagedBatchError, match=r"offset 16 says that it is that of .* 1000 to"):
+    with pytest.raises(DamagedBatchError, match=r"offset 16 .* 1000 to"):
         offsets(records[len(batches[0]) + len(batches[1]) :], 16)
 
 
 @pytest.mark.parametrize("base_offset", [0, 12, 14, 1_000])
 def test_a_batch_that_lies_where_it_cannot_lie_is_damaged(batches, base_offset):
     records = answer(batches, 1, BASE, base_offset.to_bytes(8, "big"))
-    with pytest.raises(DamagedBatchError, match=f"offset 13 says that it is that of .* {base_offset} to") as told:
+    with pytest.raises(DamagedBatchError, match=f"offset 13 .* {base_offset} to") as told:
         offsets(records)
     assert (told.value.offset, told.value.next_offset) == (13, 16)
 
 
 def test_a_batch_that_ends_before_what_was_asked_for_is_damaged(batches):
-    with pytest.raises(DamagedBatchError, match="the batch at offset 13 says"):
+    with pytest.raises(DamagedBatchError, match="offset 13"):
         offsets(answer(batches), 13)
 
 

@@ -303,7 +303,7 @@ async def test_a_call_that_is_given_up_fails_the_transaction(level):
         cluster.scripts[ApiKey.PRODUCE].append(never)
         writing = asyncio.create_task(write(producer))
         await was_asked.wait()
-        with pytest.raises(TransactionStateError, match="on their way"):
+        with pytest.raises(TransactionStateError, match="in flight"):
             await producer.commit()
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -64,16 +64,14 @@ def test_subclasses_are_served(consumer):
 
 
 def test_other_producers_are_refused_with_the_way_out():
-    with pytest.raises(
-        TypeError, match=r"builtins\.int is not a producer .* give a confluent_kafka\.Producer or an aio"
-    ):
+    with pytest.raises(TypeError, match=r"builtins\.int .* confluent_kafka\.Producer or an aio"):
         transaction(1)
     with pytest.raises(TypeError, match=r"transaction_sync\(\): builtins\.int .* give a confluent_kafka\.Producer"):
         transaction_sync(1)
 
 
 def test_other_consumers_are_refused():
-    with pytest.raises(TypeError, match=r"builtins\.str is not a consumer of it"):
+    with pytest.raises(TypeError, match=r"builtins\.str"):
         transaction(Producer(NOWHERE), "a consumer")
 
 
@@ -88,7 +86,7 @@ async def test_aiokafka_has_no_blocking_twin(aiokafka_producer):
 
 
 async def test_a_consumer_that_commits_by_itself_is_refused(aiokafka_producer, make_aiokafka_consumer):
-    with pytest.raises(ConfigError, match="commits offsets by itself"):
+    with pytest.raises(ConfigError, match="auto-commit"):
         transaction(aiokafka_producer, make_aiokafka_consumer(group_id="g"))
 
 

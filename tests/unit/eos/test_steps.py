@@ -173,7 +173,7 @@ def test_a_consumer_that_cannot_be_put_back_is_told(client):
     client.fail("deliver", AbortableError)
     client.fail("rewind", AbortableError)
 
-    with pytest.raises(FatalError, match="could not be put back") as caught:
+    with pytest.raises(FatalError, match="rewound") as caught:
         run_block(client)
 
     assert "close the consumer" in caught.value.hint

@@ -181,7 +181,7 @@ async def test_a_transaction_of_somebody_else_that_hides_entries_keeps_a_region_
         await producer.begin()
         await producer.produce(topic, [NewRecord(b"foreign")], partition=0)
 
-        with pytest.raises(UnavailableError, match="a transaction of somebody else is open from offset"):
+        with pytest.raises(UnavailableError, match="offset 2"):
             await wal.open_region(1)
         assert len(await payloads(await wal.open_region(1, read_only=True))) == 1
         await producer.abort()

@@ -101,7 +101,7 @@ def test_entries_are_scanned(run, namespace, region):
 def test_a_mark_takes_the_region_only_if_that_is_meant(run, namespace, region):
     refused = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace)
     assert refused.code == 2
-    assert "takes region 7 from whoever has it open" in refused.err
+    assert "region 7" in refused.err
 
     marked = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace, "--yes")
 

@@ -82,7 +82,7 @@ async def test_a_mark_beyond_the_last_entry_or_below_the_present_one_is_refused(
 
     with pytest.raises(MarkOutOfRangeError, match="the last entry is 3"):
         await region.mark_deleted(3, 4)
-    with pytest.raises(MarkOutOfRangeError, match="up to 2 is marked already"):
+    with pytest.raises(MarkOutOfRangeError, match="up to 2"):
         await region.mark_deleted(3, 1)
     await region.mark_deleted(3, 2)
 

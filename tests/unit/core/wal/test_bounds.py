@@ -31,8 +31,8 @@ def test_bounds_say_which_sequences(start, end, first, last):
     [
         (Included(8), Included(7), "above the end"),
         (Max, Min, "above the end"),
-        (Excluded(HIGHEST), Max, "nothing lies above"),
-        (Min, Excluded(0), "nothing lies below"),
+        (Excluded(HIGHEST), Max, "highest"),
+        (Min, Excluded(0), "lowest"),
         (Included(-1), Max, "no sequence -1"),
         (Min, Included(2**64), "no sequence"),
     ],

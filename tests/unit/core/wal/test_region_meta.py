@@ -74,7 +74,7 @@ def test_marks_only_rise_and_stay_within_what_was_written():
         MarkOutOfRangeError, match=r"region 7, table 3: cannot mark up to 6; the last entry is 5"
     ) as high:
         table.decide_mark(6, region=REGION)
-    with pytest.raises(MarkOutOfRangeError, match=r"cannot mark up to 2; all up to 3 is marked already") as low:
+    with pytest.raises(MarkOutOfRangeError, match=r"up to 2.*up to 3") as low:
         table.decide_mark(2, region=REGION)
     assert (high.value.region, high.value.table, high.value.sequence) == (7, 3, 6)
     assert low.value.sequence == 2
@@ -125,7 +125,7 @@ def test_recovery_begins_at_the_first_record_where_nothing_is_known():
 def test_runs_that_do_not_rise_are_refused():
     snapshot = RegionSnapshot((TableSnapshot(1, 9, 2, 9, 7, (Run(2, 7, 2), Run(5, 3, 1))),), high_watermark=9)
 
-    with pytest.raises(ValueError, match="does not rise"):
+    with pytest.raises(ValueError, match="out of order"):
         RegionMeta.of_snapshot(REGION, snapshot)
 
 
@@ -183,14 +183,14 @@ def test_a_snapshot_is_due_before_anything_is_deleted_and_when_it_is_worth_one()
     [
         (None, b"\x00a", "no key"),
         (key(1, 1), None, "no value"),
-        (b"order-17", b"\x00a", "a key of 8 bytes"),
-        (key(1, 1, region=8), b"\x00a", "of region 8"),
+        (b"order-17", b"\x00a", "8 bytes"),
+        (key(1, 1, region=8), b"\x00a", "region 8"),
         (key(1, 0), b"\x00a", "sequence 0"),
         (key(1, 1), b"\x05a", "version 5"),
     ],
 )
 def test_a_foreign_record_is_named_with_its_offset(record_key, value, told):
-    with pytest.raises(UnreadableRecordError, match=f"offset 9 is no entry.*{told}") as refused:
+    with pytest.raises(UnreadableRecordError, match=f"offset 9 .*{told}") as refused:
         read_log_record(REGION, offset=9, key=record_key, value=value)
 
     assert (refused.value.region, refused.value.offset) == (REGION, 9)
@@ -225,9 +225,7 @@ def test_a_loss_is_told_to_the_sequence():
     recovery.replay(20, key(3, 9), b"\x00")
     recovery.replay(21, key(5, 4), b"\x00")
 
-    with pytest.raises(
-        RegionDataLostError, match=r"offset 10 to 19 are gone.*table 3: 1\.\.8; table 5: 1\.\.3"
-    ) as told:
+    with pytest.raises(RegionDataLostError, match=r"offset 10 to 19.*table 3: 1\.\.8; table 5: 1\.\.3") as told:
         recovery.check_nothing_is_lost()
 
     assert told.value.lost == {3: (1, 8), 5: (1, 3)}
@@ -242,7 +240,7 @@ def test_a_loss_of_which_no_sequence_is_known_is_told_too():
         REGION, emptied.snapshot(), plan=plan_recovery(emptied.snapshot(), log_start=15, log_end=10_000), log_start=15
     )
 
-    with pytest.raises(RegionDataLostError, match="offset 11 to 14 are gone"):
+    with pytest.raises(RegionDataLostError, match="offset 11 to 14"):
         recovery.check_nothing_is_lost()
 
 

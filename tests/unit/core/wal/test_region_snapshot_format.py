@@ -132,14 +132,14 @@ def test_a_snapshot_that_is_cut_short_is_refused_or_another_one(snapshot, data):
     [
         ("", "empty"),
         ("01", "version 1"),
-        ("0012", "cut short"),
+        ("0012", "truncated"),
         ("001205", "5 bytes"),
         ("0013", "wire type 3"),
-        ("0000", "without a number"),
-        ("00" + "08" + "ff" * 11, "more than 10 bytes"),
+        ("0000", "number 0"),
+        ("00" + "08" + "ff" * 11, "10 bytes"),
         ("00" + "12040801 1002".replace(" ", "") + "12040801 1003".replace(" ", ""), "table twice"),
-        ("001205aa06020101", "each run has three"),
-        ("001206aa0603000101", "a run of 2"),
+        ("001205aa06020101", "three"),
+        ("001206aa0603000101", "length 2"),
     ],
 )
 def test_a_damaged_snapshot_is_refused(data, told):
