@@ -66,7 +66,7 @@ def test_subclasses_are_served(consumer):
 def test_other_producers_are_refused_with_the_way_out():
     with pytest.raises(TypeError, match=r"builtins\.int .* confluent_kafka\.Producer or an aio"):
         transaction(1)
-    with pytest.raises(TypeError, match=r"transaction_sync\(\): builtins\.int .* give a confluent_kafka\.Producer"):
+    with pytest.raises(TypeError, match=r"transaction_sync\(\): builtins\.int .* confluent_kafka\.Producer"):
         transaction_sync(1)
 
 

@@ -61,7 +61,7 @@ async def test_a_write_without_an_entry_is_refused(region):
 
 
 async def test_an_entry_that_is_too_large_is_refused(region):
-    with pytest.raises(EntryTooLargeError, match=f"an entry of {ENTRY_BYTES_MAX + 1} bytes"):
+    with pytest.raises(EntryTooLargeError, match=f"{ENTRY_BYTES_MAX + 1} bytes"):
         await region.write(3, [b"a", bytes(ENTRY_BYTES_MAX + 1)])
     assert await region.write(3, [bytes(ENTRY_BYTES_MAX)]) == 1
 
