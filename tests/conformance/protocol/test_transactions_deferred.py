@@ -86,7 +86,7 @@ class Parked:
 @pytest.fixture
 def parked(monkeypatch):
     limits_of = node._network_limits
-    monkeypatch.setattr(node, "_network_limits", lambda config: replace(limits_of(config), pending_bytes_max=BYTES_MAX))
+    monkeypatch.setattr(node, "_network_limits", lambda *args: replace(limits_of(*args), pending_bytes_max=BYTES_MAX))
     with Broker() as broker:
         parked = Parked(broker)
         yield parked

@@ -369,7 +369,7 @@ class _PartitionAppend(Struct, eq=False):
 
         partition.when_published(when_published)
 
-    def go(self) -> None:
+    def append(self) -> None:
         """Append the transactional batch, even if the client has disconnected, as an acks=0 client may have."""
         produce, partition = self.produce, self.partition
         try:
@@ -406,7 +406,7 @@ class _PartitionAppend(Struct, eq=False):
             result = self.refusal(outcome.error_code, outcome.message)
         self.produce.set_result(self, result)
 
-    def is_joined(self, error: ErrorCode) -> None:
+    def on_joined(self, error: ErrorCode) -> None:
         """Handle the commit or failure of the partition's registration in the transaction."""
         produce = self.produce
         if error is not NO_ERROR:

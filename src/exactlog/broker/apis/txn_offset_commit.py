@@ -204,9 +204,6 @@ class _OffsetsInTransaction:
             return self._outcome
         return (_error_for_version(self._context.api_version, self._error),) * len(self._commit.offsets)
 
-    go = append
-    is_joined = on_joined
-
 
 def _error_for_version(version: int, error: ErrorCode) -> ErrorCode:
     if error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:

@@ -51,10 +51,10 @@ class Write(Protocol):
     def partition(self) -> PartitionLog:
         """The partition to append to."""
 
-    def go(self) -> None:
+    def append(self) -> None:
         """Append the write, now that its partition is part of the transaction. Called at most once."""
 
-    def is_joined(self, error: ErrorCode) -> None:
+    def on_joined(self, error: ErrorCode) -> None:
         """Handle the commit or failure of the partition's registration. Called once, after the append."""
 
     def refuse(self, error: ErrorCode) -> None:
@@ -137,10 +137,10 @@ class TransactionWrites:
         if not writer.may_add and self._coordinator.is_ending(writer.transactional_id):
             write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
             return
-        write.go()
+        write.append()
         joining = self._joining.get(key)
         if joining is None:
-            write.is_joined(NO_ERROR)
+            write.on_joined(NO_ERROR)
         else:
             joining.append(write)
 
@@ -167,7 +167,7 @@ class TransactionWrites:
             for key, write in requested.items():
                 self._joining[key] = joining
                 try:
-                    write.go()
+                    write.append()
                 except Exception:  # This inlines `_safely` to save a call for each write.
                     _logger.exception(_FAILED)
             try:
@@ -193,7 +193,7 @@ class TransactionWrites:
             self.block_producers([(write.partition, writer.producer_id) for write in requested.values()])
         for write in joining:
             try:
-                write.is_joined(error)
+                write.on_joined(error)
             except Exception:
                 _logger.exception(_FAILED)
 

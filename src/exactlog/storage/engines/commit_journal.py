@@ -149,6 +149,3 @@ class CommitJournal:
             file.truncate(end)
         except OSError as error:
             raise SyncFailedError(*error.args) from error
-
-
-Journal = CommitJournal

@@ -144,7 +144,7 @@ class PartitionLog:
             self.committed, self._versions, self.settings, files=self._files, directory=self.directory
         )
         self._changes = PendingChanges(self.table, [version.pending for version in self._publication.versions])
-        # The running publication removes every segment. Appends must not go to one of them.
+        # If the running publication removes every segment, appends must go to a new one.
         if self._changes.segments_leaving == len(self.segments):
             self._head.begin_segment(self.committed.end_offset)
         self._has_markers = False  # Whether the pending writes include a transaction marker.

@@ -121,6 +121,3 @@ class WriteGroup:
         for buffer in self.buffers:
             crc = crc32c.crc32c(buffer, crc)
         return crc
-
-
-Group = WriteGroup

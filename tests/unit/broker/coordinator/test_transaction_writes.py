@@ -53,11 +53,11 @@ class LoggedWrite:
     def __init__(self, log, name, partition, writer):
         self.log, self.name, self.partition, self.writer = log, name, partition, writer
 
-    def go(self):
+    def append(self):
         self.log.append(f"{self.name} goes")
         self.partition.open.add((self.writer.producer_id, self.writer.producer_epoch))
 
-    def is_joined(self, error):
+    def on_joined(self, error):
         self.log.append(f"{self.name} joined {error.name}")
 
     def refuse(self, error):
@@ -225,7 +225,7 @@ def test_blocked_producer_is_rejected_although_its_transaction_is_open(world):
     assert world.log[1:] == ["resent goes", "resent joined NONE"]
 
 
-@pytest.mark.parametrize("broken", ["go", "is_joined"])
+@pytest.mark.parametrize("broken", ["append", "on_joined"])
 def test_failing_write_does_not_affect_others(world, monkeypatch, broken):
     def fail(*_):
         raise ValueError("broken")
