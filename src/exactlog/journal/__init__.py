@@ -1,4 +1,4 @@
-"""An event-sourcing journal on the log, with a replicated store (seed 003): public API.
+"""An event store with optimistic concurrency, built on a Kafka-compatible log and a replicated database.
 
     async with Journals.open("kafka://127.0.0.1:9092", store="sqlite:///journals.db") as journals:
         journal = journals["orders", "order-7"]
@@ -6,7 +6,8 @@
         async for record in journal.read():
             ...
 
-Names are imported when they are first asked for.
+A *journal* is the event stream of one entity. Writers add *actions* to a topic, a replicator applies them to a *store*,
+and a read merges the store with the unreplicated tail of the topic. The names below are imported lazily.
 """
 
 from typing import TYPE_CHECKING
@@ -108,6 +109,6 @@ _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 def __getattr__(name: str) -> object:
     if name not in _HOME_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  only who asks for a name pays for it
+    from importlib import import_module  # noqa: PLC0415  lazy import
 
     return getattr(import_module(_HOME_OF[name]), name)

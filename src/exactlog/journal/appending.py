@@ -1,10 +1,11 @@
-"""Appending to a journal: write the action, read through it, and say what became of it.
+"""Appends to a journal: writes the action, reads the log up to it, and reports its outcome.
 
-What an action does is decided by the actions before it in the log, for every reader alike. So the writer knows the
-outcome when it knows those, and answers only then: of two writers that expect the same one wins, on any broker.
+The effect of an action depends only on the actions before it in the log. The writer therefore returns only after it
+knows those actions, and its result agrees with what every reader sees.
 
-An append that leaves its numbers to the journal is written behind the last event that the writer knows of, and expects
-just that. Where somebody else came first nobody sees it, and it is written anew behind the other's.
+An append without explicit sequence numbers is numbered after the last event that the writer knows, and expects exactly
+that event to be the last. If another writer got there first, readers ignore the record and the writer retries with new
+numbers.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ from exactlog.journal.typed_events import EventCodec
 
 
 class AppendOptions(TypedDict, total=False):
-    """What `Journal.append` takes beside events and expectation."""
+    """The keyword arguments of `Journal.append`."""
 
     event_ids: Sequence[str | UUID]
     metadata: object
@@ -53,13 +54,13 @@ class AppendOptions(TypedDict, total=False):
 
 
 class Draft(Struct, frozen=True, kw_only=True):
-    """What is to be appended, encoded but not numbered.
+    """An append that is validated and encoded, but not yet numbered.
 
     Attributes:
-        events: one or more.
-        expect: of the caller.
-        metadata: of all events.
-        headers: of the record.
+        events: one or more events.
+        expect: the caller's expectation.
+        metadata: the metadata that all events share.
+        headers: the record headers.
     """
 
     events: tuple[NewEvent, ...]
@@ -69,7 +70,7 @@ class Draft(Struct, frozen=True, kw_only=True):
 
     @property
     def is_numbered(self) -> bool:
-        """Whether the caller has said where it begins."""
+        """Whether the caller chose the first sequence number."""
         return self.events[0].seq_nr is not None
 
     @property
@@ -84,26 +85,26 @@ class _CacheEntry(Struct, frozen=True):
 
 
 class StateCache:
-    """Where journals stand, so far as this program knows: those that were written to last."""
+    """The last known states of recently written journals, and a lock for each journal."""
 
     def __init__(self, journals_max: int) -> None:
         self._journals_max = journals_max
         self._known: OrderedDict[JournalKey, _CacheEntry] = OrderedDict()
-        self._locks: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # of who has one, or waits
+        self._locks: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # only locks in use are kept
 
     def lock(self, key: JournalKey) -> asyncio.Lock:
-        """Appends of one program to one journal go one after the other: they would only get in each other's way."""
+        """Return the lock that serializes this process's writes to a journal. Concurrent ones would only conflict."""
         return self._locks.setdefault(key, asyncio.Lock())
 
     def get(self, key: JournalKey, *, seen_within_s: float) -> StateAtOffset | None:
-        """What is known, and was not long ago."""
+        """Return a journal's cached state, unless it is older than `seen_within_s`."""
         entry = self._known.get(key)
         if entry is None or time.monotonic() - entry.seen_at > seen_within_s:
             return None
         return entry.known
 
     def put(self, key: JournalKey, known: StateAtOffset) -> None:
-        """Remember it, if it is newer than what was."""
+        """Cache a state, unless a state at a later offset is already cached."""
         before = self._known.get(key)
         if (
             before is None
@@ -117,7 +118,7 @@ class StateCache:
 
 
 class Appender:
-    """Appends, and says what became of it."""
+    """Writes appends and determines their outcome."""
 
     def __init__(
         self,
@@ -141,16 +142,7 @@ class Appender:
         self.states = StateCache(settings.journals_remembered_max)
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
-        """Append events, all or none of them.
-
-        Raises:
-            Conflict: the journal was not as expected.
-            ForkedJournalError: numbers that the caller gave had been given already.
-            JournalInputError: the events cannot be written as they are.
-            Retriable: others came first again and again; nothing of it is seen by anybody.
-            UnavailableError: whether it counts is not known.
-            ExactlogError: the log refuses it.
-        """
+        """Append events atomically. See `Journal.append` for the errors."""
         await self._views.topics.prepare_write(key.topic)
         async with self.states.lock(key):
             known = await self._known_before(key, draft)
@@ -176,11 +168,11 @@ class Appender:
                     return result
                 self._metrics.renumbered.inc()
         raise Retriable(
-            f"journal {key}: {self._settings.append_attempts_max} times others appended first",
-            hint="too many write to one entity at once; say what is expected, or let one of them write",
+            f"journal {key}: other writers appended first in all {self._settings.append_attempts_max} attempts",
+            hint="retry later, or route the writes of this entity through one process",
         )
 
-    # --- before -------------------------------------------------------------------------------------------------------
+    # --- before the write ---------------------------------------------------------------------------------------------
 
     async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
         """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
@@ -192,9 +184,10 @@ class Appender:
         return is_pinned and self._event_ids.are_new(key, draft.events, known.state)
 
     async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
-        """A state from which the append can be judged; one of now, where the numbers depend on it.
+        """Return a state from which the append can be numbered and validated.
 
-        A store that has no head row may have one again before the append is in the log: only a whole look tells.
+        A stale state is safe, because the append's expectation then fails. The store alone is used only if it has a
+        head row: without one, the store may be in the middle of a purge, which only a full load detects.
         """
         known = self.states.get(key, seen_within_s=self._settings.remembered_ms / 1000)
         if known is not None and (known.state is not None or not draft.expect.exists):
@@ -206,7 +199,7 @@ class Appender:
         return await self.load(key)
 
     async def _number_after(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> tuple[Append, StateAtOffset]:
-        """The action, and what it was numbered by. What is remembered may be of a journal that somebody has purged."""
+        """Return the action and the state that numbered it. Reload once, because a cached state may predate a purge."""
         try:
             return self.numbered(key, draft, known.state), known
         except JournalInputError:
@@ -214,7 +207,7 @@ class Appender:
             return self.numbered(key, draft, known.state), known
 
     async def load(self, key: JournalKey) -> StateAtOffset:
-        """Where a journal stands now; remembered. Raises as `ViewLoader.load`."""
+        """Load and cache a journal's current state. Raises the errors of `ViewLoader.load`."""
         return self.remember(key, await self._views.load(key))
 
     def remember(self, key: JournalKey, view: JournalView) -> StateAtOffset:
@@ -224,11 +217,11 @@ class Appender:
         return known
 
     def numbered(self, key: JournalKey, draft: Draft, state: JournalState | None) -> Append:
-        """The action, for a journal in this state.
+        """Build the action for a journal in this state.
 
         Raises:
-            Conflict: there is no journal, and there has to be one.
-            JournalInputError: the events cannot be written behind its last one.
+            Conflict: the journal must exist and does not.
+            JournalInputError: the events cannot be numbered after its last event.
         """
         if draft.expect.exists and state is None:
             self._metrics.conflicts.inc()
@@ -243,12 +236,12 @@ class Appender:
             writer=self._writer,
         )
 
-    # --- afterwards ---------------------------------------------------------------------------------------------------
+    # --- after the write ----------------------------------------------------------------------------------------------
 
     async def _read_through(
         self, key: JournalKey, known: StateAtOffset, record: ActionRecord
     ) -> tuple[JournalState | None, StateAtOffset]:
-        """The state before the append, and what is known behind it."""
+        """Return the journal's state just before the written record, and its state after the record."""
         append, end, after = record.action, record.offset, None
         assert isinstance(append, Append)
         if end <= known.offset:
@@ -258,7 +251,7 @@ class Appender:
         else:
             if not is_near(known.offset, end) and _is_exact(append.expect):
                 after = await self._views.applied(key, record)
-            if after is not None:  # replicated already, so that it was as expected
+            if after is not None:  # the store has applied it, so its expectation held
                 before = _expected(append.expect)
             else:
                 before = await self._views.scan_to(key, known, end=end)
@@ -271,7 +264,7 @@ class Appender:
     async def _result(
         self, key: JournalKey, draft: Draft, record: ActionRecord, before: JournalState | None
     ) -> Appended | None:
-        """What to tell the caller; None: the append was numbered in vain, and is to be written anew."""
+        """Return the caller's result, or None if another writer was first and the append must be renumbered."""
         append = record.action
         assert isinstance(append, Append)
         outcome = append_outcome(record, before)
@@ -285,9 +278,9 @@ class Appender:
                     return first
                 lost = f"up to {min(actual, append.range.last)}" if taken else f"to {append.range.last}"
                 raise ForkedJournalError(
-                    f"journal {key} had come to {actual}: events {append.range.first} {lost} of this append do not "
-                    "count",
-                    hint="leave the numbers out, or say what is expected of the journal",
+                    f"journal {key} was already at event {actual}, so events {append.range.first} {lost} of this "
+                    "append are ignored",
+                    hint="omit seq_nr to number the events automatically, or pass an expectation",
                 )
             case ExpectationFailed():
                 if draft.expect.holds(before) and append.expect != draft.expect:
@@ -298,7 +291,7 @@ class Appender:
                 raise await self.conflict(key, draft, before)
 
     async def conflict(self, key: JournalKey, draft: Draft, before: JournalState | None) -> Conflict:
-        """What to tell a caller whose expectation failed: with the events that came instead."""
+        """Build the error for a failed expectation, including the events that the caller has not seen."""
         self._metrics.conflicts.inc()
         actual = None if before is None else before.seq_nr
         newer_events = [event_record_of(row, self._codec) for row in await self._rows(key, _first_after(draft.expect))]
@@ -328,17 +321,17 @@ class Appender:
 
 
 def _is_exact(expect: Expectation) -> bool:
-    """Whether it says to which event the journal has come."""
+    """Return whether an expectation fixes the journal's last sequence number."""
     return expect.exists is False or expect.seq_nr is not None
 
 
 def _expected(expect: Expectation) -> JournalState | None:
-    """A journal that is as exactly expected, so far as a writer needs to know."""
+    """Return the state that an exact expectation describes, with the fields that a writer needs."""
     return None if expect.seq_nr is None else JournalState(expect.seq_nr, record_id=expect.record_id)
 
 
 def _first_after(expect: Expectation) -> int:
-    """The first number that an append with this expectation can have."""
+    """Return the lowest sequence number that an append with this expectation can have."""
     return SEQ_NR_MIN if expect.seq_nr is None else expect.seq_nr + 1
 
 
@@ -352,7 +345,10 @@ def outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknow
 
 
 def _numbering(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:
-    """The number behind which the events go, and what the action expects: what the caller does, or just this place."""
+    """Return the number that the events follow, and the expectation to put in the action.
+
+    If the caller fixed neither, the action expects the state that it was numbered from.
+    """
     expect = draft.expect
     if expect.seq_nr is not None:
         return expect.seq_nr, expect

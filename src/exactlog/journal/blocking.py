@@ -1,7 +1,4 @@
-"""Journals for code that waits: `Journals.open_sync`. Everything is as in `Journals`, without `await`.
-
-An event loop runs in a thread of its own, and does the work.
-"""
+"""The blocking API that `Journals.open_sync` returns. It runs the asyncio API on an event loop in its own thread."""
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
@@ -24,7 +21,7 @@ State = TypeVar("State")
 
 
 class BlockingJournal(Twin[Journal]):
-    """A `Journal` whose methods return when they are done."""
+    """A `Journal` with blocking methods."""
 
     append = waited(Journal.append)
     pointer = waited(Journal.pointer)
@@ -36,7 +33,7 @@ class BlockingJournal(Twin[Journal]):
     delete_snapshots = waited(Journal.delete_snapshots)
 
     def read(self, from_seq: int = 1, to_seq: int | None = None) -> Generator[EventRecord, None, None]:
-        """See `Journal.read`. Who leaves it half-way may close it."""
+        """See `Journal.read`. Close the generator if you stop reading early."""
         return self.loop.iterate(self.original.read(from_seq, to_seq))
 
     def read_replicated(
@@ -55,7 +52,7 @@ class BlockingJournal(Twin[Journal]):
 
 
 class BlockingTransaction:
-    """A `JournalTransaction` that takes journals that wait."""
+    """A `JournalTransaction` that accepts blocking journals."""
 
     def __init__(self, transaction: JournalTransaction) -> None:
         self._transaction = transaction
@@ -73,7 +70,7 @@ class BlockingTransaction:
 
 
 class BlockingJournals(Twin[OpenJournals]):
-    """A `Journals` whose methods return when they are done."""
+    """A `Journals` with blocking methods."""
 
     purge_expired = waited(OpenJournals.purge_expired)
     accept_log = waited(OpenJournals.accept_log)
@@ -83,7 +80,7 @@ class BlockingJournals(Twin[OpenJournals]):
         self.metrics = journals.metrics
 
     def __getitem__(self, key: tuple[str, str]) -> BlockingJournal:
-        """The journal of a topic and an id."""
+        """Return the journal with this topic and id."""
         return BlockingJournal(self.original[key], self.loop)
 
     @contextmanager
@@ -113,7 +110,7 @@ WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJ
 
 @contextmanager
 def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[BlockingJournals]:
-    """Journals for code that waits, and the thread that does the work, for as long as the context lasts."""
+    """Open the journals on a new event loop thread. Leaving the context closes both."""
     loop = BlockingLoop("exactlog-journals", closed=_closed)
     with ExitStack() as opened:
         opened.callback(loop.close)
@@ -125,4 +122,4 @@ def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterato
 
 
 def _closed() -> JournalError:
-    return JournalError("the journals are closed", hint="use them as a context: `with Journals.open_sync(...)`")
+    return JournalError("the journals are closed", hint="use them only inside the `with Journals.open_sync(...)` block")

@@ -1,4 +1,4 @@
-"""Loading an entity to change it: what is decided from its state is appended only if that is still its state."""
+"""Loads an entity's state from its snapshot and events, for `Journal.for_writing`."""
 
 import logging
 from collections.abc import AsyncIterator, Mapping
@@ -22,12 +22,14 @@ State = TypeVar("State")
 
 
 class Entity(Generic[State]):
-    """An entity that was loaded.
+    """A loaded entity and the events to append to it.
 
     Attributes:
-        state: folded from its snapshot and events.
-        seq_nr: of the last event; None: there is no journal.
-        appended: the answer to the append; None until then, and where nothing was appended.
+        state: the state when it was loaded. `append` does not update it.
+        seq_nr: the last event in `state`, or None if the journal does not exist.
+        appended: the result of the append. None until the block has ended, and if nothing was appended.
+        metadata: set it to give the append metadata.
+        headers: set it to give the append record headers.
     """
 
     def __init__(self, state: State, seq_nr: int | None) -> None:
@@ -40,11 +42,11 @@ class Entity(Generic[State]):
 
     @property
     def events(self) -> tuple[object, ...]:
-        """Those that are to be appended."""
+        """The events that will be appended."""
         return tuple(self._events)
 
     def append(self, *events: object) -> None:
-        """Append events when the block ends, if it ends well."""
+        """Queue events. They are appended when the block ends without an exception."""
         self._events.extend(events)
 
 

@@ -1,4 +1,4 @@
-"""What is handed in with an event, and what a reader is given."""
+"""The public value types for writing and reading events."""
 
 from collections.abc import Mapping
 from datetime import timedelta
@@ -14,13 +14,13 @@ from exactlog.journal.typed_events import EventCodec
 
 
 class Envelope(Struct, frozen=True):
-    """An event with more than itself; `Journal.append` takes it in place of the event.
+    """An event with extra attributes. `Journal.append` accepts it in place of a plain event.
 
     Attributes:
         event: the event.
-        tags: what it can be found by.
-        seq_nr: its number, to leave a gap before it; None: the next one.
-        event_id: an id of the writer's own, by which it is known again when the append is repeated.
+        tags: labels that subscriptions can filter on.
+        seq_nr: an explicit sequence number, which may leave a gap. None means the next number.
+        event_id: an id that makes a retry idempotent, like `event_ids` of `Journal.append`.
     """
 
     event: object
@@ -30,20 +30,20 @@ class Envelope(Struct, frozen=True):
 
 
 class EventRecord(Struct, frozen=True, kw_only=True):
-    """An event as it was read.
+    """An event that was read from a journal.
 
     Attributes:
-        seq_nr: its number in the journal.
-        event: the object.
-        tags: what it can be found by.
-        timestamp: of its append, milliseconds since 1970.
-        partition: of the append in the log.
-        offset: of the append in its partition.
-        origin: who wrote it, as it calls itself.
-        version: of the library that wrote it.
-        metadata: of the append, any JSON value.
-        headers: of the append.
-        event_id: the writer's own id of it.
+        seq_nr: its sequence number.
+        event: the decoded event.
+        tags: its tags.
+        timestamp: the time of its append, in epoch milliseconds.
+        partition: the partition of its append.
+        offset: the offset of its append.
+        origin: the writer's name, by default its host name.
+        version: the version of the writer's library.
+        metadata: the append's metadata, any JSON value.
+        headers: the append's record headers.
+        event_id: the id that the writer gave the event.
     """
 
     seq_nr: int
@@ -60,13 +60,13 @@ class EventRecord(Struct, frozen=True, kw_only=True):
 
 
 class Snapshot(Struct, frozen=True, kw_only=True):
-    """The state of an entity after one of its events.
+    """An entity's state after one of its events.
 
     Attributes:
-        seq_nr: of the last event that went into it.
-        state: the state.
-        timestamp: when it was taken, milliseconds since 1970.
-        metadata: what was said of it, any JSON value.
+        seq_nr: the last event that the state includes.
+        state: the decoded state.
+        timestamp: when the snapshot was taken, in epoch milliseconds.
+        metadata: the snapshot's metadata, any JSON value.
     """
 
     seq_nr: int
@@ -76,11 +76,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
 
 
 def event_record_of(row: EventRow, codec: EventCodec) -> EventRecord:
-    """The event of a row.
-
-    Raises:
-        DecodeError: the payload is not what its type says.
-    """
+    """Decode a row into an `EventRecord`. Raises `DecodeError` if the payload does not match its type."""
     header_data = row.metadata.header_data
     return EventRecord(
         seq_nr=row.seq_nr,
@@ -98,15 +94,15 @@ def event_record_of(row: EventRow, codec: EventCodec) -> EventRecord:
 
 
 def json_text_of(value: object) -> str | None:
-    """A JSON value as text; None: it says nothing. Raises `JournalInputError` where it has no JSON form."""
+    """Encode a value as JSON text, and None as None. Raises `JournalInputError` if JSON cannot represent it."""
     return None if value is None else JsonPayload.of(value).content
 
 
 def expire_after_of(written: ExpireAfter | timedelta | str | int | None) -> ExpireAfter | None:
-    """A time to live: a text such as "30 days" or "12 h", a number of milliseconds, or a `timedelta`.
+    """Convert a text such as "30 days", a number of milliseconds or a `timedelta` to a time to live.
 
     Raises:
-        DecodeError: it is none.
+        DecodeError: the value is none of these.
     """
     match written:
         case None | ExpireAfter():

@@ -1,4 +1,4 @@
-"""One journal: an entity's events."""
+"""`Journal`: the API for the events of one entity."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -49,14 +49,15 @@ State = TypeVar("State")
 
 
 class Journal:
-    """A journal, by topic and id. Nothing is asked before the first call; it need not exist.
+    """The journal with one topic and id. Creating the object sends no request, and the journal need not exist.
 
-    Every call sees whatever was answered to anybody before it began. What each can raise beside what it says:
+    Every call sees all writes that were acknowledged before it started. Any call can also raise:
 
-        Retriable      the log or the store cannot be asked for now, or not in time
-        HeadLost       a part of the log is gone that was not replicated
-        Repartitioned  the topic has another number of partitions than the journal was written in
-        DecodeError    an action of this journal cannot be read
+        Retriable      the log or the store is temporarily unavailable
+        HeadLost       records were deleted from the log before they were replicated
+        StoreMismatch  the store was filled from another log
+        Repartitioned  the topic's partition count changed after journals were written to it
+        DecodeError    an action of this journal is malformed
     """
 
     def __init__(self, key: JournalKey, parts: Parts) -> None:
@@ -75,24 +76,25 @@ class Journal:
         headers: Mapping[str, str] = NO_HEADERS,
         expire_after: ExpireAfter | timedelta | str | int | None = None,
     ) -> Appended:
-        """Append events: all of them are seen, or none. It is in the log, and counts, when this returns.
+        """Append events atomically. They are durable and visible to all readers when this returns.
 
         Args:
-            events: objects of the journals' codec, or `Envelope`s of such; numbered from behind the last event, where
-                an envelope does not say otherwise.
-            expect: NO_STREAM, EXISTS, ANY, or the number of the last event.
-            event_ids: an id for each event. The same ids with the same expectation get the answer of the first time.
-            metadata: any JSON value; it stands in the header of the action, readable without the events.
-            headers: of the record.
-            expire_after: a time after which the journal may be purged, if no append follows: "30 days",
-                milliseconds, or a `timedelta`. An append without it takes away what an earlier one said.
+            events: a list of objects that the codec can encode, or of `Envelope`s. They are numbered after the
+                journal's last event, unless an envelope has a `seq_nr`.
+            expect: `ANY`, `NO_STREAM`, `EXISTS`, or the sequence number of the last event.
+            event_ids: one id per event, unique in this journal. A retry with the same ids and events writes nothing and
+                returns the original result.
+            metadata: any JSON value. It is stored in the action header.
+            headers: record headers, with text values.
+            expire_after: the journal may be purged this long after its last append: "30 days", a number of
+                milliseconds, or a `timedelta`. An append without it clears the expiry.
 
         Raises:
-            Conflict: the journal is not as expected; nothing of the append is seen by anybody.
-            ForkedJournalError: it expects nothing, and its numbers were given already.
-            JournalInputError: the events cannot be written; nothing was.
-            UnavailableError: the log did not answer; whether the events are in it is not known. To append the same
-                ids with the same expectation again is safe.
+            Conflict: the expectation failed. The append has no effect.
+            ForkedJournalError: explicit sequence numbers were already used.
+            EventIdReused: the journal has these ids for other events.
+            JournalInputError: an argument is invalid. Nothing was written.
+            OutcomeUnknownError: the append may have taken effect. A retry with `event_ids` is safe.
         """
         draft = self.draft(
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
@@ -112,15 +114,17 @@ class Journal:
         headers: Mapping[str, str] = NO_HEADERS,
         expire_after: ExpireAfter | timedelta | str | int | None = None,
     ) -> Draft:
-        """An append that is encoded and not written. Arguments as for `append`; raises `JournalInputError`."""
+        """Validate and encode an append without writing it. Takes the arguments of `append`."""
         check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
         encoded = tuple(map(self._encoded, check_items(events, what="events")))
         event_ids = check_event_id_list(event_ids)
         if not encoded:
-            raise JournalInputError("an append has one event at least", hint="leave the call out when there is nothing")
+            raise JournalInputError("an append needs at least one event", hint="skip the call when there are no events")
         if event_ids:
             if len(event_ids) != len(encoded):
-                raise JournalInputError(f"{len(event_ids)} ids for {len(encoded)} events", hint="give one for each")
+                raise JournalInputError(
+                    f"{len(event_ids)} ids for {len(encoded)} events", hint="pass one id for each event"
+                )
             encoded = tuple(
                 replace(event, event_id=event_id) for event, event_id in zip(encoded, event_ids, strict=True)
             )
@@ -142,21 +146,24 @@ class Journal:
     async def for_writing(
         self, initial: Callable[[], State], evolve: Callable[[State, object], State], *, allow_deleted: bool = False
     ) -> AsyncIterator[Entity[State]]:
-        """The entity, loaded to be changed: what is appended to it counts only if nobody else has changed it.
+        """Load the entity, and append its queued events when the block ends if the journal has not changed.
 
             async with journal.for_writing(Order, evolve) as order:
                 if not order.state.is_paid:
                     order.append(Paid(by="card"))
 
-        Args:
-            initial: makes the state before the first event; a type does.
-            evolve: makes the state behind an event.
+        Loading starts from the newest snapshot that decodes to the type of the initial state. If the block raises,
+        nothing is appended.
 
-        The newest snapshot that is of the type of the initial state spares the events before it. A block that ends with
-        an exception appends nothing.
+        Args:
+            initial: returns the state before the first event. A class will do.
+            evolve: returns the state after an event. It must have no side effects.
+            allow_deleted: load the entity even if early events are deleted and no snapshot includes them. The events
+                before a first event with a number above 1 are considered deleted too.
 
         Raises:
-            Conflict: when the block ends: somebody else has appended or purged since it began.
+            SnapshotMissing: early events are deleted, and no usable snapshot includes them.
+            Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
         entity, expect = await load_entity(self.key, self._parts, Fold(initial, evolve), allow_deleted=allow_deleted)
         self._seen_seq_nr = entity.seq_nr or 0
@@ -165,12 +172,12 @@ class Journal:
             entity.appended = await self.append(entity.events, expect, metadata=entity.metadata, headers=entity.headers)
 
     async def read(self, from_seq: int = 1, to_seq: int | None = None) -> AsyncIterator[EventRecord]:
-        """The events from one number to another, both inclusive, as they are when the first one is asked for.
+        """Yield the events from `from_seq` to `to_seq`, inclusive, as of the moment when iteration starts.
 
         Raises:
-            JournalInputError: the range is none.
-            JournalDeleted: they were deleted while they were being read.
-            ForkedJournalError: the store has two events of one number.
+            JournalInputError: the range is invalid.
+            JournalDeleted: the events were deleted during the read.
+            ForkedJournalError: the store has two events with the same number.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         codec = self._parts.codec
@@ -181,25 +188,25 @@ class Journal:
     async def read_replicated(
         self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | Place | None = None
     ) -> AsyncIterator[EventRecord]:
-        """The events as they are in the store, which may lag behind: the log is not asked, and nothing is written.
+        """Yield events from the store alone. The result may lag behind the log, and nothing is written.
 
         Args:
-            from_seq: the first number.
-            to_seq: the last number.
-            at_least: an answer of this journal that is to be seen.
+            from_seq: the first sequence number.
+            to_seq: the last sequence number.
+            at_least: the result of a write to this journal that the read must include.
 
         Raises:
-            NotYetReplicated: the store has not come so far yet.
-            JournalInputError: the range is none.
+            NotYetReplicated: the store has not reached `at_least`.
+            JournalInputError: the range is invalid.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         parts = self._parts
         stored = await parts.views.stored(self.key)
         if at_least is not None and stored.offset < at_least.offset:
             raise NotYetReplicated(
-                f"journal {self.key}: offset {at_least.offset} of {stored.topic_partition} is not replicated yet, "
-                f"{stored.offset} is",
-                hint="read the journal, which asks the log too, or wait for the replicator",
+                f"journal {self.key}: the store has reached offset {stored.offset} of {stored.topic_partition}, not "
+                f"yet {at_least.offset}",
+                hint="use read(), which includes unreplicated events, or wait for the replicator",
             )
         if stored.head is None:
             return
@@ -209,14 +216,14 @@ class Journal:
                 yield event_record_of(row, parts.codec)
 
     async def pointer(self) -> int | None:
-        """The number of the last event, deleted or not; None: there is no journal."""
+        """Return the last sequence number, even if that event is deleted, or None if the journal does not exist."""
         state = (await self._parts.views.load(self.key)).state
         return None if state is None else state.seq_nr
 
     async def delete(self, to: int) -> Place | None:
-        """Delete the events up to a number, of those there are now; None: there is no journal.
+        """Delete the existing events up to number `to`. Later events and the numbering are not affected.
 
-        Later events stay, and numbers go on where they were.
+        Return the position of the delete in the log, or None if the journal does not exist.
         """
         parts = self._parts
         to = check_seq_nr(to, what="the number to delete to")
@@ -224,15 +231,16 @@ class Journal:
         delete = new_delete(to, state=view.state, writer=parts.writer)
         if delete is None or view.state is None:
             return None
-        expect = Expectation(exists=True, record_id=view.state.record_id)  # not of a journal that begins meanwhile
+        # The record id protects a new incarnation that starts before the delete is written.
+        expect = Expectation(exists=True, record_id=view.state.record_id)
         record = await parts.log.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
         return record.place
 
     async def purge(self, *, expect: Expectation | int = ANY) -> Place:
-        """Leave nothing of the journal; the next append begins a new one.
+        """Remove the journal with its snapshots. The next append starts again at event 1.
 
         Raises:
-            Conflict: it is not as expected, and stays.
+            Conflict: the expectation failed, and the journal is unchanged.
         """
         parts = self._parts
         expected = expectation_of(expect)
@@ -254,22 +262,26 @@ class Journal:
             return record.place
 
     async def mark(self, mark_id: str) -> Place:
-        """Write a mark, which changes nothing; whoever reads the topic knows the place again by its id."""
+        """Write a mark with this id and return its position. A mark does not change the journal."""
         check_text(mark_id, what="a mark id")
         return (await self._parts.views.write_mark(self.key, await self._partition_for_write(), mark_id)).place
 
     async def snapshot(self, state: object, *, seq_nr: int | None = None, metadata: object = None) -> int:
-        """Keep the state of the entity after one of its events; the answer is that event's number.
+        """Save an entity's state, and return the number of the last event that it includes.
 
-        It goes into the store, past the log. A snapshot of the same number is replaced.
+        A snapshot is written directly to the store, not to the log. It replaces one with the same number.
+
+        Without `seq_nr` the number is inferred. If this process loaded the entity with `for_writing`, the events are
+        replayed to find the one after which the state equals `state`. Otherwise it is the journal's last event,
+        provided that this object has not read or appended up to an earlier one only.
 
         Args:
-            state: an object of the journals' codec.
-            seq_nr: of the last event that went into it; None: the last one there is.
+            state: an object that the codec can encode.
+            seq_nr: the last event that the state includes. Pass it whenever other writers may append.
             metadata: any JSON value.
 
         Raises:
-            JournalInputError: there is no such event, or no journal.
+            JournalInputError: the journal or the event does not exist, or the number cannot be inferred.
         """
         parts = self._parts
         payload, metadata_text = check_payload(parts.codec.encode(state)), json_text_of(metadata)
@@ -277,10 +289,12 @@ class Journal:
         view = await parts.views.load(self.key)
         found = view.state
         if found is None:
-            raise JournalInputError(f"journal {self.key}: there is none to take a snapshot of")
+            raise JournalInputError(f"cannot take a snapshot of journal {self.key}: it does not exist")
         number = await self._number_of(state, view, found.seq_nr) if seq_nr is None else check_seq_nr(seq_nr)
         if number > found.seq_nr:
-            raise JournalInputError(f"journal {self.key} has come to {found.seq_nr}, not {number}")
+            raise JournalInputError(
+                f"cannot take a snapshot of journal {self.key} at event {number}: its last event is {found.seq_nr}"
+            )
         row = SnapshotRow(
             seq_nr=number,
             record_id=found.record_id,
@@ -294,11 +308,11 @@ class Journal:
         return number
 
     async def latest_snapshot(self, *, to_seq: int | None = None, to_timestamp: int | None = None) -> Snapshot | None:
-        """The newest snapshot of the journal as it is now; None: there is none.
+        """Return the newest snapshot of the journal's current incarnation, or None.
 
         Args:
-            to_seq: at most of this event.
-            to_timestamp: taken at this time, in milliseconds since 1970, or before.
+            to_seq: ignore snapshots after this event.
+            to_timestamp: ignore snapshots taken after this time, in epoch milliseconds.
         """
         parts = self._parts
         state = (await parts.views.load(self.key)).state
@@ -311,15 +325,15 @@ class Journal:
         return None if row is None else parts.snapshot_of(row)
 
     async def delete_snapshots(self, to: int, *, first: int = SEQ_NR_MIN, to_timestamp: int | None = None) -> None:
-        """Drop the snapshots up to a number, of whichever life of the journal.
+        """Delete the snapshots with numbers from `first` to `to`, of any incarnation of the journal.
 
         Args:
-            to: the last number.
-            first: the first number; with the last one the same it is one snapshot.
-            to_timestamp: only those taken at this time, in milliseconds since 1970, or before.
+            to: the last sequence number.
+            first: the first sequence number.
+            to_timestamp: keep snapshots taken after this time, in epoch milliseconds.
 
         Raises:
-            JournalInputError: a number is below 1, or the first one above the last.
+            JournalInputError: the range is invalid.
         """
         numbers = check_range(first, to)
         if to_timestamp is not None:

@@ -1,4 +1,4 @@
-"""Journals on a log, with a store: where everything begins."""
+"""`Journals`: opens a log and a store, and connects the components of the event journal."""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
@@ -30,10 +30,10 @@ from exactlog.node.clock import SystemClock
 
 
 class Journals(OpenJournals):
-    """Journals by topic and id: `journals["orders", "order-7"]`.
+    """The entry point of the event journal. `journals["orders", "order-7"]` returns a `Journal`.
 
     Attributes:
-        metrics: what was counted.
+        metrics: counters of reads and appends.
     """
 
     @classmethod
@@ -50,23 +50,23 @@ class Journals(OpenJournals):
         clock: Clock | None = None,
         replicate: Collection[str] = (),
     ) -> AsyncIterator[Self]:
-        """Open journals, for as long as the context lasts.
+        """Open the log and the store. Leaving the context closes them.
 
         Args:
             log: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
-            store: `sqlite:///FILE`, `cassandra://HOST:PORT/KEYSPACE`, `memory:`, or a store that the caller closes.
-            events: the types of events that are to come back as they went in, or a codec of one's own.
-            settings: how journals behave.
-            client_settings: of the clients of the log.
-            writer: who actions say that they are from; this host, unless told otherwise.
-            clock: gives actions their time; the system's, unless told otherwise.
-            replicate: topics with names that begin so are replicated into the store from here; ("",) are all topics.
-                Where others replicate, or nobody needs to, none.
+            store: `sqlite:///FILE`, `cassandra://HOST:PORT/KEYSPACE`, `memory:`, or an open store, which the caller
+                closes.
+            events: the classes to decode events and snapshots into, or a custom codec.
+            settings: the journal's settings.
+            client_settings: the settings of the Kafka clients.
+            writer: the origin and version to record in actions. The default origin is the host name.
+            clock: the source of timestamps. The default is the system clock.
+            replicate: prefixes of the topics that this process replicates into the store. `("",)` selects all topics.
 
         Raises:
-            ClientUrlError: a URL is malformed.
-            DirectoryLockedError: another process has the directory of the log open.
-            StoreUrlError: likewise.
+            ClientUrlError: the log's URL is malformed.
+            DirectoryLockedError: another process has the log's directory open.
+            StoreUrlError: the store's URL is malformed.
             Retriable: the store cannot be reached.
         """
         for text in (writer.origin, writer.version):
@@ -113,7 +113,7 @@ class Journals(OpenJournals):
         clock: Clock | None = None,
         replicate: Collection[str] = (),
     ) -> AbstractContextManager[BlockingJournals]:
-        """The twin for code that waits: `with Journals.open_sync(...) as journals`. Arguments are those of `open`."""
+        """Open the blocking API: `with Journals.open_sync(...) as journals`. Takes the arguments of `open`."""
         opening = cls.open(
             log,
             store=store,

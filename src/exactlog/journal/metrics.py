@@ -1,4 +1,4 @@
-"""The numbers that journals keep about themselves, under the names that Prometheus would show."""
+"""The metrics of event journal reads and appends, with Prometheus names."""
 
 from enum import Enum
 from typing import Final
@@ -7,42 +7,42 @@ from exactlog.core.journal.read_plan import ReadPath
 from exactlog.core.model.metrics import Counter, Registry
 
 _SPARED: Final = "exactlog_journal_spared_total"
-_SPARED_TEXT: Final = "What a read did not have to do, by what spared it."
+_SPARED_TEXT: Final = "Work that reads avoided, by optimization."
 
 
 class Spared(Enum):
-    """The optimisations of a read (seed 003), by what each spares."""
+    """The work that a read optimization avoided. The values are metric labels."""
 
     LOG = "log"
-    """The mark was at or before what is replicated: the log was not read at all."""
+    """The store had reached the barrier, so the log was not read."""
     WAIT_FOR_MARK = "wait_for_mark"
-    """The store had answered before the mark was in the log."""
+    """The store responded before the mark was acknowledged."""
     SECOND_READ = "second_read"
-    """The events came from what the look for deletes had kept."""
+    """The events came from the records that the scan had buffered."""
     SECOND_CONSUMER = "second_consumer"
-    """What was in the log had been replicated while the store was read."""
+    """The remaining events were replicated while the store was being read."""
     SCAN = "scan"
-    """The head cache knew what the head makes of the journal."""
+    """The head cache had the journal's summary."""
     PARTITIONS = "partitions"
-    """Partitions of the topic that were not read, for the key is in one of them."""
+    """The topic's other partitions were not read."""
     DECODING = "decoding"
-    """Records of other journals, of which nothing but the key was looked at."""
+    """Records of other journals were skipped by key, without decoding."""
 
 
 class JournalMetrics:
-    """The instruments of one `Journals`.
+    """The metrics of one `Journals`.
 
     Attributes:
-        registry: all of them.
-        spared: by optimisation.
-        reads: by path.
-        scans: looks at the head in the log itself.
-        log_reads: streams of events from the log.
-        decoded: action records that were read whole.
-        appends: records of events that were written.
-        conflicts: appends that found the journal otherwise than expected.
-        forks: appends with numbers that were given already.
-        renumbered: appends that were written anew behind another one.
+        registry: the registry that holds them all.
+        spared: avoided work, by optimization.
+        reads: reads, by source.
+        scans: scans of a partition's unreplicated tail.
+        log_reads: reads that fetched events from the log.
+        decoded: action records that were decoded.
+        appends: append records that were written.
+        conflicts: appends whose expectation failed.
+        forks: appends with sequence numbers that were already used.
+        renumbered: appends that were retried because another writer was first.
     """
 
     def __init__(self, registry: Registry | None = None) -> None:
@@ -52,23 +52,25 @@ class JournalMetrics:
             spared: counter(_SPARED, _SPARED_TEXT, {"what": spared.value}) for spared in Spared
         }
         self.reads: dict[ReadPath, Counter] = {
-            path: counter("exactlog_journal_reads_total", "Reads of events, by where these were.", {"path": path.value})
+            path: counter("exactlog_journal_reads_total", "Reads, by the source of their events.", {"path": path.value})
             for path in ReadPath
         }
-        self.scans = counter("exactlog_journal_head_scans_total", "Heads that were looked for in the log itself.")
-        self.log_reads = counter("exactlog_journal_log_reads_total", "Streams of events from the log.")
-        self.decoded = counter("exactlog_journal_actions_decoded_total", "Action records that were read whole.")
+        self.scans = counter("exactlog_journal_head_scans_total", "Scans of a partition's unreplicated tail.")
+        self.log_reads = counter("exactlog_journal_log_reads_total", "Reads that fetched events from the log.")
+        self.decoded = counter("exactlog_journal_actions_decoded_total", "Action records that were decoded.")
         self.appends = counter("exactlog_journal_appends_total", "Appends that were written to the log.")
         self.conflicts = counter("exactlog_journal_conflicts_total", "Appends whose expectation failed.")
-        self.forks = counter("exactlog_journal_forks_total", "Appends with numbers that were given already.")
-        self.renumbered = counter("exactlog_journal_renumbered_total", "Appends that were numbered anew.")
+        self.forks = counter("exactlog_journal_forks_total", "Appends with sequence numbers that were already used.")
+        self.renumbered = counter(
+            "exactlog_journal_renumbered_total", "Appends that were retried because another writer was first."
+        )
 
     def cache_answer(self, answer: str) -> None:
-        """Count what the head cache has said: found, gap, ahead, behind, limited, unreadable, undecided."""
+        """Count a head cache lookup by result: found, gap, ahead, behind, limited, unreadable or undecided."""
         self.registry.counter(
-            "exactlog_journal_cache_answers_total", "What the head cache was asked and said.", {"answer": answer}
+            "exactlog_journal_cache_answers_total", "Head cache lookups, by result.", {"answer": answer}
         ).inc()
 
     def snapshot(self) -> dict[str, float]:
-        """Every series by its name."""
+        """Return the value of every series by name."""
         return self.registry.snapshot()

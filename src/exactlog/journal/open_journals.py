@@ -1,4 +1,4 @@
-"""Journals that are open: by topic and id, several at once, and all of a topic."""
+"""Operations on open journals: lookup by key, transactions, subscriptions and maintenance."""
 
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
@@ -18,7 +18,7 @@ from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
 
 
 class JournalTransaction(Transaction):
-    """What is to happen together: see `Journals.transaction`."""
+    """Appends and consumer offsets that commit atomically. See `Journals.transaction`."""
 
     def append(
         self,
@@ -27,22 +27,23 @@ class JournalTransaction(Transaction):
         expect: Expectation | int = ANY,
         **options: Unpack[AppendOptions],
     ) -> PendingAppend:
-        """Append to a journal when the transaction is committed; the answer is in `appended` then.
+        """Queue an append. Its result is in `appended` of the returned object after the commit.
 
-        Arguments are those of `Journal.append`. The same ids do not get the answer of the first time here.
+        Takes the arguments of `Journal.append`. An append that repeats earlier `event_ids` is left out and gets its
+        original result, while the rest of the transaction is written.
 
         Raises:
-            JournalInputError: the events cannot be written.
+            JournalInputError: an argument is invalid.
         """
         return self.add(journal.key, journal.draft(events, expect, **options))
 
 
 class OpenJournals:
-    """Journals by topic and id: `journals["orders", "order-7"]`.
+    """The operations of an open `Journals`.
 
     Attributes:
-        metrics: what was counted.
-        parts: what they are made of, for what is built on them.
+        metrics: counters of reads and appends.
+        parts: the shared components, for modules that build on the journal.
     """
 
     def __init__(self, parts: Parts, metrics: JournalMetrics) -> None:
@@ -51,22 +52,25 @@ class OpenJournals:
         self._transactor = Transactor(parts.client, parts.views, parts.appender, parts.clock, parts.settings)
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
-        """The journal of a topic and an id."""
+        """Return the journal with this topic and id."""
         return Journal(check_key(key), self.parts)
 
     @asynccontextmanager
     async def transaction(self, transactional_id: str | None = None) -> AsyncIterator[JournalTransaction]:
-        """Several appends, and offsets of consumers, that count together or not at all.
+        """Collect appends and consumer offsets, and commit them atomically when the block ends.
 
-        They are written when the block ends. One that ends with an exception writes nothing.
+        If the block raises, nothing is written.
 
         Args:
-            transactional_id: whoever takes the same one fences the one before; None: one of these `Journals`' own.
+            transactional_id: a Kafka transactional id, which fences its previous user. By default each `Journals` has a
+                random one.
 
         Raises:
-            Conflict: when the block ends: one of the journals is not as expected, and nothing counts.
-            Fenced: somebody else has taken the transactional id.
-            Retriable: others came first again and again, or another transaction stays open; nothing counts.
+            Conflict: an expectation failed. Nothing was committed.
+            Fenced: another producer took the transactional id. Nothing was committed.
+            Retriable: other writers were first in every attempt, or an earlier transaction is still open. Nothing was
+                committed.
+            OutcomeUnknownError: the transaction may have been committed.
         """
         transaction = JournalTransaction()
         yield transaction
@@ -82,27 +86,29 @@ class OpenJournals:
         tags: Collection[str] = (),
         follow: bool = True,
     ) -> AsyncIterator[SubscribedEvent]:
-        """The events of all journals of a topic of one partition, in the order in which they were appended.
+        """Yield the events of all journals of a single-partition topic, in log order.
 
-        Events that were deleted since come too; appends that did not count do not.
+        Events that were purged before the subscription started are left out, as are appends whose expectation failed.
+        Events removed by `Journal.delete` are still delivered.
 
         Args:
-            topic: of one partition.
-            from_position: the first position that is wanted.
-            types: only events of these types; none: all.
-            tags: only events with one of these tags; none: all.
-            follow: whether to wait for more at the end.
+            topic: a topic with one partition.
+            from_position: the first offset to deliver.
+            after: the `cursor` of the last event that was processed. Use it instead of `from_position` to resume.
+            types: deliver only events of these classes. Empty means all.
+            tags: deliver only events with one of these tags. Empty means all.
+            follow: wait for new events at the end of the topic.
 
         Raises:
-            JournalInputError: the topic has several partitions.
-            HeadLost: the beginning of the topic is gone.
+            JournalInputError: the topic has several partitions, or the position is invalid.
+            HeadLost: the first records of the topic were deleted.
         """
         subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)
         async for event in subscription.events(is_followed=follow):
             yield event
 
     async def purge_expired(self, topics: Iterable[str] | None = None, *, today: date | None = None) -> int:
-        """Ask for the purge of every journal whose time is over; how many these are. See `purge_expired`."""
+        """Write a purge for each journal that has expired by `today` (UTC), and return their number."""
         return await purge_expired(self.parts, topics=topics, today=today)
 
     async def accept_log(self, topic: str) -> list[LostOffsets]:

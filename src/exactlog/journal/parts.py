@@ -1,4 +1,4 @@
-"""What journals are made of, once they are open."""
+"""The components that all journals of one `Journals` share."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -30,7 +30,7 @@ class Fold(NamedTuple):
 
 
 class Parts(Struct, frozen=True, kw_only=True):
-    """The parts that all journals of one `Journals` share."""
+    """The shared components. `Journals.open` creates them."""
 
     brokers: Connect
     client: Client
@@ -58,7 +58,7 @@ class Parts(Struct, frozen=True, kw_only=True):
             del self.folds[next(iter(self.folds))]
 
     def snapshot_of(self, row: SnapshotRow) -> Snapshot:
-        """A snapshot for its reader. Raises `DecodeError`."""
+        """Decode a snapshot row. Raises `DecodeError`."""
         return Snapshot(
             seq_nr=row.seq_nr,
             state=self.codec.decode(row.payload),

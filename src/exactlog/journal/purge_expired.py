@@ -1,8 +1,7 @@
-"""Purging journals whose time is over: on the day it ends (UTC), or on any later one that the job runs.
+"""Purges journals on or after their UTC expiry date.
 
-Each purge says how the journal stood when it was found due. An append that comes into the log first wins: it gives the
-journal a new time to live, and the purge does nothing. A job that was stopped goes on: what it has not purged is due
-still.
+Each purge expects the state in which the journal was found. An append that reaches the log first sets a new time to
+live and makes the purge fail. An interrupted run can simply be repeated, because the remaining journals are still due.
 """
 
 import logging
@@ -17,16 +16,16 @@ _log = logging.getLogger(__name__)
 
 
 async def purge_expired(parts: Parts, *, topics: Iterable[str] | None = None, today: date | None = None) -> int:
-    """Ask for the purge of every journal that is due, and say of how many.
+    """Write a purge for every expired journal, and return their number.
 
     Args:
-        parts: of the journals.
-        topics: to look through; None: all that are replicated.
-        today: journals are due whose day this is, or was before; None: the present day (UTC).
+        parts: the journal's components.
+        topics: the topics to search. None means all topics in the store.
+        today: journals that expire on or before this date are purged. None means today in UTC.
 
     Raises:
-        Retriable: the store cannot be asked; what was asked for so far is.
-        UnavailableError: the log cannot be written to; likewise.
+        Retriable: the store is unavailable. The purges written so far remain.
+        UnavailableError: the log is unavailable. The purges written so far remain.
     """
     through = today or datetime.fromtimestamp(parts.clock.now_ms() / 1000, UTC).date()
     count = 0
@@ -35,6 +34,6 @@ async def purge_expired(parts: Parts, *, topics: Iterable[str] | None = None, to
             await parts.views.topics.prepare_write(topic)
             topic_partition = await parts.log.partition_of(due.key)
             await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer))
-            _log.info("journal %s was due on %s: its purge is asked for", due.key, due.expire_on)
+            _log.info("wrote a purge for journal %s, which expired on %s", due.key, due.expire_on)
             count += 1
     return count

@@ -1,4 +1,4 @@
-"""How journals behave."""
+"""The settings of the event journal."""
 
 import socket
 from enum import Enum
@@ -11,10 +11,11 @@ from exactlog.core.journal.new_actions import Writer
 
 
 class ReadBarrier(Enum):
-    """How a read knows how far the log must be seen.
+    """How a read determines the offset up to which it must see the log.
 
-    MARK writes a mark, as kafka-journal does: any broker will do, and nothing but the log is trusted. END_OFFSET asks
-    the broker for the end of the partition: nothing is written, and a store that is up to date is enough.
+    MARK writes a mark and uses its offset, as kafka-journal does. It relies only on the order of the log. END_OFFSET
+    requests the partition's end offset. It writes nothing, and needs no fetch if the store is up to date. END_OFFSET is
+    always used for a topic that is compacted or not known to hold journals.
     """
 
     MARK = "mark"
@@ -22,23 +23,25 @@ class ReadBarrier(Enum):
 
 
 class JournalSettings(Struct, frozen=True, kw_only=True):
-    """How journals behave.
+    """The settings of a `Journals`.
 
     Attributes:
-        barrier: how far a read looks.
-        no_progress_ms: a read of the log that gets nothing for so long gives up (`Retriable`).
-        buffer_actions_max: actions of one journal that a read keeps from its first look at the log, to spare a second.
-        buffer_bytes_max: likewise, the bytes of their payloads.
-        head_cache: whether the head of each partition that is read from is followed, so that reads need not scan it.
-        cache_wait_ms: how long a read waits for the head cache to come to its mark.
-        cache_idle_ms: a partition that nobody reads from for so long is followed no more.
-        cache_steps_max: how much is kept of one partition (`PartitionCache`).
-        pointer_ms: between two looks of the head cache at how far its partition is replicated, and what is in it that
-            nobody has asked for.
-        append_attempts_max: how often an append that expects nothing is numbered anew when others come first.
-        conflict_events_max: how many of the events that came instead a `Conflict` has.
-        journals_remembered_max: of how many journals the writer keeps in mind where they stand.
-        remembered_ms: for how long what it keeps in mind is taken for near enough to judge an append from.
+        barrier: how a read finds the end of the log.
+        no_progress_ms: a read of the log raises `Retriable` if no record arrives for this long.
+        buffer_actions_max: a scan buffers up to this many of the journal's actions, to avoid fetching them again.
+        buffer_bytes_max: the limit for the payload bytes in that buffer.
+        head_cache: keep a summary of each partition's unreplicated tail (its head), so that reads need not scan it.
+        cache_wait_ms: how long a read waits for the head cache to reach its barrier.
+        cache_idle_ms: the head cache drops a partition that has not been read for this long.
+        cache_steps_max: the head cache's size limit per partition, roughly in journals.
+        pointer_ms: the interval at which the head cache polls the store's pointer and the log.
+        append_attempts_max: how often an append is renumbered and retried when other writers are first.
+        conflict_events_max: the most events that a `Conflict` carries.
+        journals_remembered_max: the number of journals whose state a writer caches.
+        remembered_ms: how long a cached state is used to number an append.
+        replication_factor: the replication factor of topics that the journal creates. None uses the cluster's default.
+        transaction_timeout_ms: the broker aborts a transaction after this long. If a writer is killed, the journals in
+            its transaction and other transactions on those partitions wait until then.
     """
 
     barrier: ReadBarrier = ReadBarrier.MARK
@@ -59,4 +62,4 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
 
 
 THIS_WRITER: Final = Writer(origin=socket.gethostname(), version=__version__)
-"""Who writes, unless `Journals.open` is told otherwise."""
+"""The default `writer` of `Journals.open`."""

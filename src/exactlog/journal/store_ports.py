@@ -1,18 +1,18 @@
-"""What a store of event journals does, for readers and for the replicator that fills it (seed 003).
+"""The interfaces that an event journal store implements.
 
-Readers ask an `EventualJournal`: it may lag behind the log, and says how far it has come (`pointer`). A replicator
-writes through `ReplicatedJournal` -> `TopicJournal` -> `PartitionJournal` -> `KeyJournal`. What becomes of an action is
-decided by one pure function for all stores, `exactlog.core.journal.key_journal.plan_batches`; a store reads a head row,
-asks it, and carries out the steps.
+Readers use `EventualJournal`, which may lag behind the log and reports its progress as a pointer. A replicator writes
+through `ReplicatedJournal` -> `TopicJournal` -> `PartitionJournal` -> `KeyJournal`. The effect of each action is
+decided for all stores by `exactlog.core.journal.key_journal.plan_batches`. A store reads the head row, calls that
+function, and executes the steps.
 
-What a store keeps, under kafka-journal's names (`docs/formats/event_journal_format.md`):
+The tables have kafka-journal's names (see `docs/formats/event_journal_store_format.md`):
 
-    metajournal   a `HeadRow` for each journal that there is
-    journal       an `EventRow` for each event that is not deleted, in segments of the journal's own size
-    pointer2      a `PointerRow` for each partition that a replicator has read
+    metajournal   a `HeadRow` for each existing journal
+    journal       an `EventRow` for each event that is not deleted, grouped into segments
+    pointer2      a `PointerRow` for each partition that has been replicated
     snapshot      a `SnapshotRow` for each snapshot
 
-How an aggregate A with events E(seq_nr, segment) and snapshots S(seq_nr) can look:
+These are valid states of an aggregate A with events E(seq_nr, segment) and snapshots S(seq_nr):
 
 | head row | event rows | snapshots |
 |---|---|---|
@@ -25,12 +25,12 @@ How an aggregate A with events E(seq_nr, segment) and snapshots S(seq_nr) can lo
 | A(seq_nr 5, delete_to 5, segment_size 3) | | S(2) S(5) |
 | none | none | none |
 
-What must not be assumed of a journal: that its numbers have no gaps, that all journals have one segment size, that
-`delete_to` is at most `seq_nr` in rows that other programs wrote, that every row below a head belongs to its life.
+Sequence numbers may have gaps, and journals may have different segment sizes. In rows that kafka-journal wrote,
+`delete_to` may exceed `seq_nr`. Event rows of an earlier incarnation may remain under a head row.
 
-Errors. A store that cannot be reached, or is not done in time, raises `Retriable`; whether what was asked has happened
-is then unknown, and every call here may be made again. Two rows of one life with the same number raise
-`ForkedJournalError`. A schema newer than the code is refused when the store is opened, untouched.
+A store that is unreachable or times out raises `Retriable`. The outcome of the call is then unknown, and every call is
+safe to repeat. A store whose schema is newer than the code fails to open and is left unchanged. A store may set the
+attribute `row_bytes_max`, and writers then reject larger events and snapshots.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -47,50 +47,47 @@ from exactlog.core.model.ids import TopicPartition
 
 
 class EventualJournal(Protocol):
-    """Reading a store that is eventually as far as the log.
+    """The read side of a store.
 
-    Order matters to readers: what `head` and `rows` give is at least as new as what `pointer` gave before. When
-    `pointer` says n, every action up to offset n of that partition is in what is asked for afterwards.
+    Reads must be monotonic: once `pointer` has returned offset n, later calls of `head` and `rows` reflect every action
+    of that partition up to n.
     """
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
-        """How far a partition is replicated; None: nothing of it is yet."""
+        """Return a partition's replication progress, or None if nothing is replicated."""
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
-        """How far each partition of a topic is replicated, by its number; those without a pointer are left out."""
+        """Return a topic's pointers by partition number. Partitions without a pointer are omitted."""
 
     async def head(self, key: JournalKey) -> HeadRow | None:
-        """Where a journal stands; None: there is none, so far as it is replicated.
+        """Return a journal's head row, or None if the journal does not exist in the store.
 
-        It holds every action of this journal up to its own offset, none left out, whatever the pointer says: a
-        replicator writes it after the rows, and moves the pointer after all heads.
+        The row reflects every action of the journal up to its own offset, which may be past the pointer. A replicator
+        writes event rows first, then head rows, and the pointer last.
         """
 
     def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal within these numbers, ascending; each is there before it is told.
+        """Yield a journal's events in a range of sequence numbers, in ascending order.
+
+        Only rows with the head row's record id are returned, or all rows if the head has no record id. A gap does not
+        end the read: every segment up to the last number is searched. Rows are fetched in pages, so a journal may be
+        larger than memory, and the iterator may be closed at any time.
 
         Args:
             key: the journal.
-            head: its head row, as `head` gave it: it says where the rows are (segment size) and which count.
-            seq_range: the numbers. Below `delete_to` of the head and above its `seq_nr` a store need not look, but a
-                row above it that belongs to the same life may come, where it is there.
-
-        A row counts when its life is that of the head; where the head has none, every row counts. Gaps are no end: all
-        segments up to the last number are looked into. It is read by and by, so that a journal larger than memory can
-        be, and may be closed at any time.
+            head: its head row, which supplies the segment size and the record id.
+            seq_range: the numbers to read. A store may skip those up to the head's `delete_to` and above its `seq_nr`,
+                but may also return newer rows of the same incarnation.
 
         Raises:
-            ForkedJournalError: two rows that count have one number.
+            ForkedJournalError: two rows of the incarnation have the same number.
         """
 
     def ids(self, topic: str) -> AsyncIterator[str]:
-        """The ids of all journals of a topic that have a head row, in any order, each once; none of a topic unknown."""
+        """Yield the id of each journal of a topic once, in any order. An unknown topic has none."""
 
     def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        """The journals of a topic whose `expire_on` is this day (UTC) or an earlier one, in any order.
-
-        Asked again after some were purged it gives the rest: so a job that was stopped goes on.
-        """
+        """Yield a topic's journals that expire on or before a UTC date, in any order."""
 
     async def latest_snapshot(
         self,
@@ -100,102 +97,100 @@ class EventualJournal(Protocol):
         to_seq_nr: int | None = None,
         to_timestamp_ms: int | None = None,
     ) -> SnapshotRow | None:
-        """The snapshot of this life with the greatest number; None: there is none.
+        """Return the snapshot of an incarnation with the highest sequence number, or None.
 
         Args:
             key: the journal.
-            record_id: the life it is in, by its head row or by the log; None: it is from before there were such ids.
-            to_seq_nr: the greatest number that is wanted; None: any.
-            to_timestamp_ms: the latest time that is wanted; None: any.
+            record_id: the incarnation. None selects a journal that has no record id.
+            to_seq_nr: ignore snapshots with a higher number.
+            to_timestamp_ms: ignore snapshots that were taken later.
         """
 
 
 class KeyJournal(Protocol):
-    """Writing one journal. One object serves one caller at a time."""
+    """Writes one journal. An instance serves one caller at a time."""
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        """Carry out actions of this journal, in the order of the log; the answer tells what was done.
+        """Apply batches of this journal, given in log order, and return the plan that was executed.
 
-        Reads the head row (a store may keep the one that this object wrote last), asks `plan_batches`, and carries out
-        the steps of its plan. With transactions: head row and all steps in one, and the head row is read in it.
-        Without: one step after the other, each whole (as durable as the store can) before the next begins.
-
-        What each step guarantees:
+        Read the head row, or reuse the one that this instance wrote last. Call `plan_batches` and execute its steps. A
+        store with transactions does all of that in one transaction. Any other store makes each step durable before it
+        starts the next.
 
         | step | afterwards |
         |---|---|
-        | `WriteRows` | every row is there, in segment `(seq_nr - 1) // segment_size`; written again, it is one row |
-        | `DeleteRows` | no row of the range is there, of whichever life; a store drops whole segments where it can |
-        | `PutHead` | the head row is this one in all columns; `expiry` None clears both of its columns |
-        | `DropHead` | there is no head row |
-        | `DropSnapshots` | no snapshot of this partition that was taken at or before the offset is there |
+        | `WriteRows` | each row exists exactly once, in segment `(seq_nr - 1) // segment_size` |
+        | `DeleteRows` | no row of the range exists, of any incarnation |
+        | `PutHead` | all columns of the head row are replaced; an `expiry` of None clears both of its columns |
+        | `DropHead` | the head row does not exist |
+        | `DropSnapshots` | no snapshot remains that was taken in this partition at or before the offset |
 
-        What the plan guarantees, and the contract suite asks of every store:
+        The contract tests check these results:
 
-        | action | without a head row | with one |
+        | action | without a head row | with a head row |
         |---|---|---|
         | mark | nothing | nothing |
-        | append | head with the last event's number, rows | `seq_nr` updated, rows added |
-        | delete | head with `seq_nr` and `delete_to` both `to` | `delete_to` raised, the rows up to it gone |
-        | purge | nothing | all rows gone, from `delete_to` to `seq_nr`, and the head |
+        | append | rows, and a head with the last event's number | rows added, `seq_nr` updated |
+        | delete | a head with `seq_nr` and `delete_to` both `to` | `delete_to` raised, the rows up to it deleted |
+        | purge | nothing | all rows and the head deleted |
 
-        Append and delete also set partition and offset of the head. An action at or before that offset changes nothing,
-        so that any of it may come again; a purge may come again at its own offset. A crash between two steps is made
-        good by the same batches.
+        An append or delete also records its partition and offset in the head row. An action at or before that offset is
+        skipped, except that a purge may be repeated at its own offset. After a crash between two steps, applying the
+        same batches again completes the work.
 
         Raises:
-            DecodeError: an append that counts cannot be read; nothing of these batches was done.
-            Retriable: the store could not be asked; some of the steps may have been carried out.
+            DecodeError: an append that takes effect is malformed. Nothing was changed.
+            Retriable: the store is unavailable. Some steps may have been executed.
         """
 
 
 class PartitionJournal(Protocol):
-    """Writing the journals of one partition. One replicator at a time has it: whom its group gave the partition."""
+    """Writes the journals of one partition. Only the replicator that is assigned the partition uses it."""
 
     async def pointer(self) -> PointerRow | None:
-        """How far the partition is replicated; None: nothing of it is yet."""
+        """Return the partition's replication progress, or None if nothing is replicated."""
 
     async def create_pointer(self, offset: int, *, now_ms: int) -> None:
-        """The partition is replicated up to this offset, for the first time: `created` and `updated` are now."""
+        """Create the pointer at this offset, with `created` and `updated` set to `now_ms`."""
 
     async def move_pointer(self, offset: int, *, now_ms: int) -> None:
-        """The partition is replicated up to this offset: every action up to it is in head rows and rows.
+        """Record that every action up to this offset is applied. A lower offset than the current one is ignored.
 
-        `updated` is now, `created` stays. A pointer does not go back: a lower offset changes nothing.
-        It is moved before a purge with an expectation, too, to all that is before it (`core/journal/purge_cuts.py`).
+        `updated` becomes `now_ms` and `created` is kept. It is also called before a conditional purge (see
+        `core/journal/purge_cuts.py`).
         """
 
     def key(self, key_id: str) -> KeyJournal:
-        """The journal of this id. Several may be written at the same time."""
+        """Return the writer for one journal. Different journals may be written concurrently."""
 
 
 class TopicJournal(Protocol):
-    """Writing the journals of one topic."""
+    """Writes the journals of one topic."""
 
     def partition(self, partition: int) -> PartitionJournal:
-        """Those of one partition."""
+        """Return the writer for one partition."""
 
 
 class ReplicatedJournal(Protocol):
-    """Writing a store, as a replicator does."""
+    """The write side of a store, which replicators use."""
 
     async def topics(self) -> frozenset[str]:
-        """The topics that have a pointer."""
+        """Return the topics that have a pointer."""
 
     def topic(self, topic: str) -> TopicJournal:
-        """The journals of one topic."""
+        """Return the writer for one topic."""
 
 
 class SnapshotStore(Protocol):
-    """Writing snapshots: past the log, by whoever made them. They are a shortcut, never the truth."""
+    """Stores snapshots. Applications write them directly, so they cannot be rebuilt from the log."""
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
-        """Keep a snapshot; one of the same life and number is replaced."""
+        """Save a snapshot, replacing one with the same incarnation and sequence number."""
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
-        """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
+        """Delete the snapshots in a range of numbers, of any incarnation, except those after `to_timestamp_ms`."""
 
 
 @runtime_checkable
@@ -217,10 +212,10 @@ class IdentifiedStore(Protocol):
 
 
 class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
-    """A whole store. Entering the context opens it and brings its schema up to date; leaving it closes it."""
+    """A complete store. Entering the context opens it and migrates its schema, and leaving closes it."""
 
     async def close(self) -> None:
-        """Give back connections and files."""
+        """Close the store's connections and files."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exception: object) -> None: ...

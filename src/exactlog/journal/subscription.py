@@ -1,4 +1,4 @@
-"""Following all journals of a topic, in one order: that of its only partition."""
+"""Delivers the events of all journals of a single-partition topic in log order."""
 
 import asyncio
 import re
@@ -28,11 +28,11 @@ _TOPIC_POLL_S: Final = 0.5
 
 
 class SubscribedEvent(Struct, frozen=True):
-    """An event of some journal.
+    """An event that a subscription delivers.
 
     Attributes:
-        position: of its append in the topic: to go on behind it, ask from one more.
-        key_id: the journal's id.
+        position: the offset of its append, which all events of that append share. To resume, use `cursor`.
+        key_id: the id of its journal.
         record: the event.
     """
 

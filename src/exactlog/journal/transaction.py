@@ -1,9 +1,9 @@
-"""Appends to several journals, and offsets of consumers, that count together or not at all.
+"""Commits appends to several journals, and consumer offsets, in one Kafka transaction.
 
-Expectations are judged before the transaction ends. The partitions are taken in one order by everybody: what goes to
-the first is written, then everything before it in the log must be decided (its last stable offset is our own first
-record), then it is judged, and only then is the next one written to. Two transactions therefore never wait for each
-other, and what is judged is what every reader will find.
+Expectations are validated before the commit. For each partition the writer produces its records, waits until the last
+stable offset reaches the first of them, and then evaluates them against the committed records before them. At that
+point no earlier transaction is open, so readers will reach the same result. All writers visit partitions in sorted
+order, so two transactions never wait for each other.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _END_ATTEMPTS_MAX: Final = 5
 
 
 class PendingAppend:
-    """An append of a transaction; `appended` is its answer once that has been committed."""
+    """An append in a transaction. `appended` holds its result after the commit."""
 
     def __init__(self, key: JournalKey, draft: Draft) -> None:
         self.key = key
@@ -49,27 +49,27 @@ class PendingAppend:
 
 
 class Transaction:
-    """What is to happen together. It is written when the block ends, and not at all if that ends with an exception."""
+    """The writes that a transaction block has collected. Nothing is sent until the block ends."""
 
     def __init__(self) -> None:
         self.appends: list[PendingAppend] = []
         self.offsets: dict[str, dict[TopicPartition, Offset]] = {}
 
     def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
-        """Append to a journal when the transaction is committed."""
+        """Queue an append for the commit."""
         pending = PendingAppend(key, draft)
         self.appends.append(pending)
         return pending
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Let a group of consumers have come so far, if the transaction is committed: the next offsets to read."""
+        """Commit a consumer group's offsets with the transaction. Each is the next offset to read."""
         check_text(group, what="a consumer group")
         checked = check_offsets(offsets)
         self.offsets.setdefault(group, {}).update(checked)
 
 
 class _Numbered(Struct, frozen=True):
-    """The appends to one journal, numbered behind what is known of it."""
+    """The appends to one journal, numbered after its known state."""
 
     key: JournalKey
     known: StateAtOffset
@@ -78,7 +78,7 @@ class _Numbered(Struct, frozen=True):
 
 
 class _Validated(Struct, frozen=True):
-    """The appends to one journal as they stand in the log, found good."""
+    """The appends to one journal after they were written and their expectations held."""
 
     key: JournalKey
     known: StateAtOffset
@@ -87,11 +87,11 @@ class _Validated(Struct, frozen=True):
 
 
 class _OvertakenError(Exception):
-    """Others came first where that does not matter: it is to be written anew."""
+    """Another writer was first, but the caller's expectations may still hold. The transaction is retried."""
 
 
 class _ConflictFoundError(Exception):
-    """A journal is not as expected; what is there instead can be read once the transaction has ended."""
+    """An expectation failed. The `Conflict` is built after the abort, when the journal can be read again."""
 
     def __init__(self, key: JournalKey, draft: Draft, before: JournalState | None) -> None:
         super().__init__(str(key))
@@ -101,7 +101,7 @@ class _ConflictFoundError(Exception):
 
 
 class Transactor:
-    """Carries out transactions of one transactional id, one after the other."""
+    """Executes transactions, one at a time for each transactional id."""
 
     def __init__(
         self, client: Client, views: ViewLoader, appender: Appender, clock: Clock, settings: JournalSettings
@@ -116,14 +116,14 @@ class Transactor:
         self._own_id = f"exactlog-journals-{uuid4()}"
 
     async def execute(self, transaction: Transaction, transactional_id: str | None) -> None:
-        """Carry out all of it, or nothing.
+        """Commit a transaction, retrying when other writers are first.
 
         Raises:
-            Conflict: a journal was not as expected; of the first such one.
-            ForkedJournalError: numbers that the caller gave had been given already.
-            Fenced: somebody else uses the transactional id now.
-            Retriable: others came first again and again, or a transaction of others stays open.
-            OutcomeUnknownError: whether it counts is not known.
+            Conflict: an expectation failed. The error describes the first one.
+            ForkedJournalError: explicit sequence numbers were already used.
+            Fenced: another producer took the transactional id.
+            Retriable: other writers were first in every attempt, or an earlier transaction is still open.
+            OutcomeUnknownError: the transaction may have been committed.
         """
         if not transaction.appends and not transaction.offsets:
             return
@@ -146,8 +146,9 @@ class Transactor:
                 else:
                     return
         raise Retriable(
-            f"{self._settings.append_attempts_max} times others appended first",
-            hint="too many write to the same entities at once",
+            "the transaction was not committed: other writers appended first in all "
+            f"{self._settings.append_attempts_max} attempts",
+            hint="retry later, or reduce the number of concurrent writers of these entities",
         )
 
     # --- one attempt --------------------------------------------------------------------------------------------------
@@ -250,13 +251,13 @@ class Transactor:
             append = self._appender.numbered(key, one.draft, state)
             appends.append(append)
             last = max(append.range.last, 0 if state is None else state.seq_nr)
-            state = JournalState(last)  # of a life that may begin with the one before: it has no id yet
+            state = JournalState(last)  # no record id: the previous append may start the incarnation
         return _Numbered(key, known, tuple(pending), tuple(appends))
 
     async def _write_and_validate(
         self, producer: TransactionalProducer, numbered: Sequence[_Numbered]
     ) -> list[_Validated]:
-        """One partition after the other, in the order that every transaction takes them in."""
+        """Write and validate one partition at a time, in sorted order."""
         validated: list[_Validated] = []
         for topic_partition in sorted({one.known.topic_partition for one in numbered}):
             in_partition = [one for one in numbered if one.known.topic_partition == topic_partition]
@@ -267,7 +268,8 @@ class Transactor:
             offsets = [one.offset for one in produced if one.offset is not None]
             first = offsets[0] if offsets else 0
             if offsets != list(range(first, first + len(records))):
-                raise _OvertakenError  # others have written in between: who came first there cannot be told yet
+                # Records of other writers lie between ours, and their outcome cannot be known yet.
+                raise _OvertakenError
             await self._wait_until_stable(topic_partition, first)
             for one in in_partition:
                 of_key, offsets = offsets[: len(one.appends)], offsets[len(one.appends) :]
@@ -275,7 +277,7 @@ class Transactor:
         return validated
 
     async def _wait_until_stable(self, topic_partition: TopicPartition, offset: int) -> None:
-        """Until every transaction that began before this offset has ended."""
+        """Wait until every transaction that started before this offset has ended."""
         deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
         while True:
             listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
@@ -283,8 +285,9 @@ class Transactor:
                 return
             if asyncio.get_running_loop().time() > deadline:
                 raise Retriable(
-                    f"{topic_partition}: a transaction of others has been open for {self._settings.no_progress_ms} ms",
-                    hint="`exactlog txn list` shows it; this one was aborted",
+                    f"the transaction was not committed: an earlier transaction on {topic_partition} was still open "
+                    f"after {self._settings.no_progress_ms} ms",
+                    hint="`exactlog txn list` shows the open transaction; retry when it has ended",
                 )
             await asyncio.sleep(_STABLE_PAUSE_S)
 
@@ -309,9 +312,9 @@ class Transactor:
                     raise _ConflictFoundError(one.key, pending.draft, before)
                 case Overtaken(actual=actual):
                     raise ForkedJournalError(
-                        f"journal {one.key} had come to {actual}, so that it cannot have events from "
-                        f"{append.range.first} on; nothing of the transaction counts",
-                        hint="leave the numbers out, or say what is expected of the journal",
+                        f"the transaction was not committed: journal {one.key} was already at event {actual}, so an "
+                        f"append cannot start at {append.range.first}",
+                        hint="omit seq_nr to number the events automatically, or pass an expectation",
                     )
         return _Validated(one.key, StateAtOffset(topic_partition, offsets[-1], after), one.pending, tuple(appended))
 

@@ -1,15 +1,15 @@
-"""Events as Python objects: what of them goes into the log, and what comes back.
+"""The default codec, which converts between Python objects and event payloads.
 
-| object | in the log | comes back as |
+| object | payload | decoded as |
 |---|---|---|
-| `None` | nothing | `None` |
+| `None` | none | `None` |
 | `str` | text | `str` |
-| `bytes` | bytes | `bytes` |
-| a `msgspec.Struct` with a tag, where its type is known | JSON, with the tag | the type |
-| another `msgspec.Struct`, a dataclass, a model of pydantic | JSON with its type's name as `type` | the type |
+| `bytes` | binary | `bytes` |
+| a tagged `msgspec.Struct` | JSON with its tag | its class |
+| another `msgspec.Struct`, a dataclass, a pydantic model | JSON with the class name in `type` | its class |
 | `dict`, `list`, numbers, `bool` | JSON | the same |
 
-JSON of a type that the reader was not told of comes back as a `dict`.
+An object whose class is not registered with the reader's codec is decoded as a `dict`.
 """
 
 import dataclasses
@@ -23,21 +23,21 @@ from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, T
 from exactlog.core.model.errors import DecodeError
 
 TYPE_FIELD: Final = "type"
-"""The member of JSON that names the type."""
+"""The JSON field that holds the class name."""
 
 
 class EventCodec(Protocol):
-    """How events become payloads, and payloads events again."""
+    """Converts events and snapshot states to payloads and back."""
 
     def encode(self, event: object) -> Payload | None:
-        """The payload of an event. Raises `JournalInputError` where it has none."""
+        """Return an object's payload. Raises `JournalInputError` if it cannot be encoded."""
 
     def decode(self, payload: Payload | None) -> object:
-        """The event of a payload. Raises `DecodeError` where it is not what it says."""
+        """Return the object in a payload. Raises `DecodeError` if the payload does not match its type."""
 
 
 class _Model(Protocol):
-    """What pydantic's models have, as far as it is needed here."""
+    """The part of a pydantic model that the codec uses."""
 
     def model_dump(self, *, mode: str) -> dict[str, Any]: ...
     @classmethod
@@ -45,13 +45,13 @@ class _Model(Protocol):
 
 
 class TypedEvents:
-    """The `EventCodec` of the table above, for some types.
+    """The default `EventCodec`.
 
     Args:
-        types: that are to come back as they went in: structs, dataclasses, models.
+        types: the structs, dataclasses and pydantic models to decode into.
 
     Raises:
-        JournalInputError: two of them have the same name.
+        JournalInputError: two of them have the same name or tag.
     """
 
     def __init__(self, types: Iterable[type] = ()) -> None:
@@ -59,7 +59,9 @@ class TypedEvents:
         for kind in types:
             name = _name_of(kind)
             if self._types.setdefault(name, kind) is not kind:
-                raise JournalInputError(f"two types of events are called {name[1]!r}", hint="give one another tag")
+                raise JournalInputError(
+                    f"two event classes have the name {name[1]!r}", hint="give one of them another tag"
+                )
 
     def encode(self, event: object) -> Payload | None:
         """See `EventCodec`."""
@@ -98,35 +100,37 @@ class TypedEvents:
 
 
 def _name_of(kind: type) -> tuple[str, str]:
-    """The member of JSON that says it is of this type, and what it says."""
+    """Return the JSON field and value that identify a class."""
     if issubclass(kind, msgspec.Struct):
         config = kind.__struct_config__
         if config.tag is not None:
             return config.tag_field or TYPE_FIELD, str(config.tag)
     elif not dataclasses.is_dataclass(kind) and not hasattr(kind, "model_validate"):
         raise JournalInputError(
-            f"{kind.__name__} is no type of events", hint="pass msgspec structs, dataclasses or pydantic models"
+            f"{kind.__name__} cannot be used as an event class",
+            hint="pass msgspec structs, dataclasses or pydantic models",
         )
     return TYPE_FIELD, kind.__name__
 
 
 def _with_type(event: object) -> object:
-    """What JSON is to say of an event."""
+    """Return the value to encode as JSON, with the class name added if the object has no tag."""
     if isinstance(event, msgspec.Struct) and type(event).__struct_config__.tag is not None:
         return event
     if isinstance(event, msgspec.Struct) or (dataclasses.is_dataclass(event) and not isinstance(event, type)):
         try:
             members = msgspec.to_builtins(event)
         except (TypeError, ValueError) as error:
-            raise JournalInputError(f"this {type(event).__name__} has no JSON form: {error}") from error
+            raise JournalInputError(f"cannot encode this {type(event).__name__} as JSON: {error}") from error
     elif _is_model(event):
         members = event.model_dump(mode="json")
     else:
         return event
     if not isinstance(members, Mapping) or TYPE_FIELD in members:
         raise JournalInputError(
-            f"{type(event).__name__} cannot be told apart in JSON: {TYPE_FIELD!r} is for the name of the type",
-            hint="give the struct a tag of its own, or the member another name",
+            f"cannot encode {type(event).__name__}: it must become a JSON object without a field {TYPE_FIELD!r}, "
+            "which holds the class name",
+            hint="use a tagged msgspec.Struct, or rename the field",
         )
     return {TYPE_FIELD: type(event).__name__, **members}
 
@@ -139,7 +143,7 @@ def _object_of(kind: type, value: dict[str, object], field: str) -> object:
             return kind.model_validate(members)
         return msgspec.convert(members, kind)
     except (msgspec.ValidationError, ValueError) as error:
-        raise DecodeError(f"an event is not what {kind.__name__} says: {error}") from error
+        raise DecodeError(f"a payload does not match the class {kind.__name__}: {error}") from error
 
 
 def _is_model(event: object) -> TypeGuard[_Model]:

@@ -1,4 +1,4 @@
-"""`exactlog journal`: the journals of entities: append, read, delete, and the jobs that keep their store."""
+"""`exactlog journal`: commands that write, read and replicate event journals."""
 
 import asyncio
 import logging
@@ -49,7 +49,7 @@ _store = click.option(
     default="memory:",
     envvar=STORE_VARIABLE,
     metavar="URL",
-    help=f"Where they are replicated to, as sqlite:///FILE; ${STORE_VARIABLE}. Without it all is read from the log.",
+    help=f"Store URL, such as sqlite:///FILE. Default: ${STORE_VARIABLE}, or else read everything from the log.",
 )
 store_option = click.option(
     "-s",
@@ -57,35 +57,48 @@ store_option = click.option(
     required=True,
     envvar=STORE_VARIABLE,
     metavar="URL",
-    help=f"The store, as sqlite:///FILE or cassandra://HOST:PORT/KEYSPACE; ${STORE_VARIABLE}.",
+    help=f"Store URL: sqlite:///FILE or cassandra://HOST:PORT/KEYSPACE. Default: ${STORE_VARIABLE}.",
 )
 _topic = click.argument("topic")
 _id = click.argument("key_id", metavar="ID")
-_yes = click.option("--yes", is_flag=True, help="Yes, it cannot be taken back.")
+_yes = click.option("--yes", is_flag=True, help="Confirm this irreversible change.")
 
 
 @click.group(cls=Group)
 def journal() -> None:
-    """Append to, read and replicate the journals of entities."""
+    """Append to, read and replicate event journals."""
 
 
 @journal.command()
 @_topic
 @_id
 @_store
-@click.option("--expect", default="any", metavar="any|none|exists|N", help="What the journal has to be like.")
-@click.option("--event-id", "event_ids", multiple=True, metavar="TEXT", help="One for each event: safe to repeat.")
-@click.option("--tag", "tags", multiple=True, metavar="TEXT", help="Of all events.")
-@click.option("--metadata", metavar="JSON", help="Of the append.")
-@click.option("-H", "--header", "headers", multiple=True, metavar="KEY=VALUE", help="Of its record.")
-@click.option("--expire-after", metavar="TIME", help='As "30 days": the journal may be purged then.')
+@click.option(
+    "--expect",
+    default="any",
+    metavar="any|none|exists|N",
+    help="Required state of the journal. N is the sequence number of its last event.",
+)
+@click.option(
+    "--event-id",
+    "event_ids",
+    multiple=True,
+    metavar="TEXT",
+    help="Event id. Repeat it once per event to make retries idempotent.",
+)
+@click.option("--tag", "tags", multiple=True, metavar="TEXT", help="Tag for all events. Repeatable.")
+@click.option("--metadata", metavar="JSON", help="Metadata of the append.")
+@click.option("-H", "--header", "headers", multiple=True, metavar="KEY=VALUE", help="Record header. Repeatable.")
+@click.option(
+    "--expire-after", metavar="TIME", help='Time to live of the journal after this append, such as "30 days".'
+)
 @click.option(
     "--replication-factor",
     type=click.IntRange(min=1),
     metavar="N",
     help="Replicas of the topic, if it has to be created. Default: the cluster's default.",
 )
-@click.option("--text", "is_text", is_flag=True, help="Lines are text, not JSON.")
+@click.option("--text", "is_text", is_flag=True, help="Treat the lines as text instead of JSON.")
 @click.pass_obj
 def append(
     settings: Settings,
@@ -103,7 +116,7 @@ def append(
     replication_factor: int | None,
     is_text: bool,
 ) -> None:
-    """Append the lines of standard input to a journal, each an event, all of them together."""
+    """Append the lines of standard input to a journal atomically, one event per line."""
     expected = _expectation(expect)
     parsed_metadata = None if metadata is None else _json(metadata.encode(), "--metadata")
 
@@ -127,8 +140,8 @@ def append(
 @_topic
 @_id
 @_store
-@click.option("--from", "from_seq", type=int, default=1, show_default=True, help="The first number.")
-@click.option("--to", "to_seq", type=int, help="The last number.")
+@click.option("--from", "from_seq", type=int, default=1, show_default=True, help="First sequence number to print.")
+@click.option("--to", "to_seq", type=int, help="Last sequence number to print.")
 @click.pass_obj
 def read(settings: Settings, /, *, topic: str, key_id: str, store: str, from_seq: int, to_seq: int | None) -> None:
     """Print the events of a journal."""
@@ -147,7 +160,7 @@ def read(settings: Settings, /, *, topic: str, key_id: str, store: str, from_seq
 @_store
 @click.pass_obj
 def pointer(settings: Settings, /, *, topic: str, key_id: str, store: str) -> None:
-    """Print the number of a journal's last event."""
+    """Print the sequence number of a journal's last event."""
     seq_nr = _run(settings, store, lambda journals: journals[topic, key_id].pointer())
     write_object({"topic": topic, "id": key_id, "seq_nr": seq_nr}, output=settings.output_of_list())
 
@@ -156,12 +169,12 @@ def pointer(settings: Settings, /, *, topic: str, key_id: str, store: str) -> No
 @_topic
 @_id
 @_store
-@click.option("--to", required=True, type=int, help="The last number that goes.")
+@click.option("--to", required=True, type=int, help="Last sequence number to delete.")
 @_yes
 @click.pass_obj
 def delete(settings: Settings, /, *, topic: str, key_id: str, store: str, to: int, yes: bool) -> None:
-    """Delete the events of a journal up to a number."""
-    _check_yes(yes=yes, what=f"the events of journal {topic}/{key_id} up to {to} are deleted")
+    """Delete a journal's events up to a sequence number."""
+    _check_yes(yes=yes, what=f"this deletes the events of journal {topic}/{key_id} up to {to}")
     place = _run(settings, store, lambda journals: journals[topic, key_id].delete(to))
     write_object(_position_row(place), output=settings.output_of_list())
 
@@ -170,12 +183,17 @@ def delete(settings: Settings, /, *, topic: str, key_id: str, store: str, to: in
 @_topic
 @_id
 @_store
-@click.option("--expect", default="any", metavar="any|exists|N", help="What the journal has to be like.")
+@click.option(
+    "--expect",
+    default="any",
+    metavar="any|exists|N",
+    help="Required state of the journal. N is the sequence number of its last event.",
+)
 @_yes
 @click.pass_obj
 def purge(settings: Settings, /, *, topic: str, key_id: str, store: str, expect: str, yes: bool) -> None:
-    """Leave nothing of a journal."""
-    _check_yes(yes=yes, what=f"all of journal {topic}/{key_id} is deleted")
+    """Remove a journal with all its events and snapshots."""
+    _check_yes(yes=yes, what=f"this deletes all of journal {topic}/{key_id}")
     expected = _expectation(expect)
     place = _run(settings, store, lambda journals: journals[topic, key_id].purge(expect=expected))
     write_object(_position_row(place), output=settings.output_of_list())
@@ -185,11 +203,17 @@ def purge(settings: Settings, /, *, topic: str, key_id: str, store: str, expect:
 @_topic
 @_id
 @store_option
-@click.option("--take", "is_taken", is_flag=True, help="Take one: the state is standard input, JSON.")
-@click.option("--seq-nr", type=int, help="Of the last event that went into it; else the newest there is.")
+@click.option(
+    "--take", "is_taken", is_flag=True, help="Save a snapshot. The state is read from standard input as JSON."
+)
+@click.option(
+    "--seq-nr",
+    type=int,
+    help="With --take, the last event in the state; otherwise the highest number to print. Default: the newest.",
+)
 @click.pass_obj
 def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_taken: bool, seq_nr: int | None) -> None:
-    """Print the newest snapshot of a journal, or take one."""
+    """Print a journal's newest snapshot, or save one with --take."""
 
     async def work(journals: Journals) -> Row:
         entity = journals[topic, key_id]
@@ -204,9 +228,18 @@ def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_t
 
 @journal.command()
 @store_option
-@click.option("--topic-prefix", "prefixes", multiple=True, help="Topics that begin so; else all.")
 @click.option(
-    "--skip", "skipped", multiple=True, metavar="TOPIC:PARTITION:OFFSET", help="Pass over a record that is parked."
+    "--topic-prefix",
+    "prefixes",
+    multiple=True,
+    help="Replicate topics with this prefix. Repeatable. Default: all topics.",
+)
+@click.option(
+    "--skip",
+    "skipped",
+    multiple=True,
+    metavar="TOPIC:PARTITION:OFFSET",
+    help="Skip this quarantined record. Repeatable.",
 )
 @click.option(
     "--purge-expired-every",
@@ -225,9 +258,10 @@ def replicate(
     skipped: tuple[str, ...],
     purge_interval_s: float | None,
 ) -> None:
-    """Replicate topics into the store, until interrupted. Several may: they share the partitions.
+    """Replicate topics into the store until interrupted.
 
-    A record that cannot be replicated is parked: its journal waits, all others go on, and the log says which it is.
+    Several replicators of one store share the partitions. A record that cannot be replicated is quarantined and logged.
+    It blocks only its own journal, until you skip it with --skip.
     """
     to_skip = tuple(map(parse_skipped, skipped))
 
@@ -279,10 +313,15 @@ def accept_log(settings: Settings, /, *, topic: str, store: str, yes: bool) -> N
 
 @journal.command()
 @store_option
-@click.option("--topic-prefix", "prefixes", multiple=True, help="Topics that begin so; else all that are replicated.")
+@click.option(
+    "--topic-prefix",
+    "prefixes",
+    multiple=True,
+    help="Show topics with this prefix. Repeatable. Default: all topics in the store.",
+)
 @click.pass_obj
 def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None:
-    """Print how far each partition is replicated."""
+    """Print the replication lag of each partition."""
 
     async def work(client: Client) -> list[Row]:
         async with journal_store(store) as opened:
@@ -306,10 +345,10 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
 
 @journal.command("purge-expired")
 @store_option
-@click.option("--topic", "topics", multiple=True, help="Only of these topics.")
+@click.option("--topic", "topics", multiple=True, help="Topic to purge. Repeatable. Default: all topics in the store.")
 @click.pass_obj
 def purge_expired(settings: Settings, /, *, store: str, topics: tuple[str, ...]) -> None:
-    """Purge the journals whose time is over (UTC). An append that comes first wins."""
+    """Purge the journals whose expiry date (UTC) has been reached. A concurrent append prevents the purge."""
     count = _run(settings, store, lambda journals: journals.purge_expired(topics or None))
     write_object({"purges": count}, output=settings.output_of_list())
 
@@ -321,16 +360,18 @@ def _expectation(text: str) -> Expectation | int:
     if text in _EXPECTATIONS:
         return _EXPECTATIONS[text]
     if not (text.isascii() and text.isdigit()):
-        raise InvalidUsageError(f"--expect {text}: any, none, exists, or the number of the last event")
+        raise InvalidUsageError(
+            f"invalid --expect {text}: use any, none, exists, or the sequence number of the last event"
+        )
     return int(text)
 
 
 def parse_skipped(text: str) -> SkippedRecord:
-    """The record that `--skip TOPIC:PARTITION:OFFSET` names. Raises `InvalidUsageError`."""
+    """Parse the value of `--skip TOPIC:PARTITION:OFFSET`. Raises `InvalidUsageError`."""
     topic, _, rest = text.partition(":")
     partition, _, offset = rest.partition(":")
     if not topic or not all(number.isascii() and number.isdigit() for number in (partition, offset)):
-        raise InvalidUsageError(f"--skip {text}: write TOPIC:PARTITION:OFFSET")
+        raise InvalidUsageError(f"invalid --skip {text}: use TOPIC:PARTITION:OFFSET")
     return SkippedRecord(TopicPartition(topic, int(partition)), int(offset))
 
 
@@ -338,7 +379,9 @@ def _json(text: bytes, what: str) -> object:
     try:
         return msgspec.json.decode(text)
     except msgspec.DecodeError as error:
-        raise InvalidUsageError(f"{what} is not JSON: {error}", hint="--text takes lines as they are") from None
+        raise InvalidUsageError(
+            f"{what} is not JSON: {error}", hint="to append plain text, use `journal append --text`"
+        ) from None
 
 
 def _text(line: bytes) -> str:
@@ -350,7 +393,7 @@ def _text(line: bytes) -> str:
 
 def _check_yes(*, yes: bool, what: str) -> None:
     if not yes:
-        raise InvalidUsageError(f"{what}, which cannot be taken back", hint="say --yes if you mean it")
+        raise InvalidUsageError(f"{what}, which cannot be undone", hint="add --yes to confirm")
 
 
 # --- rows -------------------------------------------------------------------------------------------------------------
@@ -404,7 +447,7 @@ def _run(
     *,
     replication_factor: int | None = None,
 ) -> Result:
-    """What `work` returns, given the journals of the broker that the settings name."""
+    """Open the journals on the configured broker, and return the result of `work`."""
 
     async def run(_: Client) -> Result:
         async with Journals.open(

@@ -1,1 +1,1 @@
-"""Event journals: entities kept as events, told by actions in a log and replicated into a store. Every rule, pure."""
+"""Pure rules of the event journal: actions in a log, their effect on a journal, and plans for stores and reads."""

@@ -1,4 +1,4 @@
-"""One action after the other: the plainest fold, on which every other one is measured."""
+"""Applies actions one at a time. This is the reference that the optimized folds are tested against."""
 
 from collections.abc import Iterable
 from uuid import UUID
@@ -11,7 +11,7 @@ from exactlog.core.model.ids import TopicPartition
 
 
 def apply_action(state: JournalState | None, record: ActionRecord) -> JournalState | None:
-    """The state of a journal after one of its actions; the very same object where it changes nothing."""
+    """Return a journal's state after an action. If the action is ignored, return the same object."""
     match record.action:
         case Mark():
             return state
@@ -28,12 +28,12 @@ def apply_action(state: JournalState | None, record: ActionRecord) -> JournalSta
 
 
 def apply_actions(state: JournalState | None, records: Iterable[ActionRecord]) -> JournalState | None:
-    """The state of a journal after these actions of it, in the order of the log."""
+    """Return a journal's state after these actions, which must be in log order."""
     for record in records:
         state = apply_action(state, record)
     return state
 
 
 def incarnation_started_by(record: ActionRecord) -> UUID:
-    """The id of the life of a journal that this action begins, if it does."""
+    """Return the record id that a journal gets if this action creates it."""
     return record_id_of(TopicPartition(record.key.topic, record.place.partition), record.offset)

@@ -1,4 +1,4 @@
-"""Actions: what records of a journal's topic say. kafka-journal's four, and an expectation that each may carry."""
+"""The records of an event journal topic: kafka-journal's four actions, extended by an optional expectation."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -12,22 +12,22 @@ from exactlog.core.journal.keys import JournalKey, Place, SeqRange
 
 
 class PayloadType(Enum):
-    """In which form the value of an append is."""
+    """The encoding of an append's record value."""
 
     JSON = "json"
     BINARY = "binary"
 
 
 class Append(Struct, frozen=True, kw_only=True):
-    """Events of one journal, saved together or not at all.
+    """Adds events to one journal atomically.
 
     Attributes:
-        range: the numbers of the first and the last one.
-        payload_type: the form of `payload`.
-        payload: the record's value, not looked into yet: who only wants to know where a journal stands never does.
-        header_data: what the writer says of the append, a JSON value as text.
-        headers: those of the record, without the action header.
-        event_ids: the writer's own ids of the events, one for each, or none at all.
+        range: the sequence numbers of the first and last event.
+        payload_type: the encoding of `payload`.
+        payload: the record value. It stays encoded, because computing a journal's state does not need it.
+        header_data: the writer's metadata, as JSON text.
+        headers: the record headers, without the action header.
+        event_ids: the writer's id for each event, or empty.
     """
 
     range: SeqRange
@@ -42,7 +42,7 @@ class Append(Struct, frozen=True, kw_only=True):
 
 
 class Mark(Struct, frozen=True, kw_only=True):
-    """A place in the log that a reader knows again: it need not read further than its own mark."""
+    """A read barrier. A reader writes one and then reads the log up to it."""
 
     id: str
     origin: str | None = None
@@ -50,7 +50,7 @@ class Mark(Struct, frozen=True, kw_only=True):
 
 
 class Delete(Struct, frozen=True, kw_only=True):
-    """The events up to `to` that stand before it are to go; later ones stay."""
+    """Deletes the events up to number `to` that precede it in the log. Later events are kept."""
 
     to: int
     origin: str | None = None
@@ -59,7 +59,7 @@ class Delete(Struct, frozen=True, kw_only=True):
 
 
 class Purge(Struct, frozen=True, kw_only=True):
-    """All of the journal is to go, and no trace to stay: the next append begins a new one."""
+    """Removes the whole journal. The next append starts a new incarnation."""
 
     origin: str | None = None
     version: str | None = None
@@ -70,7 +70,7 @@ Action: TypeAlias = Append | Mark | Delete | Purge
 
 
 class ActionRecord(Struct, frozen=True):
-    """An action at its place in the log."""
+    """An action with its journal, log position and timestamp."""
 
     key: JournalKey
     place: Place
@@ -79,5 +79,5 @@ class ActionRecord(Struct, frozen=True):
 
     @property
     def offset(self) -> int:
-        """Its place in its partition."""
+        """The record's offset in its partition."""
         return self.place.offset

@@ -1,6 +1,6 @@
-"""What a writer is told of its append, once the log up to and including it has been folded.
+"""Determines the outcome of an append from the journal's state just before it in the log.
 
-The answer is the one that every reader comes to: it is judged by the state before the append's place in the log.
+Readers apply the same rules to the same state, so the writer's result matches what they see.
 """
 
 from collections.abc import Sequence
@@ -17,12 +17,12 @@ from exactlog.core.model.errors import InvariantError
 
 
 class Appended(Struct, frozen=True):
-    """The events are in the journal.
+    """The result of a successful append.
 
     Attributes:
-        seq_nr: of the last one.
-        partition: of the log, where the append stands.
-        offset: its place there.
+        seq_nr: the sequence number of its last event.
+        partition: the partition of its record.
+        offset: the offset of its record.
     """
 
     seq_nr: int
@@ -31,11 +31,11 @@ class Appended(Struct, frozen=True):
 
 
 class ExpectationFailed(Struct, frozen=True):
-    """The journal was not as expected at the place of the append: nothing of it is seen by anybody.
+    """The append's expectation did not hold, so it has no effect.
 
     Attributes:
-        expected: what the writer said.
-        actual: the last number then; None: there was no journal.
+        expected: the expectation.
+        actual: the last sequence number before the append, or None if the journal did not exist.
     """
 
     expected: Expectation
@@ -43,11 +43,11 @@ class ExpectationFailed(Struct, frozen=True):
 
 
 class Overtaken(Struct, frozen=True):
-    """Another append had taken some of the numbers already: a fork. Events up to `actual` are the other one's.
+    """An earlier append already used some of the sequence numbers. This is called a fork.
 
     Attributes:
-        actual: the last number before the append.
-        taken: how far this append's own events are in the journal; None: none of them is.
+        actual: the last sequence number before this append. Events up to it belong to other appends.
+        taken: the last event of this append that took effect, or None if none did.
     """
 
     actual: int
@@ -58,7 +58,7 @@ AppendOutcome: TypeAlias = Appended | ExpectationFailed | Overtaken
 
 
 def append_outcome(record: ActionRecord, before: JournalState | None) -> AppendOutcome:
-    """What became of an append, by the state of its journal before it."""
+    """Return the outcome of an append, given its journal's state before it."""
     append = record.action
     if not isinstance(append, Append):
         raise InvariantError(f"not an append: {record.place}")
@@ -74,7 +74,7 @@ def append_outcome(record: ActionRecord, before: JournalState | None) -> AppendO
 def append_outcomes(
     records: Sequence[ActionRecord], before: JournalState | None
 ) -> tuple[tuple[AppendOutcome, ...], JournalState | None]:
-    """What becomes of appends to one journal that stand one behind the other, as in a transaction; the state then."""
+    """Return the outcomes of consecutive appends to one journal, as in a transaction, and the final state."""
     outcomes = []
     for record in records:
         outcomes.append(append_outcome(record, before))
@@ -83,14 +83,11 @@ def append_outcomes(
 
 
 def original_result(append: Append, rows: Sequence[EventRow]) -> Appended | None:
-    """The answer of the first time, where an append whose expectation failed had been carried out before.
-
-    The same ids with the same expectation get the same answer, however many events there are.
+    """Return the result of an earlier append with the same event ids, or None if there was none.
 
     Args:
-        append: with ids.
-        rows: of the journal, from the expected number on (from its first event on where no journal was expected), at
-            least all of the append that comes first there.
+        append: the retry, whose expectation has failed.
+        rows: the journal's events from where the append would have started. They must cover the first append there.
     """
     of_first = [row for row in rows if row.place == rows[0].place]
     if not append.event_ids or tuple(row.event_id for row in of_first) != append.event_ids:

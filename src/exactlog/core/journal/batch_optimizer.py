@@ -1,15 +1,15 @@
-"""Actions of one journal, drawn together into as few batches as leave the same behind.
+"""Merges the actions of one journal into the fewest batches that have the same effect.
 
-- Marks are left out.
-- Before the last purge nothing is left but that purge: it takes all with it.
-- Appends that follow each other become one batch.
-- A delete is left out when a later one reaches as far; deletes that follow each other become one.
-- An append of which a later delete takes everything need not be written, unless it is the last before that delete: the
-  head learns from it how far the journal is.
-- An action with an expectation is a batch of its own: whether it counts is known where the head row is. Nothing is
-  drawn together over it, and it takes nothing with it.
+- Marks are dropped.
+- Everything before the last unconditional purge is dropped.
+- Consecutive appends become one batch.
+- A delete is dropped if a later one reaches as far. Consecutive deletes become one batch.
+- An append that a later delete covers entirely is dropped, unless it is the last one before that delete. The head row
+  takes its last sequence number from that append.
+- An action with an expectation is a batch of its own, because only the head row shows whether it takes effect. Nothing
+  is merged across it, and it causes nothing to be dropped.
 
-What is left out is remembered where it shows in the outcome (`batches.py`).
+A batch keeps the facts about dropped actions that affect the result (see `batches.py`).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,7 +21,7 @@ from exactlog.core.journal.batches import AppendBatch, Batch, DeleteBatch, Purge
 
 
 class _Change(NamedTuple):
-    """An action that may change something, and where it stands."""
+    """An action other than a mark, with its record."""
 
     record: ActionRecord
     action: Append | Delete | Purge
@@ -32,7 +32,7 @@ class _Change(NamedTuple):
 
 
 class _LaterDelete:
-    """A delete behind the actions that are looked at, and how far the appends between here and there come."""
+    """A delete after the action being examined, and the highest number appended between the two."""
 
     __slots__ = ("appended_to", "to")
 
@@ -42,7 +42,7 @@ class _LaterDelete:
 
 
 def optimize_actions(records: Iterable[ActionRecord]) -> tuple[Batch, ...]:
-    """The batches of these actions of one journal, which come in the order of the log."""
+    """Return the batches for actions of one journal, which must be in log order."""
     changes = [_Change(record, record.action) for record in records if not isinstance(record.action, Mark)]
     purges = [at for at, change in enumerate(changes) if isinstance(change.action, Purge) and change.is_unconditional]
     batches: list[Batch] = []
@@ -70,7 +70,7 @@ def _single(change: _Change) -> Batch:
 
 
 def _merged(section: Sequence[_Change]) -> Iterator[Batch]:
-    """The batches of appends and deletes that expect nothing. The first one remembers where the section begins."""
+    """Yield the batches for a run of unconditional appends and deletes. Each records where the run starts."""
     first_offset = section[0].record.offset
     first_seq_nr = next((change.action.range.first for change in section if isinstance(change.action, Append)), 0)
     for is_append, changes in groupby(_effective(section), lambda change: isinstance(change.action, Append)):
@@ -81,9 +81,9 @@ def _merged(section: Sequence[_Change]) -> Iterator[Batch]:
 
 
 def _effective(section: Sequence[_Change]) -> list[_Change]:
-    """What shows in the end; found from the newest to the oldest."""
+    """Return the changes that affect the final state, found by scanning from newest to oldest."""
     effective: list[_Change] = []
-    deletes: list[_LaterDelete] = []  # each reaches further than those behind it
+    deletes: list[_LaterDelete] = []  # each reaches further than those after it in the log
     for change in reversed(section):
         if isinstance(change.action, Append):
             last = change.action.range.last
@@ -113,7 +113,7 @@ def _appends(changes: Sequence[_Change], *, first_offset: int, first_seq_nr: int
 
 
 def _deletes(changes: Sequence[_Change], *, first_offset: int) -> DeleteBatch:
-    """`max` takes the first of equals."""
+    """Merge consecutive deletes. Of several that reach equally far, `max` selects the first."""
     furthest = max(changes, key=_delete_to)
     last = changes[-1]
     return DeleteBatch(

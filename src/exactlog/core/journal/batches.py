@@ -1,8 +1,8 @@
-"""What a replicator applies to one journal: actions of one poll, drawn together (`batch_optimizer.py`).
+"""The units that a replicator applies to one journal: the actions of one poll, merged by `batch_optimizer.py`.
 
-A batch keeps what it needs to leave the same behind as its actions one by one, however a poll cut them: where the first
-of them stood, which gives a new life its id, and how far those reach that it need not carry out, since a crash may have
-left rows of them.
+The result must not depend on how polls split the log. So a batch keeps the offset of its first action, which determines
+the record id of a new incarnation, and the highest number of its dropped appends, because a crash may have left rows of
+them in the store.
 """
 
 from typing import TypeAlias
@@ -14,14 +14,14 @@ from exactlog.core.journal.expectation import ANY, Expectation
 
 
 class AppendBatch(Struct, frozen=True, kw_only=True):
-    """Appends that stand in the log without another action between them.
+    """Consecutive appends to one journal.
 
     Attributes:
-        records: what is to be written, in order; all are appends.
-        offset: of the last one.
-        first_offset: of the first action that was drawn together, one that need not be carried out included.
-        first_seq_nr: the first number of the first append of those.
-        expect: of the append, which then is alone.
+        records: the appends to write, in log order.
+        offset: the offset of the last one.
+        first_offset: the offset of the first merged action, even if it was dropped.
+        first_seq_nr: the first sequence number of the first merged append, even if it was dropped.
+        expect: the expectation. A batch with an expectation has only one append.
     """
 
     records: tuple[ActionRecord, ...]
@@ -32,14 +32,14 @@ class AppendBatch(Struct, frozen=True, kw_only=True):
 
 
 class DeleteBatch(Struct, frozen=True, kw_only=True):
-    """Deletes that stand in the log without another action between them.
+    """Consecutive deletes of one journal.
 
     Attributes:
-        to: the greatest number that one of them names.
-        to_offset: of the first one that names it.
-        offset: of the last one.
-        first_offset: of the first one, one that need not be carried out included.
-        origin: who wrote the last one.
+        to: the highest sequence number that any of them deletes.
+        to_offset: the offset of the first delete with that number.
+        offset: the offset of the last delete.
+        first_offset: the offset of the first merged action, even if it was dropped.
+        origin: the writer of the last delete.
     """
 
     to: int
@@ -51,11 +51,11 @@ class DeleteBatch(Struct, frozen=True, kw_only=True):
 
 
 class PurgeBatch(Struct, frozen=True, kw_only=True):
-    """A purge, and everything before it, of which nothing else is to be seen.
+    """A purge, standing in for every action before it.
 
     Attributes:
-        offset: of the last purge.
-        dropped_to: the greatest number of the appends before it that are not carried out; 0: there is none.
+        offset: the offset of the last purge.
+        dropped_to: the highest sequence number of the dropped appends, or 0 if there were none.
     """
 
     offset: int

@@ -1,4 +1,4 @@
-"""The answer to a writer whose expectation failed."""
+"""The error for a failed expectation."""
 
 from collections.abc import Sequence
 
@@ -7,14 +7,14 @@ from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 
 
-class Conflict(JournalError):  # noqa: N818  its name in the interface
-    """The journal was not as the writer expected it: nothing of the append is seen by anybody.
+class Conflict(JournalError):  # noqa: N818  public name
+    """The journal did not meet the writer's expectation, so the write had no effect.
 
     Attributes:
         key: the journal.
-        expected: what the writer said.
-        actual: its last sequence number at that place in the log; None where there was no journal.
-        events: what came instead: the events behind the expected number, where they were asked for.
+        expected: the writer's expectation.
+        actual: the journal's last sequence number at that point in the log, or None if it did not exist.
+        events: the events after the expected number. Empty for a purge.
     """
 
     code = "version-conflict"
@@ -22,10 +22,10 @@ class Conflict(JournalError):  # noqa: N818  its name in the interface
     def __init__(
         self, key: JournalKey, *, expected: Expectation, actual: int | None, events: Sequence[object] = ()
     ) -> None:
-        found = "there is no such journal" if actual is None else f"its last event is {actual}"
+        found = "the journal does not exist" if actual is None else f"its last event is {actual}"
         super().__init__(
             f"journal {key}: expected {expected}, but {found}",
-            hint="read the journal, decide again, and append with what you found",
+            hint="read the journal again, and retry with its current sequence number",
         )
         self.key = key
         self.expected = expected

@@ -1,46 +1,43 @@
-"""How working with event journals can fail. The names are those of `exactlog.journal`.
-
-A conflict is in `conflict.py`, with what it compares.
-"""
+"""The errors of `exactlog.journal`. `Conflict` is in `conflict.py`."""
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 
 
 class JournalError(ExactlogError):
-    """What every error about a journal derives from."""
+    """Base class of the event journal's errors."""
 
     code = "journal-failed"
 
 
 class JournalInputError(JournalError):
-    """What the caller asked for cannot be: a number out of range, an inverted range, ids that do not fit."""
+    """An argument is invalid. Nothing was written."""
 
     code = "journal-input"
 
 
-class Fenced(JournalError):  # noqa: N818  its name in the interface
-    """A newer writer uses the same transactional id: this one ends here."""
+class Fenced(JournalError):  # noqa: N818  public name
+    """A newer writer uses the same transactional id. The transaction was not committed."""
 
     code = "producer-fenced"
     kafka_error = ErrorCode.PRODUCER_FENCED
 
 
-class JournalDeleted(JournalError):  # noqa: N818  its name in the interface
-    """The journal was purged, or the events asked for were deleted, while they were being read."""
+class JournalDeleted(JournalError):  # noqa: N818  public name
+    """The journal was purged, or the requested events were deleted, during the read."""
 
     code = "journal-deleted"
 
 
-class NotYetReplicated(JournalError):  # noqa: N818  its name in the interface
-    """The store alone was asked, and has not come so far yet; the log has."""
+class NotYetReplicated(JournalError):  # noqa: N818  public name
+    """A store-only read asked for an offset that the store has not reached."""
 
     code = "not-yet-replicated"
     retryable = True
 
 
-class HeadLost(JournalError):  # noqa: N818  its name in the interface
-    """Retention removed actions from the log before they were replicated: some events are in neither."""
+class HeadLost(JournalError):  # noqa: N818  public name
+    """Records were deleted from the log before they were replicated. Also named `UnreplicatedRecordsLost`."""
 
     code = "head-lost"
     kafka_error = ErrorCode.OFFSET_OUT_OF_RANGE
@@ -49,21 +46,21 @@ class HeadLost(JournalError):  # noqa: N818  its name in the interface
 UnreplicatedRecordsLost = HeadLost
 
 
-class Repartitioned(JournalError):  # noqa: N818  its name in the interface
-    """The topic has another number of partitions now: the key hashes to another one than its events are in."""
+class Repartitioned(JournalError):  # noqa: N818  public name
+    """The topic's partition count changed, so a journal's id no longer hashes to the partition of its events."""
 
     code = "repartitioned"
 
 
-class Retriable(JournalError):  # noqa: N818  its name in the interface
-    """For now it cannot be done; nothing of it is seen by anybody, and doing it again may succeed."""
+class Retriable(JournalError):  # noqa: N818  public name
+    """A temporary failure. The call had no visible effect and may succeed if it is repeated."""
 
     code = "journal-retriable"
     retryable = True
 
 
 class ForkedJournalError(JournalError):
-    """Two events of one life have the same number: two writers without expectations, and one store of both."""
+    """Two events of one journal incarnation have the same sequence number."""
 
     code = "journal-forked"
 

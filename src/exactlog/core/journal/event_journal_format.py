@@ -1,25 +1,26 @@
-"""An action of an event journal as a record of its topic, and what a store keeps of an append's metadata.
+"""Encodes an event journal action as a Kafka record, and an append's metadata as a store column.
 
-    topic         the key's topic
-    key           the key's id                                          UTF-8
-    timestamp     of the action, milliseconds since 1970
-    headers       journal.action   the action header                    JSON
-                  then, of an append, its own                           UTF-8
-    value         of an append its payload (event_payload_format.py); else null
+    topic         the journal's topic
+    key           the journal's id, UTF-8
+    timestamp     the action's time, in epoch milliseconds
+    headers       `journal.action` (JSON), followed by an append's own headers (UTF-8)
+    value         an append's payload (see event_payload_format.py), otherwise null
 
-    the action header is an object with one field
+The action header is an object with one field. `?` marks an optional field.
+
     {"append": {"range": {"from": 1, "to": 3}, "origin"?, "version"?, "payloadType": "binary"|"json",
                 "metadata": {"data"?}, "eventIds"?: [...], "expect"?}}
     {"mark":   {"id": "...", "origin"?, "version"?}}
     {"delete": {"to": 3, "origin"?, "version"?, "expect"?}}
     {"purge":  {"origin"?, "version"?, "expect"?}}
+
     "expect" is {"exists"?: bool, "seqNr"?: 3, "recordId"?: "uuid"}
 
-    the metadata column of a store
-    {"header": {"data"?}, "payload": {"expireAfter"?, "data"?}}         or, in older rows, {"data"?} of the header
+A store's `metadata` column is `{"header": {"data"?}, "payload": {"expireAfter"?, "data"?}}`. Older rows hold only the
+header's `{"data"?}`.
 
-The layout is kafka-journal's, but for `eventIds` and `expect`, which it does not know and passes over. What is absent
-is left out, never null. A record that is no action is nothing to a journal: `decode_action` answers None.
+This is kafka-journal's layout plus `eventIds` and `expect`, which kafka-journal ignores. Absent fields are omitted,
+never written as null.
 """
 
 from collections.abc import Mapping
@@ -116,11 +117,7 @@ _decode_row_metadata: Final = msgspec.json.Decoder(_RowMetadata).decode
 
 
 def encode_action(key: JournalKey, action: Action, *, timestamp_ms: int) -> NewRecord:
-    """The record that says it, for the key's topic.
-
-    Raises:
-        JournalInputError: the metadata of an append is not JSON.
-    """
+    """Build the record for an action. Raises `JournalInputError` if an append's metadata is not JSON."""
     headers: list[tuple[str, bytes | None]] = [(ACTION_HEADER, encode_action_header(action))]
     value = None
     if isinstance(action, Append):
@@ -130,13 +127,13 @@ def encode_action(key: JournalKey, action: Action, *, timestamp_ms: int) -> NewR
 
 
 def decode_action(topic_partition: TopicPartition, record: Record) -> ActionRecord | None:
-    """The action that a record says; None, where it says none that is known.
+    """Return the action in a record, or None if it holds no known action.
 
-    Nothing to a journal, as for kafka-journal, are records without a key, a timestamp or an action header, actions of a
-    kind that is not known, and appends without a value.
+    Like kafka-journal, this ignores records without a key, a timestamp or an action header, actions of an unknown kind,
+    and appends without a value.
 
     Raises:
-        DecodeError: the record has an action header, and it or the key cannot be read; the place is named.
+        DecodeError: the action header or the key is malformed. The message names the partition and offset.
     """
     if record.key is None or record.timestamp_ms == NO_TIMESTAMP:
         return None
@@ -149,7 +146,7 @@ def decode_action(topic_partition: TopicPartition, record: Record) -> ActionReco
     except (DecodeError, UnicodeDecodeError) as error:
         raise DecodeError(
             f"{topic_partition} offset {record.offset}: {error}",
-            hint="the record is not as a journal writes it; whoever replicates the topic can be told to skip it",
+            hint="the record is not a valid journal action; `exactlog journal replicate --skip` can skip it",
         ) from None
     if action is None:
         return None
@@ -160,7 +157,7 @@ def decode_action(topic_partition: TopicPartition, record: Record) -> ActionReco
 
 
 def encode_action_header(action: Action) -> bytes:
-    """The JSON of an action header."""
+    """Return the JSON value of the `journal.action` header."""
     origin, version = action.origin, action.version
     match action:
         case Append():
@@ -183,15 +180,15 @@ def encode_action_header(action: Action) -> bytes:
 
 
 def decode_action_header(header: bytes, *, payload: bytes | None, headers: Headers = ()) -> Action | None:
-    """The action of a header, of a record with this value and these headers; None: it is none that is known.
+    """Build an action from its header and the record's value and headers. Return None for an unknown action.
 
     Raises:
-        DecodeError: it is not JSON, or not what an action of its name has to be.
+        DecodeError: the header is not JSON, or lacks the fields of its action.
     """
     try:
         decoded = _decode_header(header)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DecodeError(f"{ACTION_HEADER} is not an action: {error}") from None
+        raise DecodeError(f"the {ACTION_HEADER} header is malformed: {error}") from None
     if decoded.append:
         return None if payload is None else _append(decoded.append, payload, headers)
     if mark := decoded.mark:
@@ -206,7 +203,7 @@ def decode_action_header(header: bytes, *, payload: bytes | None, headers: Heade
 
 def _append(append: _Append, payload: bytes, headers: Headers) -> Append:
     if append.range.first > append.range.last:
-        raise DecodeError(f"the range {append.range.first} to {append.range.last} ends before it begins")
+        raise DecodeError(f"the range {append.range.first} to {append.range.last} ends before it starts")
     return Append(
         range=SeqRange(SeqNr(append.range.first), SeqNr(append.range.last)),
         payload_type=append.payload_type,
@@ -221,7 +218,7 @@ def _append(append: _Append, payload: bytes, headers: Headers) -> Append:
 
 
 def _own_headers(headers: Headers) -> Mapping[str, str]:
-    """Those of the writer, as text: bytes that are no UTF-8 become U+FFFD, as for kafka-journal's readers."""
+    """Return the writer's headers as text. Invalid UTF-8 becomes U+FFFD, as in kafka-journal."""
     return {name: (value or b"").decode(errors="replace") for name, value in headers if name != ACTION_HEADER}
 
 
@@ -240,28 +237,20 @@ def _decoded(expect: _Expect | None) -> Expectation:
 
 
 def encode_row_metadata(metadata: RecordMetadata) -> str:
-    """The text of the column.
-
-    Raises:
-        JournalInputError: one of the parts is not JSON.
-    """
+    """Return the text of the `metadata` column. Raises `JournalInputError` if a part is not JSON."""
     expire_after = None if metadata.expire_after is None else print_expire_after(metadata.expire_after)
     payload = _PayloadMetadata(expire_after, raw_data(metadata.payload_data))
     return _encode(_RowMetadata(_Data(raw_data(metadata.header_data)), payload)).decode()
 
 
 def decode_row_metadata(column: str | None) -> RecordMetadata:
-    """What the column says; an older row has the metadata of the header alone.
-
-    Raises:
-        DecodeError: it is not as above.
-    """
+    """Parse the `metadata` column in its current or older form. Raises `DecodeError`."""
     if not column:
         return RecordMetadata()
     try:
         row = _decode_row_metadata(column)
     except msgspec.DecodeError as error:
-        raise DecodeError(f"the metadata of an event is not as a journal writes it: {error}") from None
+        raise DecodeError(f"the metadata column of an event is malformed: {error}") from None
     payload = row.payload or _PayloadMetadata()
     return RecordMetadata(
         header_data=data_of(row.header.data if row.header else row.data),

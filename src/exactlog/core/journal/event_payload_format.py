@@ -1,25 +1,27 @@
-"""The value of an append: its events, in one of two forms. All integers are big-endian.
+"""Encodes the events of an append as a record value. There are two forms. Integers are big-endian.
 
-    JSON, when no event has bytes
+JSON, used when no event is binary:
+
     {"events": [{"seqNr": 1, "tags": ["a"], "payloadType"?: "json"|"text", "payload"?: ...}],
      "metadata": {"expireAfter"?: "30 days", "data"?: ...}}
 
-    binary, when one has
-    uint8   version        1; 0: without metadata
+Binary, used when any event is binary:
+
+    uint8   version        1; version 0 has no metadata
     int32   event_count
-            then for each event:
-    int32   length         of the rest of the event, in bytes
+            for each event:
+    int32   length         bytes in the rest of the event
     int64   seq_nr
-    int32   tags_length    of all tags, in bytes
-            each tag: int32 length, UTF-8
+    int32   tags_length    bytes in all tags
+            for each tag: int32 length, UTF-8
     uint8   kind           0 none, 1 binary, 2 json, 3 text
     int32   payload_length
     bytes   payload
-            then, in version 1:
-    bytes   metadata       the JSON of `metadata` as above, to the end
+            after the last event, in version 1:
+    bytes   metadata       the JSON `metadata` object, to the end of the value
 
-The layout is kafka-journal's. A first byte of any other version is read as version 0, as it does; a payload without
-`payloadType` is JSON; `metadata` may be missing.
+This is kafka-journal's layout. As in kafka-journal, any other version byte is read as version 0, a payload without
+`payloadType` is JSON, and `metadata` may be missing.
 """
 
 import struct
@@ -50,12 +52,12 @@ _SeqNr = Annotated[int, msgspec.Meta(ge=SEQ_NR_MIN, le=SEQ_NR_MAX)]
 
 
 class AppendPayload(Struct, frozen=True):
-    """What the value of an append says.
+    """The decoded value of an append.
 
     Attributes:
-        events: in the order of their numbers.
-        data: what the writer says of them, a JSON value as text.
-        expire_after: the time to live that the append gives its journal.
+        events: the events in ascending order of sequence number.
+        data: the writer's metadata, as JSON text.
+        expire_after: the time to live that the append sets for its journal.
     """
 
     events: tuple[Event, ...]
@@ -96,10 +98,10 @@ _decode_text: Final = msgspec.json.Decoder(str).decode
 
 
 def encode_payload(payload: AppendPayload) -> tuple[PayloadType, bytes]:
-    """The value of an append, and which form it has.
+    """Return the encoding and the bytes of an append's value.
 
     Raises:
-        JournalInputError: JSON of an event or of the metadata is none, or an event is longer than 2 GiB.
+        JournalInputError: an event or the metadata is invalid JSON, or an event is larger than 2 GiB.
     """
     if any(isinstance(event.payload, BinaryPayload) for event in payload.events):
         return PayloadType.BINARY, _encode_binary(payload)
@@ -108,17 +110,13 @@ def encode_payload(payload: AppendPayload) -> tuple[PayloadType, bytes]:
 
 
 def decode_payload(payload_type: PayloadType, value: bytes) -> AppendPayload:
-    """What the value of an append says.
-
-    Raises:
-        DecodeError: it is not as above.
-    """
+    """Decode the value of an append. Raises `DecodeError`."""
     if payload_type is PayloadType.BINARY:
         return _decode_binary(value)
     try:
         decoded = _decode_payload(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DecodeError(f"the events of an append cannot be read: {error}") from None
+        raise DecodeError(f"cannot decode the events of an append: {error}") from None
     return _payload_of(tuple(_event_of(event) for event in decoded.events), decoded.metadata)
 
 
@@ -166,7 +164,7 @@ def _event_of(event: _Event) -> Event:
             case None:
                 payload = None if text == "null" else JsonPayload(text)
             case other:
-                raise DecodeError(f"event {event.seq_nr}: a payload cannot be of type {other!r}")
+                raise DecodeError(f"event {event.seq_nr} has the unknown payload type {other!r}")
     return Event(SeqNr(event.seq_nr), payload, frozenset(event.tags))
 
 
@@ -185,7 +183,7 @@ def _encode_binary(payload: AppendPayload) -> bytes:
     for event in payload.events:
         encoded = _encode_binary_event(event)
         if len(encoded) > _LENGTH_MAX:
-            raise JournalInputError(f"event {event.seq_nr} takes {len(encoded)} bytes, more than can be written")
+            raise JournalInputError(f"event {event.seq_nr} has {len(encoded)} bytes, and the limit is {_LENGTH_MAX}")
         parts += (_INT32.pack(len(encoded)), encoded)
     parts.append(_encode(_metadata(payload)))
     return b"".join(parts)
@@ -223,14 +221,14 @@ def _decode_binary(value: bytes) -> AppendPayload:
             events.append(_decode_binary_event(content))
         metadata = _decode_metadata(value[at:]) if version == VERSION else None
     except (struct.error, UnicodeDecodeError, msgspec.DecodeError) as error:
-        raise DecodeError(f"the events of an append cannot be read: {error}") from None
+        raise DecodeError(f"cannot decode the events of an append: {error}") from None
     return _payload_of(tuple(events), metadata)
 
 
 def _decode_binary_event(content: bytes) -> Event:
     (seq_nr,) = _INT64.unpack_from(content)
     if seq_nr < SEQ_NR_MIN:
-        raise DecodeError(f"an event has number {seq_nr}")
+        raise DecodeError(f"an event has the invalid sequence number {seq_nr}")
     tag_block, at = _sized(content, _INT64.size)
     tags = []
     tag_at = 0
@@ -250,15 +248,15 @@ def _decode_binary_event(content: bytes) -> Event:
         case b"\x03":
             payload = TextPayload(body.decode())
         case _:
-            raise DecodeError(f"event {seq_nr}: its payload is of kind {kind[0]}, which is none")
+            raise DecodeError(f"event {seq_nr} has the unknown payload kind {kind[0]}")
     return Event(SeqNr(seq_nr), payload, frozenset(tags))
 
 
 def _sized(content: bytes, at: int) -> tuple[bytes, int]:
-    """The bytes behind their length, and where what follows them begins."""
+    """Return the length-prefixed bytes at `at`, and the position after them."""
     (length,) = _INT32.unpack_from(content, at)
     start = at + _INT32.size
     end = start + length
     if not start <= end <= len(content):
-        raise DecodeError(f"{length} bytes are claimed, {len(content) - start} are left")
+        raise DecodeError(f"a field claims {length} bytes, but only {len(content) - start} are left")
     return content[start:end], end

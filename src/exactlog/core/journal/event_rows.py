@@ -1,4 +1,4 @@
-"""From an append in the log to the rows of its events."""
+"""Converts an append in the log to one row per event."""
 
 from itertools import pairwise
 
@@ -11,10 +11,10 @@ from exactlog.core.model.errors import DecodeError
 
 
 def payload_of(record: ActionRecord) -> AppendPayload:
-    """What an append carries.
+    """Decode an append's value and check it against the action header.
 
     Raises:
-        DecodeError: it cannot be read, or is not what its header says; the place is named.
+        DecodeError: the value is malformed or contradicts the header. The message names the partition and offset.
     """
     append = record.action
     assert isinstance(append, Append)
@@ -25,16 +25,16 @@ def payload_of(record: ActionRecord) -> AppendPayload:
         location = f"{record.key.topic}-{record.place.partition} offset {record.offset}"
         raise DecodeError(
             f"{location}, journal {record.key.id}: {error}",
-            hint="the record is not as a journal writes it; whoever replicates the topic can be told to skip it",
+            hint="the record is not a valid journal action; `exactlog journal replicate --skip` can skip it",
         ) from None
     return payload
 
 
 def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple[EventRow, ...]:
-    """The rows of an append's events, of no life yet. `payload` is what it carries, where that is known already.
+    """Return the rows of an append, without record ids. Pass `payload` if it is already decoded.
 
     Raises:
-        DecodeError: as `payload_of`.
+        DecodeError: see `payload_of`.
     """
     append = record.action
     assert isinstance(append, Append)
@@ -59,8 +59,10 @@ def _check(append: Append, payload: AppendPayload) -> None:
     numbers = [event.seq_nr for event in payload.events]
     if not numbers or (numbers[0], numbers[-1]) != (append.range.first, append.range.last):
         found = f"from {numbers[0]} to {numbers[-1]}" if numbers else "none"
-        raise DecodeError(f"the header says events {append.range.first} to {append.range.last}, there are {found}")
+        raise DecodeError(
+            f"the header says events {append.range.first} to {append.range.last}, but the value has {found}"
+        )
     if any(later <= earlier for earlier, later in pairwise(numbers)):
-        raise DecodeError(f"the numbers of its events do not grow: {numbers[:20]}")
+        raise DecodeError(f"the sequence numbers do not increase: {numbers[:20]}")
     if append.event_ids and len(append.event_ids) != len(numbers):
         raise DecodeError(f"{len(numbers)} events have {len(append.event_ids)} ids")

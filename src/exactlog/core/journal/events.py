@@ -1,4 +1,4 @@
-"""Events, and the rows that they become in a store."""
+"""Events and the rows that represent them in a store."""
 
 from collections.abc import Mapping
 from uuid import UUID
@@ -13,12 +13,12 @@ NO_HEADERS: Mapping[str, str] = {}
 
 
 class Event(Struct, frozen=True):
-    """One event, as a writer gives it.
+    """One event of a journal.
 
     Attributes:
-        seq_nr: its number in the journal.
-        payload: what it carries; None: nothing.
-        tags: what it can be found by.
+        seq_nr: its sequence number in the journal.
+        payload: its content, or None if it has none.
+        tags: labels that subscriptions can filter on.
     """
 
     seq_nr: SeqNr
@@ -27,12 +27,12 @@ class Event(Struct, frozen=True):
 
 
 class RecordMetadata(Struct, frozen=True):
-    """What an append says about all its events. Both are JSON values as text.
+    """The metadata that all events of an append share.
 
     Attributes:
-        header_data: from the action header: readable without the payload.
-        payload_data: from the payload.
-        expire_after: the time to live that the append gives its journal.
+        header_data: JSON text from the action header, which can be read without decoding the payload.
+        payload_data: JSON text from the payload.
+        expire_after: the time to live that the append sets for its journal.
     """
 
     header_data: str | None = None
@@ -41,18 +41,18 @@ class RecordMetadata(Struct, frozen=True):
 
 
 class EventRow(Struct, frozen=True, kw_only=True):
-    """An event as a store keeps it, and as readers get it.
+    """An event as stores keep it and readers receive it.
 
     Attributes:
-        event: number, payload and tags.
-        timestamp_ms: of the append, milliseconds since 1970.
-        place: of the append in the log.
-        origin: who wrote it, as it calls itself.
-        version: of the library that wrote it.
-        metadata: of the append.
-        headers: of the append's record, without its action header.
-        event_id: the writer's own id of the event, by which it knows it again.
-        record_id: the life of the journal that it belongs to; None in rows from before there were such ids.
+        event: the sequence number, payload and tags.
+        timestamp_ms: the time of the append, in epoch milliseconds.
+        place: the partition and offset of the append.
+        origin: the name of the writer.
+        version: the version of the writer's library.
+        metadata: the metadata of the append.
+        headers: the record headers, without the action header.
+        event_id: the id that the writer gave the event to make retries idempotent.
+        record_id: the journal incarnation. None in rows that older versions of kafka-journal wrote.
     """
 
     event: Event
@@ -67,5 +67,5 @@ class EventRow(Struct, frozen=True, kw_only=True):
 
     @property
     def seq_nr(self) -> SeqNr:
-        """The event's number."""
+        """The event's sequence number."""
         return self.event.seq_nr

@@ -1,8 +1,8 @@
-"""What a writer expects of a journal, judged at the place of its action in the log.
+"""Optimistic concurrency: the condition under which an action takes effect.
 
-An expectation travels in the action header. Whoever folds actions (a reader, a cache, a replicator) judges it by the
-state that the actions before it make, and ignores the action where it fails. All see the same log, so all come to the
-same answer, and of two writers that expect the same one wins, on any broker.
+The expectation is part of the action header. Readers, caches and replicators evaluate it against the state that the
+preceding actions produce, and ignore the action if it fails. They all see the same log, so they all agree. Of two
+writers with the same expectation exactly one wins, without any support from the broker.
 """
 
 from typing import Final
@@ -16,12 +16,12 @@ from exactlog.core.journal.state import JournalState
 
 
 class Expectation(Struct, frozen=True):
-    """What must be so; whatever is None may be as it likes.
+    """A condition on a journal. A field that is None is not checked.
 
     Attributes:
-        exists: whether there is a journal.
-        seq_nr: its last sequence number; there is a journal then.
-        record_id: the life it is in: that of an earlier or a later journal of the same id does not do.
+        exists: whether the journal exists.
+        seq_nr: its last sequence number. This implies that it exists.
+        record_id: its incarnation, which distinguishes it from an earlier or later journal with the same id.
     """
 
     exists: bool | None = None
@@ -30,11 +30,11 @@ class Expectation(Struct, frozen=True):
 
     @property
     def is_any(self) -> bool:
-        """Whether anything will do."""
+        """Whether the expectation always holds."""
         return self == ANY
 
     def holds(self, state: JournalState | None) -> bool:
-        """Whether a journal in this state is as expected; None: there is no journal."""
+        """Return whether a journal in this state meets the expectation. None means that it does not exist."""
         if state is None:
             return not self.exists and self.seq_nr is None and self.record_id is None
         return (
@@ -46,25 +46,25 @@ class Expectation(Struct, frozen=True):
     def __str__(self) -> str:
         if self.is_any:
             return "anything"
-        life = "" if self.record_id is None else f" in life {self.record_id}"
+        life = "" if self.record_id is None else f" in incarnation {self.record_id}"
         if self.seq_nr is not None:
             return f"its last event to be {self.seq_nr}{life}"
         return "no journal" if self.exists is False else f"a journal{life}"
 
 
 ANY: Final = Expectation()
-"""Whatever the journal is like."""
+"""No condition."""
 NO_STREAM: Final = Expectation(exists=False)
-"""There is no journal: it was never written to, or was purged."""
+"""The journal does not exist: it was never written, or it was purged."""
 EXISTS: Final = Expectation(exists=True)
-"""There is a journal, even one whose events are all deleted."""
+"""The journal exists, even if all its events are deleted."""
 
 
 def expectation_of(expect: Expectation | int) -> Expectation:
-    """What a caller means: a number is the last sequence number.
+    """Validate an `expect` argument. An integer means the last sequence number.
 
     Raises:
-        JournalInputError: the number is below 1 or above 2^63-1.
+        JournalInputError: it is neither a valid `Expectation` nor an integer from 1 to 2^63-1.
     """
     if isinstance(expect, Expectation):
         if not all(map(isinstance, (expect.exists, expect.record_id), (bool | None, UUID | None))):

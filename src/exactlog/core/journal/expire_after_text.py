@@ -1,7 +1,7 @@
-"""A time to live as text, as Scala's durations are written: "30 days", "100 minutes", "1 millisecond".
+"""Prints and parses a time to live in the syntax of Scala durations: "30 days", "100 minutes", "1 millisecond".
 
-Read is what Scala reads: any white space, units long or short ("1 min", "30 h", "90s"), fractions ("1.5 h"); and a
-plain number, which is milliseconds.
+Like Scala, the parser accepts any white space, short units ("1 min", "30 h", "90s") and fractions ("1.5 h"). An integer
+means milliseconds.
 """
 
 import re
@@ -12,7 +12,7 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.model.errors import DecodeError
 
-_UNITS: Final = (  # nanoseconds, the name that is written, and the names that are read
+_UNITS: Final = (  # nanoseconds, printed name, accepted names
     (86_400_000_000_000, "day", "d day days"),
     (3_600_000_000_000, "hour", "h hr hrs hour hours"),
     (60_000_000_000, "minute", "m min mins minute minutes"),
@@ -26,17 +26,17 @@ _DURATION: Final = re.compile(r"([+-]?[0-9]{1,19}(?:\.[0-9]{1,9})?)([^\W\d_]+)")
 
 
 def print_expire_after(expire_after: ExpireAfter) -> str:
-    """The time in the greatest unit that it is a whole number of."""
+    """Format the duration in the largest unit that divides it."""
     ns, unit = next((ns, unit) for ns, unit, _ in _UNITS if expire_after.ns % ns == 0)
     count = expire_after.ns // ns
     return f"{count} {unit}{'' if count == 1 else 's'}"
 
 
 def parse_expire_after(written: object) -> ExpireAfter:
-    """The time that a text or a number of milliseconds says.
+    """Parse a duration text or a number of milliseconds.
 
     Raises:
-        DecodeError: it says none, or one of more than 292 years.
+        DecodeError: the value is not a duration, or exceeds 292 years.
     """
     try:
         if isinstance(written, int) and not isinstance(written, bool):
@@ -47,4 +47,4 @@ def parse_expire_after(written: object) -> ExpireAfter:
                 return ExpireAfter(round(Fraction(found[1]) * _NS_PER_UNIT[found[2]]))
     except JournalInputError as error:
         raise DecodeError(f"expireAfter {written!r}: {error}") from None
-    raise DecodeError(f'expireAfter is a time as "30 days" or a number of milliseconds, not {written!r}')
+    raise DecodeError(f'expireAfter must be a duration such as "30 days" or a number of milliseconds, not {written!r}')

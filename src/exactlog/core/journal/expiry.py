@@ -1,8 +1,8 @@
-"""When a journal expires: how long after its last append, and on which day (UTC).
+"""Computes the UTC date on which a journal expires.
 
-The time an append allows replaces that of the one before; an append that names none takes it away. The day is the UTC
-date of the append's own timestamp plus that time, whenever it is replicated. (kafka-journal takes the local zone of its
-JVM, and the time of replication: nodes disagree.)
+Each append replaces the time to live of the previous one, and an append without one clears it. The date is the append's
+timestamp plus that duration, so it does not depend on when or where the append is replicated. kafka-journal uses the
+replication time and the JVM's time zone, which can differ between nodes.
 """
 
 from datetime import UTC, date, datetime, timedelta
@@ -18,33 +18,33 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class ExpireAfter(Struct, frozen=True, order=True):
-    """How long after its last append a journal may be purged, in nanoseconds: as exact as kafka-journal's."""
+    """How long after its last append a journal may be purged, in nanoseconds as in kafka-journal."""
 
     ns: int
 
     def __post_init__(self) -> None:
         if not -_NS_MAX <= self.ns <= _NS_MAX:
-            raise JournalInputError(f"a time of {self.ns} ns is more than can be written", hint="292 years at most")
+            raise JournalInputError(f"a time to live of {self.ns} ns is too long", hint="the limit is 292 years")
 
     @classmethod
     def of_ms(cls, ms: int) -> "ExpireAfter":
-        """So many milliseconds."""
+        """Create a duration from milliseconds."""
         return cls(ms * _NS_PER_MS)
 
 
 class Expiry(Struct, frozen=True):
-    """A time to live, and the UTC date it ends on."""
+    """A time to live and the UTC date on which it ends."""
 
     after: ExpireAfter
     on: date
 
 
 def expiry_of(expire_after: ExpireAfter | None, *, timestamp_ms: int) -> Expiry | None:
-    """When a journal expires whose last append has this timestamp and allows this time; never, if it says nothing."""
+    """Return the expiry that an append with this timestamp and time to live sets, or None if it sets none."""
     if expire_after is None:
         return None
     try:
-        # floored, so that a nanosecond before midnight is before midnight
+        # Round down, so that one nanosecond before midnight stays on the earlier day.
         ends = _EPOCH + timedelta(milliseconds=timestamp_ms) + timedelta(microseconds=expire_after.ns // 1_000)
     except OverflowError:
         return Expiry(expire_after, date.max if expire_after.ns > 0 else date.min)

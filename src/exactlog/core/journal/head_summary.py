@@ -1,18 +1,17 @@
-"""What a stretch of the log makes of one journal, whatever the journal was before it.
+"""Summarizes the effect of an offset range on one journal, independently of the journal's earlier state.
 
-The log ahead of a store's pointer is its *head*: actions that are told and not replicated. A summary is the fold of the
-actions of one journal in a stretch of it: a function from the state before to the state behind, small, and composed by
-`join`. It is associative (any split of the stretch gives the same), and idempotent (what is folded already is passed
-over).
+The *head* of a partition is its unreplicated tail: the records after the store's pointer. A summary is a small function
+from a journal's state before a range to its state after the range. `join` composes summaries. It is associative, so a
+range may be split anywhere, and idempotent, so repeated actions are skipped.
 
-A summary is a list of steps. A *run* is any number of appends and deletes that expect nothing, as one: for a journal of
-last event s, deleted to d,
+A summary is a list of steps. A *run* merges any number of unconditional appends and deletes. For a journal with last
+event s that is deleted up to d, a run gives:
 
-    last event  max(s, last of the appends)
-    deleted to  max(d, min(furthest delete, s), furthest of min(delete, last of the appends before it))
+    last event  max(s, highest appended number)
+    deleted to  max(d, min(highest delete, s), highest of min(delete, highest number appended before it))
 
-An action with an expectation stays a step of its own, undecided, until the state before the stretch is known. A purge
-that expects nothing makes everything before it irrelevant: from there on the state is known, and decided at once.
+An action with an expectation stays a separate step until the state before the range is known. An unconditional purge
+makes everything before it irrelevant, so after one the state is known and later actions are evaluated immediately.
 """
 
 from collections.abc import Iterable, Sequence
@@ -33,17 +32,17 @@ _NONE = 0
 
 
 class Run(Struct, frozen=True, kw_only=True):
-    """Appends and deletes that expect nothing, one after the other.
+    """Consecutive unconditional appends and deletes, merged into one step. A number is 0 if no action sets it.
 
     Attributes:
-        first_offset: of the first action.
-        last_offset: of the last one.
-        first_seq_nr: the first number of the first append; 0: there is no append.
-        lowest_seq_nr: the lowest number of any append; 0: there is none.
-        last_seq_nr: the greatest number of any append; 0: there is none.
-        delete_to: as far as any delete asks for.
-        deleted_to: as far as the deletes reach within the appends before them.
-        is_ahead: a delete asks for numbers that an append behind it begins with. Such a run may not be applied twice.
+        first_offset: the offset of the first action.
+        last_offset: the offset of the last action.
+        first_seq_nr: the first number of the first append.
+        lowest_seq_nr: the lowest number of any append.
+        last_seq_nr: the highest number of any append.
+        delete_to: the highest number that any delete names.
+        deleted_to: the highest number that a delete reaches within the appends before it in this run.
+        is_ahead: a delete names numbers that a later append uses. Applying such a run twice would delete that append.
     """
 
     first_offset: int
@@ -56,7 +55,7 @@ class Run(Struct, frozen=True, kw_only=True):
     is_ahead: bool = False
 
     def then(self, later: "Run") -> "Run":
-        """Both, one after the other."""
+        """Return this run followed by a later one."""
         lowest = min(filter(None, (self.lowest_seq_nr, later.lowest_seq_nr)), default=_NONE)
         return Run(
             first_offset=self.first_offset,
@@ -70,7 +69,7 @@ class Run(Struct, frozen=True, kw_only=True):
         )
 
     def apply(self, state: JournalState | None, topic_partition: TopicPartition) -> JournalState:
-        """The state behind it."""
+        """Return the state after the run."""
         if state is not None and not state.is_reset:
             delete_to = max(state.delete_to, min(self.delete_to, state.seq_nr), self.deleted_to)
             return replace(state, seq_nr=max(state.seq_nr, self.last_seq_nr), delete_to=delete_to)
@@ -82,7 +81,7 @@ class Run(Struct, frozen=True, kw_only=True):
 
 
 class Conditional(Struct, frozen=True):
-    """An action with an expectation: a run of one append or delete, or a purge (None)."""
+    """An action with an expectation. `run` holds its one append or delete, and is None for a purge."""
 
     offset: int
     expect: Expectation
@@ -90,16 +89,16 @@ class Conditional(Struct, frozen=True):
 
     @property
     def first_offset(self) -> int:
-        """Of the action."""
+        """The action's offset."""
         return self.offset
 
     @property
     def last_offset(self) -> int:
-        """Of the action."""
+        """The action's offset."""
         return self.offset
 
     def apply(self, state: JournalState | None, topic_partition: TopicPartition) -> JournalState | None:
-        """The state behind it: the same where the expectation fails."""
+        """Return the state after the action, which is unchanged if the expectation fails."""
         if not self.expect.holds(state):
             return state
         return None if self.run is None else self.run.apply(state, topic_partition)
@@ -109,16 +108,17 @@ SummaryStep: TypeAlias = Run | Conditional
 
 
 class KnownState(Struct, frozen=True):
-    """A state that does not depend on what was before the stretch, or depends on what was told.
+    """The state at the end of a range, known because of an unconditional purge or because `settle` supplied it.
 
     Attributes:
-        state: at the end of the stretch; None: there is no journal.
-        changed_at: offset of the last action; before the stretch, where there is none in it.
-        purged_at: offset of the last purge that expected nothing; None: the state before was told.
-        begins_at: offset of the first action behind that purge, or in the stretch; None: there is none.
-        life_at: offset of the action that began the life the journal is in; None: the state that was told was in it.
-        is_from_nothing: what was told is that there was no journal.
-        doubt_at: offset of a purge that failed, and may not have (`HeadSummary.doubt_at`).
+        state: the state at the end of the range, or None if the journal does not exist.
+        changed_at: the offset of the last action. It is before the range if the range has none.
+        purged_at: the offset of the last unconditional purge, or None if `settle` supplied the starting state.
+        begins_at: the offset of the first action after that purge, or else in the range. None if there is none.
+        incarnation_at: the offset of the action that started the current incarnation, or None if it is the incarnation
+            of the starting state.
+        is_from_nothing: the starting state was that the journal does not exist.
+        doubt_at: see `HeadSummary.doubt_at`.
     """
 
     state: JournalState | None
@@ -131,14 +131,14 @@ class KnownState(Struct, frozen=True):
 
 
 class HeadSummary(Struct, frozen=True, kw_only=True):
-    """What the offsets from `start` up to, not including, `end` of a partition make of one journal.
+    """The effect of a partition's offsets from `start` to `end` on one journal.
 
     Attributes:
         topic_partition: the partition.
-        start: the first offset of the stretch.
-        end: the offset behind it.
-        steps: what happened, in order; none, where `known` says where that led.
-        known: the state at the end, where what was before does not matter.
+        start: the first offset of the range.
+        end: the offset after the range.
+        steps: the actions in order. Empty if `known` is set.
+        known: the final state, if it no longer depends on the state before the range.
     """
 
     topic_partition: TopicPartition
@@ -149,32 +149,33 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is no action of the journal, marks aside."""
+        """Whether the range has no action of the journal other than marks."""
         return self.last_offset is None
 
     @property
     def last_offset(self) -> int | None:
-        """Of the last action; None: there is none."""
+        """The offset of the last action, or None if there is none."""
         if self.known is not None:
             return self.known.changed_at if self.known.changed_at >= self.start else None
         return self.steps[-1].last_offset if self.steps else None
 
     @property
     def begins_at(self) -> int | None:
-        """Offset of the first action, or of the first one behind a purge that expected nothing; None: there is none."""
+        """The offset of the first action after the last unconditional purge, or None if there is none."""
         if self.known is not None:
             return self.known.begins_at
         return self.steps[0].first_offset if self.steps else None
 
     @property
     def size(self) -> int:
-        """How many steps it keeps in mind."""
+        """The number of steps kept in memory."""
         return 1 if self.known is not None else len(self.steps)
 
     def state_after(self, before: JournalState | None) -> JournalState | None:
-        """The state at the end, by that at the start.
+        """Return the state at the end of the range, given the state at its start.
 
-        A life that began before the stretch has the id that its head row says: other programs draw it at random.
+        An incarnation that started before the range keeps the record id from `before`, because kafka-journal generates
+        record ids at random.
         """
         if self.known is None:
             return _fold(before, self.steps, self.topic_partition).state
@@ -184,21 +185,21 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
         return state
 
     def doubt_at(self, before: JournalState | None) -> int | None:
-        """Offset of a purge on terms that makes the state at the end doubtful; None: there is none.
+        """Return the offset of a conditional purge that makes the final state ambiguous, or None.
 
-        A store that has carried out such a purge, and whose pointer has not passed it yet, has no head to tell of it:
-        the state before it seems to be no journal, and what expected that seems to hold. Only the purge of a life that
-        is not the one found can have been it.
+        A store may have applied such a purge without having moved its pointer past it. The head row is then missing, so
+        the journal appears not to have existed before the range, and expectations are evaluated against the wrong
+        state. That is only possible if the purge names another incarnation than the one that the fold reaches.
         """
         if self.known is not None:
             return self.known.doubt_at
         return None if before is not None else _fold(None, self.steps, self.topic_partition).doubt_at
 
     def since(self, offset: int) -> "HeadSummary | None":
-        """What is to be applied to a state that holds every action up to `offset`, and none behind it.
+        """Return the part of the summary that applies to a state which includes exactly the actions up to `offset`.
 
-        None: it cannot be told from this summary. It begins too late, or a run that it drew together lies on both sides
-        of the offset and must not be applied twice: the log has to be read again from there.
+        Return None if the caller has to read the log instead: the summary starts too late, or a run spans the offset
+        and cannot be applied twice.
         """
         if offset + 1 < self.start:
             return None
@@ -216,14 +217,14 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
 
 
 def empty_summary(topic_partition: TopicPartition, start: int, end: int | None = None) -> HeadSummary:
-    """Of a stretch in which the journal has no action."""
+    """Return the summary of a range in which the journal has no action."""
     return HeadSummary(topic_partition=topic_partition, start=start, end=start if end is None else end)
 
 
 def settle(summary: HeadSummary, before: JournalState | None) -> HeadSummary:
-    """The same stretch, now that the state before it is told: nothing in it is undecided any more.
+    """Evaluate all steps against the state before the range.
 
-    Where it is told first, each action is decided as it is added: the summary of millions of them stays small.
+    Actions that are added to a settled summary are evaluated immediately, so it stays small however many there are.
     """
     if summary.known is not None:
         return summary
@@ -240,10 +241,10 @@ def settle(summary: HeadSummary, before: JournalState | None) -> HeadSummary:
 
 
 def join(earlier: HeadSummary, later: HeadSummary) -> HeadSummary:
-    """Of both stretches, one behind the other; what lies within the other one adds nothing.
+    """Return the summary of two adjacent ranges. If one range contains the other, return the larger summary.
 
     Raises:
-        InvariantError: they are of two partitions, there is a gap between them, or each has what the other lacks.
+        InvariantError: the ranges are of different partitions, have a gap between them, or overlap partly.
     """
     if earlier.topic_partition != later.topic_partition:
         raise InvariantError(f"{earlier.topic_partition} cannot be joined to {later.topic_partition}")
@@ -257,18 +258,18 @@ def join(earlier: HeadSummary, later: HeadSummary) -> HeadSummary:
 
 
 def _containing(one: HeadSummary, other: HeadSummary) -> HeadSummary:
-    """The stretch that the other one lies within."""
+    """Return the summary whose range contains the other's."""
     for outer, inner in ((one, other), (other, one)):
         if outer.start <= inner.start and inner.end <= outer.end:
             return outer
     ranges = f"{one.start} to {one.end} and {other.start} to {other.end}"
-    raise InvariantError(f"{one.topic_partition}: the stretches {ranges} do not follow each other")
+    raise InvariantError(f"{one.topic_partition}: the offset ranges {ranges} are not adjacent")
 
 
 def add_action(summary: HeadSummary, record: ActionRecord) -> HeadSummary:
-    """The stretch up to and including this action; one that it has already is passed over.
+    """Extend a summary up to and including an action. An action that it already covers is skipped.
 
-    Whatever lies between the end of the stretch and the action is not of this journal.
+    The caller guarantees that the journal has no action between the end of the summary and this one.
     """
     if record.offset < summary.end:
         return summary
@@ -277,7 +278,7 @@ def add_action(summary: HeadSummary, record: ActionRecord) -> HeadSummary:
 
 
 def summarize(topic_partition: TopicPartition, records: Iterable[ActionRecord], *, start: int, end: int) -> HeadSummary:
-    """Of the actions of one journal in a stretch, in the order of the log. Those outside are passed over."""
+    """Summarize one journal's actions, given in log order. Actions outside the range are skipped."""
     summary = empty_summary(topic_partition, start)
     for record in records:
         if record.offset < end:
@@ -286,7 +287,7 @@ def summarize(topic_partition: TopicPartition, records: Iterable[ActionRecord], 
 
 
 def _with_action(span: HeadSummary, record: ActionRecord) -> HeadSummary:
-    """The stretch, with the action that it ends with."""
+    """Add the action that an empty range ends with."""
     offset, action = record.offset, record.action
     if isinstance(action, Mark):
         return span
@@ -315,7 +316,7 @@ def _run_of(action: Append | Delete | Purge, offset: int) -> Run | None:
 
 
 def _combine_known(earlier: HeadSummary, later: HeadSummary, known: KnownState) -> KnownState:
-    """What is known of the later stretch holds at the end of both; unless it begins with a purge, both have actions."""
+    """Combine two ranges when the later one's state is known. Without a purge, the offsets cover both ranges."""
     if known.purged_at is not None:
         return known
     changed_at = earlier.last_offset if later.last_offset is None else later.last_offset
@@ -342,7 +343,7 @@ def _advance(known: KnownState, later: HeadSummary) -> KnownState:
 
 
 class _Folded(NamedTuple):
-    """Where steps lead; the offset at which a life began on the way, and that of a doubtful purge."""
+    """A fold's final state, the offset that started its incarnation, and the offset of an ambiguous purge."""
 
     state: JournalState | None
     incarnation_at: int | None = None
@@ -350,7 +351,7 @@ class _Folded(NamedTuple):
 
 
 def _fold(before: JournalState | None, steps: Iterable[SummaryStep], topic_partition: TopicPartition) -> _Folded:
-    """One step after the other. Doubtful is a purge of a life other than the one found."""
+    """Apply steps in order. A purge is ambiguous if it names another incarnation than the current one."""
     state, incarnation_at, doubt_at = before, None, None
     for step in steps:
         if doubt_at is None and state is not None and isinstance(step, Conditional) and step.run is None:
@@ -364,7 +365,7 @@ def _fold(before: JournalState | None, steps: Iterable[SummaryStep], topic_parti
 
 
 def _concatenated(earlier: Sequence[SummaryStep], later: Sequence[SummaryStep]) -> tuple[SummaryStep, ...]:
-    """Where two runs meet they become one."""
+    """Concatenate steps, merging two runs that meet."""
     if earlier and later and isinstance(earlier[-1], Run) and isinstance(later[0], Run):
         return (*earlier[:-1], earlier[-1].then(later[0]), *later[1:])
     return (*earlier, *later)

@@ -1,4 +1,4 @@
-"""JSON values that pass through as the text they were written in."""
+"""Embeds JSON text in other JSON without reformatting it."""
 
 from typing import Final
 
@@ -11,10 +11,10 @@ _validate: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def raw_json(text: str, *, what: str) -> msgspec.Raw:
-    """The text, to be embedded as it is.
+    """Validate JSON text and wrap it for embedding.
 
     Raises:
-        JournalInputError: it is not one JSON value; `what` names it.
+        JournalInputError: the text is not exactly one JSON value. The message calls it `what`.
     """
     try:
         content = text.encode()
@@ -25,16 +25,16 @@ def raw_json(text: str, *, what: str) -> msgspec.Raw:
 
 
 def text_of(raw: msgspec.Raw) -> str:
-    """The text of an embedded value."""
+    """Return the text of an embedded value."""
     return bytes(raw).decode()
 
 
 def data_of(raw: msgspec.Raw | UnsetType) -> str | None:
-    """The text of a member that may be left out; where it says null it says nothing, as for kafka-journal."""
+    """Return the text of an optional field. As in kafka-journal, null is the same as absent."""
     text = None if raw is UNSET else text_of(raw)
     return None if text == "null" else text
 
 
 def raw_data(text: str | None) -> msgspec.Raw | UnsetType:
-    """A member that is left out where it says nothing. Raises `JournalInputError` where the text is not JSON."""
+    """Wrap an optional field, which is omitted if `text` is None. Raises `JournalInputError` for invalid JSON."""
     return UNSET if text is None else raw_json(text, what="the metadata")

@@ -1,22 +1,21 @@
-"""What batches of actions make of one journal in the store: the rules of a replicator, without its store.
+"""Plans the changes that batches of actions make to one journal in a store. All stores share these rules.
 
-A store reads the head row, asks `plan_batches`, and carries out the steps in their order. Rows are written before the
-head that says they count, and go before the head that says they are gone, so that a crash in between leaves nothing
-that a reader takes for whole. The same batches are then applied once more: an action at or before the offset of the
-head row does nothing, and what it had begun is done over.
+A store reads the head row, calls `plan_batches`, and executes the steps in order. Event rows are written before the
+head row that makes them visible, and deleted before the head row that records the deletion. After a crash between two
+steps the same batches are applied again: an action at or before the head row's offset is skipped, and an unfinished one
+is repeated.
 
-| action | no head row | head row |
+| action | without a head row | with a head row |
 |---|---|---|
-| append | rows, then a new head | its rows above the last number, then the head: last number, offset, expiry |
-| delete | a new head, at that number | the rows up to it, then the head: `delete_to`, offset; never back |
-| purge | nothing, but for what a crash left | all rows, snapshots, then no head |
+| append | write rows, create the head | write rows above the last number; update last number, offset and expiry |
+| delete | create a head at that number | delete rows up to the number; raise `delete_to`, update the offset |
+| purge | delete rows that a crash left | delete all rows, the snapshots, and then the head |
 | mark | nothing | nothing |
 
-A purge with an expectation asks one thing more of a replicator: a pointer that has passed what comes before it
-(`purge_cuts.py`).
+Before a conditional purge, the replicator must also move its pointer (see `purge_cuts.py`).
 
-An action whose expectation fails does nothing. An event whose number is not above the last one does nothing either: its
-append is reported as a fork.
+An action whose expectation fails is ignored. So is an event whose number is not above the last one, and its append is
+reported as a fork.
 """
 
 from collections.abc import Sequence
@@ -37,20 +36,20 @@ from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, Head
 from exactlog.core.model.ids import Offset
 
 ROWS_PER_STEP_MAX: Final = 10_000
-"""Of one `WriteRows`: a store has so many in hand at a time, however long a poll was."""
+"""Rows in one `WriteRows` step. This bounds what a store handles at a time, however long a poll is."""
 
 
 def plan_batches(head: HeadRow | None, batches: Sequence[Batch], context: PlanContext) -> KeyPlan:
-    """What these batches of one journal, in the order of the log, make of its head row.
+    """Return the steps that apply batches of one journal, given in log order, to its head row.
 
     Raises:
-        DecodeError: an append that counts cannot be read, or is not what its header says; the place is named.
-        Repartitioned: the head row is of another partition than the batches: offsets say nothing then.
+        DecodeError: an append that takes effect is malformed. The message names the partition and offset.
+        Repartitioned: the head row is from another partition, so the offsets cannot be compared.
     """
     if head is not None and head.place.partition != context.topic_partition.partition:
         raise Repartitioned(
-            f"a journal that was in partition {head.place.partition} has actions in {context.topic_partition}",
-            hint="the number of partitions was changed: copy the topic into one of the new number",
+            f"a journal that is stored for partition {head.place.partition} has actions in {context.topic_partition}",
+            hint="the topic's partition count was changed; copy the topic by key into a new one, and replicate that",
         )
     builder = _PlanBuilder(head, context)
     for batch in batches:
@@ -59,9 +58,10 @@ def plan_batches(head: HeadRow | None, batches: Sequence[Batch], context: PlanCo
 
 
 class _PlanBuilder:
-    """A plan in the making: the head row as it would be, and the steps to there.
+    """Accumulates the steps of a plan and the head row that results from them.
 
-    Appends are gathered: rows of all that follow each other, then one head. `_head` is ahead of the steps meanwhile.
+    The rows of consecutive appends are buffered and written with a single head row. Until `_flush`, `_head` is ahead of
+    the steps.
     """
 
     def __init__(self, head: HeadRow | None, context: PlanContext) -> None:
@@ -109,7 +109,7 @@ class _PlanBuilder:
         next_free_seq_nr = states.next_free_seq_nr(state)
         if append.range.first < next_free_seq_nr:
             self._forks.append(Fork(record.offset, append.range, next_free_seq_nr - 1))
-        first = min(append.range.first, batch.first_seq_nr)  # what need not be written began the journal all the same
+        first = min(append.range.first, batch.first_seq_nr)  # a dropped append still starts the journal
         record_id = record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.append(state, first=first, last=append.range.last, record_id=record_id)
         rows = (row for row in rows_of(record, payload) if row.seq_nr >= next_free_seq_nr)
@@ -118,7 +118,7 @@ class _PlanBuilder:
         self._move_head(after, record.offset, origin=append.origin, expiry=expiry)
 
     def _delete(self, batch: DeleteBatch) -> None:
-        """Rows first: a head that says more is deleted than is would never be set right."""
+        """Delete the rows before updating the head. In the other order, a crash would leave rows behind forever."""
         state = self._state
         record_id = record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.delete(state, to=batch.to, record_id=record_id)
@@ -133,7 +133,7 @@ class _PlanBuilder:
         rows_from, rows_to = int(SEQ_NR_MIN), batch.dropped_to
         if self._head is not None:
             rows_from, rows_to = self._head.state.delete_to + 1, max(self._head.rows_to, batch.dropped_to)
-        if batch.dropped_to:  # a crash may have left rows of what need not be carried out
+        if batch.dropped_to:  # a crash may have left rows of the dropped appends
             rows_from = SEQ_NR_MIN
         if rows_from <= rows_to:
             self._drop_rows(rows_from, rows_to)
@@ -144,7 +144,7 @@ class _PlanBuilder:
             self._steps.append(DropHead())
             self._head = None
 
-    # --- the head, and what goes before it ----------------------------------------------------------------------------
+    # --- steps --------------------------------------------------------------------------------------------------------
 
     def _move_head(self, state: states.JournalState, offset: int, *, origin: str | None, expiry: Expiry | None) -> None:
         head, now_ms = self._head, self._context.now_ms

@@ -1,4 +1,4 @@
-"""A plan for one journal in the store, as `plan_batches` (`key_journal.py`) makes it and a store carries it out."""
+"""The input and result of `plan_batches` (see `key_journal.py`)."""
 
 from msgspec import Struct
 
@@ -8,12 +8,12 @@ from exactlog.core.model.ids import TopicPartition
 
 
 class PlanContext(Struct, frozen=True, kw_only=True):
-    """Under which batches are applied.
+    """The circumstances in which batches are applied.
 
     Attributes:
-        topic_partition: they come from.
-        now_ms: milliseconds since 1970; only for the `created` and `updated` of head rows.
-        segment_size: of journals that begin now.
+        topic_partition: the partition that they come from.
+        now_ms: the time in epoch milliseconds, used only for the `created` and `updated` columns.
+        segment_size: the segment size for new journals.
     """
 
     topic_partition: TopicPartition
@@ -26,12 +26,12 @@ Terms = PlanContext
 
 
 class Fork(Struct, frozen=True):
-    """An append with numbers that its journal had given already: a second writer, or the same record once more.
+    """An append that reuses sequence numbers, because of a second writer or a duplicated record.
 
     Attributes:
-        offset: of the append.
-        range: its numbers.
-        last_seq_nr: the last number of the journal before it: those above it were taken.
+        offset: the append's offset.
+        range: its sequence numbers.
+        last_seq_nr: the journal's last number before it. Only the events above this number took effect.
     """
 
     offset: int
@@ -40,13 +40,13 @@ class Fork(Struct, frozen=True):
 
 
 class KeyPlan(Struct, frozen=True, kw_only=True):
-    """What is to become of one journal in the store.
+    """The changes to one journal in a store.
 
     Attributes:
-        steps: to be carried out in this order; all at once, where the store can.
-        head: the head row then; None: there is none.
-        forks: what came second.
-        refused: offsets of the actions whose expectations failed.
+        steps: the steps to execute in order, in one transaction if the store has transactions.
+        head: the resulting head row, or None if the journal then does not exist.
+        forks: the appends that reused sequence numbers.
+        refused: the offsets of the actions whose expectation failed.
     """
 
     steps: tuple[Step, ...] = ()
@@ -56,5 +56,5 @@ class KeyPlan(Struct, frozen=True, kw_only=True):
 
     @property
     def is_changed(self) -> bool:
-        """Whether anything is to be done."""
+        """Whether the plan has any step."""
         return bool(self.steps)

@@ -1,6 +1,6 @@
-"""What an event journal is called, and how its events are numbered.
+"""Journal keys, log positions and sequence numbers.
 
-Sequence numbers begin at 1 and end at 2^63-1 (kafka-journal's `SeqNr`). They grow; they may have gaps.
+As in kafka-journal, sequence numbers run from 1 to 2^63-1. They increase within a journal and may have gaps.
 """
 
 from typing import Final, NamedTuple, NewType
@@ -12,19 +12,19 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.model.ids import Offset, TopicPartition
 
 SeqNr = NewType("SeqNr", int)
-"""The number of an event in its journal, from 1 on."""
+"""The sequence number of an event in its journal."""
 
 SEQ_NR_MIN: Final = SeqNr(1)
 SEQ_NR_MAX: Final = SeqNr(2**63 - 1)
 NOTHING_DELETED: Final = 0
-"""The `delete_to` of a journal of which nothing was deleted."""
+"""The `delete_to` of a journal without deleted events."""
 
 _RECORD_IDS: Final = UUID("5f1c3a52-7d0e-5c3b-9a46-0d8e3c1f7b21")
-"""The name space of record ids; it never changes."""
+"""The UUID namespace of record ids. Stored data depends on it, so it must never change."""
 
 
 class JournalKey(NamedTuple):
-    """One journal: an entity, by the topic its actions are in and its id there."""
+    """Identifies the journal of one entity by topic and id."""
 
     topic: str
     id: str
@@ -34,7 +34,7 @@ class JournalKey(NamedTuple):
 
 
 class Place(NamedTuple):
-    """Where an action stands in its topic."""
+    """The partition and offset of an action in its topic."""
 
     partition: int
     offset: Offset
@@ -55,38 +55,39 @@ class SeqRange(Struct, frozen=True, order=True):
 
 
 def check_seq_nr(number: int, *, what: str = "a sequence number") -> SeqNr:
-    """The number, where it can be one of an event.
+    """Return the number as a `SeqNr`.
 
     Raises:
-        JournalInputError: it is below 1 or above 2^63-1.
+        JournalInputError: it is not an integer from 1 to 2^63-1.
     """
     if isinstance(number, bool) or not hasattr(number, "__index__"):
         raise JournalInputError(f"{what} must be an integer, not {type(number).__name__}")
     if not SEQ_NR_MIN <= number <= SEQ_NR_MAX:
         raise JournalInputError(
-            f"{what} is from {SEQ_NR_MIN} to {SEQ_NR_MAX}, not {number}",
+            f"{what} must be from {SEQ_NR_MIN} to {SEQ_NR_MAX}, not {number}",
             hint="the first event of a journal has number 1",
         )
     return SeqNr(int(number))
 
 
 def check_range(first: int, last: int) -> SeqRange:
-    """The range, where it is one.
+    """Return the numbers as a `SeqRange`.
 
     Raises:
-        JournalInputError: a bound is out of range, or the first is behind the last.
+        JournalInputError: a bound is invalid, or `first` is greater than `last`.
     """
     checked = SeqRange(check_seq_nr(first), check_seq_nr(last))
     if first > last:
-        raise JournalInputError(f"the range {first} to {last} ends before it begins", hint="exchange the bounds")
+        raise JournalInputError(f"the range {first} to {last} ends before it starts", hint="swap the bounds")
     return checked
 
 
 def record_id_of(topic_partition: TopicPartition, offset: int) -> UUID:
-    """The id of the life that an action begins: UUIDv5 of its place.
+    """Return the id of the journal incarnation that starts at this offset: a UUIDv5 of the position.
 
-    Whoever carries the same action out again, after a crash or in another store, gives the same id, so that rows that
-    were written before are its own. A later life of the same journal has another one, and never shows rows of this.
+    An incarnation lasts from a journal's first action to its purge. The id is deterministic, so a replicator that
+    repeats the action after a crash recognizes the rows that it wrote before. A later incarnation has another id and
+    never shows those rows.
     """
     topic, partition = topic_partition
     return uuid5(_RECORD_IDS, f"{partition}:{offset}:{topic}")

@@ -1,4 +1,4 @@
-"""Making actions of what a writer asks for, by what it knows of the journal."""
+"""Builds actions from a caller's request and the journal's known state."""
 
 from collections.abc import Mapping, Sequence
 
@@ -16,7 +16,7 @@ from exactlog.core.journal.state import JournalState
 
 
 class Writer(Struct, frozen=True):
-    """Who writes, as actions say it: the name of a host, the version of a library."""
+    """The writer that actions are attributed to: usually a host name and a library version."""
 
     origin: str | None = None
     version: str | None = None
@@ -26,13 +26,13 @@ ANONYMOUS = Writer()
 
 
 class NewEvent(Struct, frozen=True):
-    """An event that is to be written.
+    """An encoded event that has not been written yet.
 
     Attributes:
-        payload: what it carries; None: nothing.
-        tags: what it can be found by.
-        seq_nr: its number, where the writer wants to leave a gap; None: the next one.
-        event_id: the writer's own id of it, by which it is known again when the append is repeated.
+        payload: its content, or None if it has none.
+        tags: labels that subscriptions can filter on.
+        seq_nr: an explicit sequence number, or None for the next one.
+        event_id: the writer's id for the event, which makes a retry idempotent.
     """
 
     payload: Payload | None = None
@@ -50,14 +50,14 @@ def new_append(
     headers: Mapping[str, str] = NO_HEADERS,
     writer: Writer = ANONYMOUS,
 ) -> Append:
-    """The append of these events behind the last number of a journal; 0: it has none.
+    """Build an append whose events follow `last_seq_nr`, which is 0 for a new journal.
 
     Raises:
-        JournalInputError: there are no events, a number is not above the one before, some events have an id and some
-            have none, or one of them cannot be written. Nothing is written then; other appends are not touched.
+        JournalInputError: there are no events, their numbers do not increase, their ids are incomplete or repeated, or
+            one cannot be encoded.
     """
     if not events:
-        raise JournalInputError("an append has one event at least", hint="leave the call out when there is nothing")
+        raise JournalInputError("an append needs at least one event", hint="skip the call when there are no events")
     numbered = _numbered(events, last_seq_nr)
     payload = AppendPayload(numbered, metadata.payload_data, metadata.expire_after)
     payload_type, value = encode_payload(payload)
@@ -75,10 +75,10 @@ def new_append(
 
 
 def new_delete(to: int, *, state: JournalState | None, writer: Writer = ANONYMOUS) -> Delete | None:
-    """The delete of a journal's events up to a number, of those that there are; None: there is no journal to delete of.
+    """Build a delete of the existing events up to `to`. Return None if the journal does not exist.
 
     Raises:
-        JournalInputError: the number is below 1.
+        JournalInputError: `to` is not a valid sequence number.
     """
     check_seq_nr(to, what="the number to delete to")
     if state is None:
@@ -87,9 +87,9 @@ def new_delete(to: int, *, state: JournalState | None, writer: Writer = ANONYMOU
 
 
 def new_purge_of_due(due: DueJournal, *, writer: Writer = ANONYMOUS) -> Purge:
-    """The purge of a journal whose time is over, as it stood when that was seen.
+    """Build the purge of an expired journal, conditional on the state in which it was found.
 
-    An append that comes into the log before this purge wins: the purge then finds another last number and does nothing.
+    If an append reaches the log first, the last sequence number differs and the purge is ignored.
     """
     expect = Expectation(exists=True, seq_nr=SeqNr(due.seq_nr), record_id=due.record_id)
     return Purge(expect=expect, origin=writer.origin, version=writer.version)
@@ -101,10 +101,14 @@ def _numbered(events: Sequence[NewEvent], last_seq_nr: int) -> tuple[Event, ...]
         seq_nr = last_seq_nr + 1 if event.seq_nr is None else check_seq_nr(event.seq_nr)
         if seq_nr <= last_seq_nr:
             raise JournalInputError(
-                f"an event has number {seq_nr}, the one before it {last_seq_nr}", hint="leave the numbers out"
+                f"sequence number {seq_nr} is not above the previous one, {last_seq_nr}",
+                hint="omit seq_nr to number the events automatically",
             )
         if seq_nr > SEQ_NR_MAX:
-            raise JournalInputError(f"the journal has come to its last number, {SEQ_NR_MAX}", hint="purge it")
+            raise JournalInputError(
+                f"the journal has reached the highest sequence number, {SEQ_NR_MAX}",
+                hint="purge the journal, or use another id",
+            )
         numbered.append(Event(SeqNr(seq_nr), event.payload, event.tags))
         last_seq_nr = seq_nr
     return tuple(numbered)
@@ -114,7 +118,9 @@ def check_event_ids(events: Sequence[NewEvent]) -> tuple[str, ...]:
     """Return the ids of the events. Raises `JournalInputError` unless all have distinct ids or none has an id."""
     ids = tuple(event.event_id for event in events if event.event_id is not None)
     if len(ids) not in {0, len(events)}:
-        raise JournalInputError(f"{len(ids)} of {len(events)} events have an id", hint="give all of them one, or none")
+        raise JournalInputError(
+            f"{len(ids)} of {len(events)} events have an id", hint="give every event an id, or none"
+        )
     if len(set(ids)) != len(ids):
-        raise JournalInputError("two events of one append have the same id", hint="an id names one event")
+        raise JournalInputError("two events of one append have the same id", hint="give each event its own id")
     return ids

@@ -1,14 +1,14 @@
-"""The head of one partition, kept in mind: a summary of each journal with an action that is not replicated yet.
+"""An in-memory summary of one partition's unreplicated tail, per journal.
 
-Whoever reads the partition adds what it polls; whoever asks the store moves the pointer. A reader whose mark is at some
-offset then learns without reading the log what the log makes of its journal, or that the cache cannot tell.
+The head cache adds the records that it fetches and advances the pointer as the store catches up. A reader can then get
+the effect of the tail on its journal without scanning the log.
 
-It is bounded. When the summaries have more steps than it may keep, the oldest go, and the cache remembers from which
-offset on it knows everything. A journal whose actions cannot be read, or are too many to keep apart, is marked: the
-answer for it is that the cache cannot tell, and no other journal is touched.
+The cache is bounded. When it holds too many steps, it evicts the oldest journals and records from which offset it is
+still complete. A journal with an undecodable action or too many undecided steps is marked as unknown, which does not
+affect other journals.
 
-Where the last actions of so many journals stand it remembers although they are replicated: a writer that knows its
-journal as it was then asks whether anything has come since.
+The cache also keeps the offsets of recent journals' last actions after they are replicated. A writer uses them to check
+that its journal has not changed since it last saw it.
 """
 
 from collections.abc import Iterable
@@ -22,39 +22,39 @@ from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_su
 from exactlog.core.model.ids import TopicPartition
 
 STEPS_MAX: Final = 10_000
-"""Of all journals of a partition together: as many journals as kafka-journal keeps, some 3 MB."""
+"""Limit for all journals of a partition, about 3 MB. kafka-journal caches the same number of journals."""
 STEPS_PER_JOURNAL_MAX: Final = 256
-"""Actions with expectations that wait for the state before them; each costs what it costs to copy the list."""
+"""Limit for one journal's undecided conditional actions. Adding one copies the whole list."""
 _NONE: Final = -1
 EVICTED_FRACTION: Final = 0.1
-"""Of the steps, when there are too many: dropping one at a time would be dropping all the time."""
+"""The fraction of the steps that is evicted at a time, so that eviction does not run on every action."""
 
 
 class Ahead(Struct, frozen=True):
-    """The store has everything up to the offset that was asked for: the log is not needed."""
+    """The store has everything before the requested offset, so the log is not needed."""
 
 
 class Found(Struct, frozen=True):
-    """What the log makes of the journal, in a stretch that begins at or before what is replicated."""
+    """The journal's summary, for a range that starts at or before the first unreplicated offset."""
 
     summary: HeadSummary
 
 
 class Unknown(Struct, frozen=True):
-    """The cache cannot tell: the log has to be read. `reason` is a label of metrics: limited, unreadable, undecided."""
+    """The reader has to scan the log. `reason` is a metric label: limited, unreadable or undecided."""
 
     reason: str
 
 
 class Behind(Struct, frozen=True):
-    """The cache has not come to that offset yet: a moment later it may tell."""
+    """The cache has not reached the requested offset yet."""
 
 
 CacheAnswer: TypeAlias = Ahead | Found | Unknown | Behind
 
 
 class _Entry:
-    """What is kept of one journal: a summary that ends with its last action, or why there is none."""
+    """One journal's summary, which ends at its last action, or the reason why the journal is unknown."""
 
     __slots__ = ("reason", "summary")
 
@@ -72,7 +72,7 @@ class _Entry:
 
 
 class PartitionCache:
-    """The summaries of one partition, from the first offset that was read on."""
+    """The summaries of one partition's journals."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class PartitionCache:
         steps_max: int = STEPS_MAX,
         evicted_fraction: float = EVICTED_FRACTION,
     ) -> None:
-        """An empty cache. `start` is the offset that will be read first: what is before it must be replicated."""
+        """Create an empty cache. `start` is the first offset to be added, and all before it must be replicated."""
         self._topic_partition = topic_partition
         self._start = start
         self._end = start
@@ -91,29 +91,29 @@ class PartitionCache:
         self._steps_max = steps_max
         self._evicted_fraction = evicted_fraction
         self._steps = 0
-        self._entries: dict[str, _Entry] = {}  # in the order of their last actions
-        self._touched: dict[str, tuple[int, int]] = {}  # likewise: offsets of the last action, and of the one before
+        self._entries: dict[str, _Entry] = {}  # ordered by last action
+        self._touched: dict[str, tuple[int, int]] = {}  # the offsets of each journal's last two actions, same order
         self._touched_from = start
 
     @property
     def start(self) -> int:
-        """The first offset that it knows everything from on."""
+        """The offset from which the cache is complete."""
         return max(self._known_from, self._pointer + 1)
 
     @property
     def end(self) -> int:
-        """The offset that is to be read next."""
+        """The next offset to add."""
         return max(self._end, self._pointer + 1)
 
     @property
     def steps(self) -> int:
-        """How many steps it keeps, of all journals."""
+        """The number of steps held for all journals."""
         return self._steps
 
     def add(self, records: Iterable[ActionRecord], *, end: int) -> int:
-        """What was read, up to, not including, `end`; the answer is by how much that is further than before.
+        """Add the actions before `end`, given in log order, and return how many offsets the cache advanced.
 
-        The records are in the order of the log. Those that were read before, or are replicated, are passed over.
+        Actions that were already added or are replicated are skipped.
         """
         read_from = self.end
         for record in records:
@@ -122,7 +122,7 @@ class PartitionCache:
         return self._move_end(end)
 
     def add_unreadable(self, key_id: str, *, offset: int) -> int:
-        """A record of this journal that no action can be read from: until it is replicated the cache cannot tell."""
+        """Add an undecodable record. Its journal is unknown until that offset is replicated."""
         if offset < self.end:
             return 0
         self._remove_entry(key_id)
@@ -130,9 +130,9 @@ class PartitionCache:
         return self._move_end(offset + 1)
 
     def remove(self, pointer: int) -> int:
-        """The store has everything up to this offset; the answer is by how much that is further than before."""
+        """Evict what the store has replicated up to `pointer`, and return how many offsets the pointer advanced."""
         moved = max(0, pointer - self._pointer)
-        if pointer >= self._end:  # what lies between is never read
+        if pointer >= self._end:  # the offsets in between are never added
             self._touched_from = max(self._touched_from, pointer + 1)
         self._pointer = max(self._pointer, pointer)
         while self._entries:
@@ -143,7 +143,7 @@ class PartitionCache:
         return moved
 
     def get(self, key_id: str, *, end: int) -> CacheAnswer:
-        """What the log makes of a journal, for a reader that is to see every action before `end`."""
+        """Look up a journal for a reader that must see every action before `end`."""
         if end <= self._pointer + 1:
             return Ahead()
         if end > self._end:
@@ -158,14 +158,14 @@ class PartitionCache:
         return Found(replace(entry.summary, end=self._end))
 
     def is_untouched(self, key_id: str, *, after: int, before: int) -> bool:
-        """Whether it knows that no action of a journal lies behind one offset and before another one."""
+        """Return True if the journal certainly has no action strictly between the two offsets."""
         if after + 1 < self._touched_from or before > self.end:
             return False
         last, last_but_one = self._touched.get(key_id, (_NONE, _NONE))
         return last <= after or (last >= before and last_but_one <= after)
 
     def put_settled(self, key_id: str, summary: HeadSummary) -> None:
-        """A summary that `get` gave, settled since by who knew the state before: it is smaller, and as true."""
+        """Replace a summary from `get` by its settled form, which is equivalent and smaller."""
         entry = self._entries.get(key_id)
         if entry is None or entry.reason is not None or summary.known is None:
             return
@@ -196,7 +196,7 @@ class PartitionCache:
         return entry
 
     def _put_entry(self, key_id: str, entry: _Entry) -> None:
-        """As the newest one."""
+        """Insert an entry as the most recent one."""
         self._touch(key_id, entry.last_offset)
         self._entries[key_id] = entry
         self._steps += entry.size

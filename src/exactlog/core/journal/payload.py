@@ -1,4 +1,4 @@
-"""What an event carries: nothing, bytes, text or JSON."""
+"""The content of an event: bytes, text or JSON."""
 
 import json
 from typing import TypeAlias
@@ -10,28 +10,28 @@ from exactlog.core.journal.errors import JournalInputError
 
 
 class BinaryPayload(Struct, frozen=True):
-    """Bytes."""
+    """Arbitrary bytes."""
 
     content: bytes
 
 
 class TextPayload(Struct, frozen=True):
-    """Text."""
+    """Unicode text."""
 
     content: str
 
 
 class JsonPayload(Struct, frozen=True):
-    """A JSON value, as the text that was written: numbers keep their digits, objects the order of their keys."""
+    """A JSON value, kept as text so that numbers keep their digits and objects their key order."""
 
     content: str
 
     @classmethod
     def of(cls, value: object) -> "JsonPayload":
-        """The value as compact JSON.
+        """Encode a value as compact JSON.
 
         Raises:
-            JournalInputError: the value has no JSON form.
+            JournalInputError: JSON cannot represent the value. That includes NaN and infinity.
         """
         try:
             text = msgspec.json.encode(value).decode()
@@ -39,10 +39,12 @@ class JsonPayload(Struct, frozen=True):
                 json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=_skip_raw), allow_nan=False)
             return cls(text)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise JournalInputError(f"this event has no JSON form: {error}", hint="pass text or bytes") from error
+            raise JournalInputError(
+                f"cannot encode this value as JSON: {error}", hint="convert it to JSON types, or pass text or bytes"
+            ) from error
 
     def value(self) -> object:
-        """What the text says."""
+        """Decode the JSON text."""
         return msgspec.json.decode(self.content)
 
 

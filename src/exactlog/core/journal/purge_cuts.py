@@ -1,12 +1,11 @@
-"""Where a replicator has to move its pointer before it goes on: at purges with an expectation.
+"""Splits a poll at conditional purges, where a replicator must move its pointer before it continues.
 
-A purge leaves no head row that could tell how far its journal has come. Whoever replicates the actions before it once
-more, after a crash, begins a journal anew out of its middle. A plain purge that comes behind makes that good, for it
-takes whatever there is. One with an expectation does not: it looks for the life that it names, and that is over.
+A purge deletes the head row, which is what makes replayed actions harmless. If earlier actions are replayed after a
+crash, they recreate the journal from the middle, as a new incarnation. A replayed unconditional purge then removes it
+again. A conditional purge does not, because it names the original incarnation.
 
-So such a purge is carried out only when the pointer has passed all earlier actions of its journal: they never come
-again then. And if the pointer cannot pass them, because a record before them is parked, the purge and what follows of
-its journal have to wait.
+So a conditional purge is applied only after the pointer has passed all earlier actions of its journal, which then
+cannot be replayed. If a quarantined record holds the pointer back, the purge and the journal's later actions wait.
 """
 
 from collections.abc import Iterable
@@ -15,14 +14,14 @@ from exactlog.core.journal.actions import ActionRecord, Mark, Purge
 
 
 def is_conditional_purge(record: ActionRecord) -> bool:
-    """Whether an action is a purge with an expectation."""
+    """Return whether an action is a purge with an expectation."""
     return isinstance(record.action, Purge) and not record.action.expect.is_any
 
 
 def cut_at_purges(records: Iterable[ActionRecord]) -> tuple[tuple[ActionRecord, ...], ...]:
-    """The actions of a partition in stretches: the pointer is moved to before each before it is carried out.
+    """Split a partition's actions into groups in which a conditional purge is the first action of its journal.
 
-    In a stretch a purge with an expectation is the first action of its journal. Most polls are one stretch.
+    The replicator moves the pointer to the start of a group that has such a purge. Most polls form a single group.
     """
     groups: list[list[ActionRecord]] = [[]]
     changed: set[str] = set()

@@ -1,17 +1,16 @@
-"""Reading one journal from a store that lags and a log that has lost its tail: what to read, from where (seed 003).
+"""Plans the read of one journal from a store that lags and a log that may have deleted old records.
 
-The order of questions, each answered by a function here:
+A read takes these steps:
 
-1. `unreplicated_range`: after the mark of this read is in the log and the store has told
-   its pointer: which stretch of the log is not replicated? None: the store alone is enough.
-2. `stored_offset`: after the store has given the head row: up to which offset does that row hold all actions?
-3. `plan_read`: after the stretch has been summarized (by a cache, or by reading it once): which events come from the
-   store, which from the log? There is no plan without a summary, so nothing is streamed before the deletes in the head
-   are known.
-4. `LogReader`: streams the part from the log, and takes from it what the same fold takes.
+1. Get the barrier (its mark's offset, or the end offset) and the store's pointer. `unreplicated_range` returns the
+   offsets between them, or None if the store is enough.
+2. Read the head row. `stored_offset` returns the offset up to which that row includes all actions.
+3. Summarize the range, from the cache or by scanning it. `plan_read` decides which events come from the store and which
+   from the log. It needs the summary, so no event is returned before the unreplicated deletes are known.
+4. `LogReader` extracts the remaining events from the log, by the same rules as every other fold.
 
-What comes from the store is at least as new as its head row, what comes from the log ends with the stretch: the answer
-holds every event from before the mark, and is the same whichever path it took.
+The store's rows are at least as new as its head row, and the log is read to the end of the range. The result therefore
+has every event before the barrier, and is the same whichever path it took.
 """
 
 from collections.abc import Iterator
@@ -33,11 +32,11 @@ from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
 
 NOT_REPLICATED = -1
-"""The pointer of a partition of which nothing is replicated."""
+"""The pointer of a partition that has no replicated records."""
 
 
 class ReadPath(Enum):
-    """Which way a read took: a label of its metrics."""
+    """The source of a read's events, used as a metric label."""
 
     NOTHING = "nothing"
     STORE = "store"
@@ -46,7 +45,7 @@ class ReadPath(Enum):
 
 
 class OffsetRange(Struct, frozen=True):
-    """Offsets of a partition, `end` not included."""
+    """The offsets of a partition from `start` up to but excluding `end`."""
 
     start: int
     end: int
@@ -56,20 +55,20 @@ Stretch = OffsetRange
 
 
 class LogPart(Struct, frozen=True, kw_only=True):
-    """Which stretch of the log to stream, and the state of the journal before it."""
+    """The offsets to read from the log, and the journal's state before them."""
 
     offsets: OffsetRange
     before: JournalState | None
 
 
 class ReadPlan(Struct, frozen=True, kw_only=True):
-    """What to read.
+    """The sources of a read.
 
     Attributes:
-        state: of the journal at the end of the stretch; None: there is no journal.
-        wanted: the numbers to be told; None: no event of the wanted range is there.
-        store: the numbers to ask the store for, first of all; None: nothing of the store counts.
-        log: the stretch to stream afterwards; None: the store has all of it.
+        state: the journal's state at the barrier, or None if it does not exist.
+        wanted: the sequence numbers to return, or None if the requested range has no event.
+        store: the numbers to read from the store first, or None if it has none of them.
+        log: the part of the log to read afterwards, or None if the store has all events.
     """
 
     state: JournalState | None
@@ -79,7 +78,7 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
 
     @property
     def path(self) -> ReadPath:
-        """The way it takes."""
+        """Which sources the plan uses."""
         match self.store, self.log:
             case None, None:
                 return ReadPath.NOTHING
@@ -91,9 +90,9 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
                 return ReadPath.STORE_THEN_LOG
 
     def log_after(self, last_seq_nr: int | None) -> LogPart | None:
-        """What is left to stream once the store has given its rows, the last with this number.
+        """Return the part of the log that is still needed after the store has returned events up to this number.
 
-        None, where the replicator has caught up meanwhile: no consumer is needed.
+        Return None if the replicator caught up meanwhile and the store returned everything.
         """
         assert self.wanted is not None
         is_complete = last_seq_nr is not None and last_seq_nr >= self.wanted.last
@@ -103,16 +102,16 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
 def unreplicated_range(
     topic_partition: TopicPartition, *, pointer: int | None, end: int, log_start: int
 ) -> OffsetRange | None:
-    """The stretch of the log that a read needs; None: the store has everything before `end`.
+    """Return the offsets that a read needs from the log, or None if the store has everything before `end`.
 
     Args:
-        topic_partition: the journal's.
-        pointer: offset of the last record that is replicated; None: nothing is.
-        end: the read is to see every action before this offset: that of its mark, or the end offset.
-        log_start: the first offset that is left.
+        topic_partition: the journal's partition.
+        pointer: the last replicated offset, or None if nothing is replicated.
+        end: the read's barrier. The read must see every action before it.
+        log_start: the log start offset.
 
     Raises:
-        HeadLost: records were removed that are not replicated.
+        HeadLost: unreplicated records were deleted from the log.
     """
     start = (NOT_REPLICATED if pointer is None else pointer) + 1
     if end <= start:
@@ -133,43 +132,43 @@ def head_lost(topic_partition: TopicPartition, first_missing: int, log_start: in
 
 
 def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head: HeadRow | None) -> int:
-    """The offset up to which a head row holds every action of its journal, and behind which it holds none.
+    """Return the offset up to which a head row includes all actions of its journal, and after which it has none.
 
-    The pointer was told before the head row was. A replicator may have gone on since, but writes the heads of a poll
-    before it moves the pointer.
+    The pointer must have been read before the head row. A replicator writes the head rows of a poll before it moves the
+    pointer, so the row can be ahead of the pointer but never behind it.
 
     Raises:
-        Repartitioned: the head row is of another partition.
+        Repartitioned: the head row is from another partition.
     """
     replicated_to = NOT_REPLICATED if pointer is None else pointer
     if head is None:
         return replicated_to
     if head.place.partition != topic_partition.partition:
         raise Repartitioned(
-            f"a journal of partition {head.place.partition} now belongs to {topic_partition}",
-            hint="the number of partitions was changed: copy the topic into one of the new number",
+            f"a journal that is stored for partition {head.place.partition} now hashes to {topic_partition}",
+            hint="the topic's partition count was changed; copy the topic by key into a new one, and replicate that",
         )
     return max(replicated_to, head.offset)
 
 
 def plan_read(key: JournalKey, wanted: SeqRange, *, head: HeadRow | None, summary: HeadSummary) -> ReadPlan:
-    """What to read of a journal.
+    """Decide which events to read from the store and which from the log.
 
     Args:
         key: the journal.
-        wanted: the numbers that are asked for.
-        head: its head row; None: there is none.
-        summary: of the stretch behind `stored_offset`, up to the end of the read (`HeadSummary.since`).
+        wanted: the requested sequence numbers.
+        head: the journal's head row, if the store has one.
+        summary: the summary from after `stored_offset` up to the barrier (see `HeadSummary.since`).
 
     Raises:
-        Retriable: the store is about to carry out a purge on terms; a moment later it can be told.
+        Retriable: the store may be in the middle of a conditional purge (see `HeadSummary.doubt_at`).
     """
     before = None if head is None else head.state
     doubt_at = summary.doubt_at(before)
     if doubt_at is not None:
         raise Retriable(
-            f"journal {key}: whether the purge at offset {doubt_at} of {summary.topic_partition} was carried out "
-            "cannot be told before it is replicated",
+            f"journal {key}: the outcome of the purge at offset {doubt_at} of {summary.topic_partition} is unknown "
+            "until it is replicated",
             hint="read again in a moment",
         )
     state = summary.state_after(before)
@@ -191,7 +190,7 @@ def plan_read(key: JournalKey, wanted: SeqRange, *, head: HeadRow | None, summar
 
 
 def _log_part(summary: HeadSummary, before: JournalState | None) -> LogPart:
-    """From the journal's first action on: those before it are of others."""
+    """Return the range to read, starting at the journal's first relevant action."""
     known = summary.known
     is_purged = known is not None and known.purged_at is not None and known.purged_at >= summary.start
     begins_at = summary.begins_at
@@ -200,13 +199,13 @@ def _log_part(summary: HeadSummary, before: JournalState | None) -> LogPart:
 
 
 class LogReader:
-    """Takes the events of one journal from the actions of a stretch: those that the fold takes, of the life it ends in.
+    """Extracts the events of a journal's final incarnation from its actions in an offset range.
 
-    Give it the journal's actions in the order of the log; ones that it had already are passed over.
+    Pass the actions to `take` in log order. Repeated actions are skipped.
     """
 
     def __init__(self, plan: ReadPlan, part: LogPart, *, next_seq_nr: int = 1) -> None:
-        """Reading `part` of a plan; numbers below `next_seq_nr` have been told."""
+        """Prepare to read `part` of a plan. Events below `next_seq_nr` were already returned."""
         assert plan.state is not None
         assert plan.wanted is not None
         self._incarnation = plan.state.record_id
@@ -218,14 +217,14 @@ class LogReader:
 
     @property
     def is_done(self) -> bool:
-        """Whether the last event that is wanted was told, or the stretch is over."""
+        """Whether the last wanted event was returned or the range has ended."""
         return self._next_seq_nr > self._wanted.last or self._offset + 1 >= self._offsets.end
 
     def take(self, record: ActionRecord) -> Iterator[EventRow]:
-        """The events that an action adds, ascending.
+        """Yield the wanted events that an action adds, in ascending order.
 
         Raises:
-            DecodeError: the action adds some, and they cannot be read.
+            DecodeError: the action adds wanted events and its value is malformed.
         """
         if not self._offset < record.offset < self._offsets.end:
             return

@@ -1,6 +1,6 @@
-"""What a store keeps of journals beside their events, and the steps that change it.
+"""The rows that a store keeps besides events, and the steps that change a store.
 
-The names of the columns are those of kafka-journal's tables (`docs/formats/event_journal_format.md`).
+The columns are named as in kafka-journal's tables (see `docs/formats/event_journal_store_format.md`).
 """
 
 from datetime import date
@@ -18,23 +18,23 @@ from exactlog.core.journal.state import JournalState
 SEGMENT_SIZE_DEFAULT = 10_000
 SEGMENT_SIZE_MIN = 2
 TIMESTAMP_MS_MAX = 2**63 - 1
-"""Nothing that a store keeps is later."""
+"""An upper bound for every timestamp in a store."""
 
 
 class HeadRow(Struct, frozen=True, kw_only=True):
-    """Where a journal stands in the store: one row of `metajournal`. No row: there is no journal.
+    """A journal's state in the store: its row in `metajournal`. A journal without this row does not exist.
 
     Attributes:
-        place: of the last action that was applied.
-        segment_size: events in one segment of the journal, from its first append on and as long as it lives.
-        seq_nr: its last sequence number.
-        delete_to: events up to this number are deleted; None: none is.
-        created_ms: when the row came to be, milliseconds since 1970.
+        place: the partition and offset of the last applied action.
+        segment_size: sequence numbers per segment. It is fixed when the journal is created.
+        seq_nr: the last sequence number.
+        delete_to: events up to this number are deleted. None if no event is.
+        created_ms: when the row was created, in epoch milliseconds.
         updated_ms: when it last changed.
-        expiry: when it may be purged; None: never.
-        record_id: the life it is in; None in rows from before there were such ids.
-        origin: who wrote the last action.
-        is_reset: the journal began with a delete, and has had no event since.
+        expiry: when the journal may be purged, or None for never.
+        record_id: the incarnation. None in rows that older versions of kafka-journal wrote.
+        origin: the writer of the last action.
+        is_reset: the journal started with a delete and has had no event since.
     """
 
     place: Place
@@ -50,32 +50,32 @@ class HeadRow(Struct, frozen=True, kw_only=True):
 
     @property
     def offset(self) -> int:
-        """Of the last action that was applied."""
+        """The offset of the last applied action."""
         return self.place.offset
 
     @property
     def state(self) -> JournalState:
-        """What the row says, as the folds see it.
+        """The row as a `JournalState`.
 
-        Other programs have written rows that are deleted beyond their last event. A delete takes nothing that comes
-        after it, so such a row is deleted to its last event.
+        kafka-journal can write a `delete_to` above the last event. It is capped here, because a delete never affects
+        later events.
         """
         delete_to = min(self.delete_to or 0, self.seq_nr)
         return JournalState(self.seq_nr, delete_to, is_reset=self.is_reset, record_id=self.record_id)
 
     @property
     def rows_to(self) -> int:
-        """No event of the journal has a row above this number, unless a crash left it there."""
+        """The highest sequence number that can have a row, apart from rows that a crash left."""
         return max(self.seq_nr, self.delete_to or 0)
 
 
 class PointerRow(Struct, frozen=True, kw_only=True):
-    """How far a partition is replicated: one row of `pointer2`.
+    """A partition's replication progress: its row in `pointer2`.
 
     Attributes:
-        offset: of the last record of the partition that has been seen to.
-        created_ms: when the row came to be, milliseconds since 1970.
-        updated_ms: when it last moved.
+        offset: the last offset that has been processed.
+        created_ms: when the row was created, in epoch milliseconds.
+        updated_ms: when the offset last changed.
     """
 
     offset: int
@@ -84,14 +84,14 @@ class PointerRow(Struct, frozen=True, kw_only=True):
 
 
 class SnapshotRow(Struct, frozen=True, kw_only=True):
-    """The state of an entity after one of its events: one row of `snapshot`.
+    """An entity's state after one of its events: a row in `snapshot`.
 
     Attributes:
-        seq_nr: of the last event that went into it.
-        record_id: the life of the journal it is of: a reader takes no other's.
-        place: of an action at or behind which the state was taken; a purge behind that takes the snapshot along.
-        timestamp_ms: when it was taken, milliseconds since 1970.
-        metadata: what its writer says of it, a JSON value as text.
+        seq_nr: the last event that the state includes.
+        record_id: the journal incarnation. Readers ignore snapshots of other incarnations.
+        place: the log position when the snapshot was taken. A purge at or after it deletes the snapshot.
+        timestamp_ms: when it was taken, in epoch milliseconds.
+        metadata: the writer's metadata, as JSON text.
     """
 
     seq_nr: int
@@ -103,7 +103,7 @@ class SnapshotRow(Struct, frozen=True, kw_only=True):
 
 
 class DueJournal(Struct, frozen=True, kw_only=True):
-    """A journal whose time is over, as it stood when that was seen."""
+    """An expired journal, with the state in which it was found."""
 
     key: JournalKey
     expire_on: date
@@ -115,9 +115,9 @@ class DueJournal(Struct, frozen=True, kw_only=True):
 
 
 class WriteRows(Struct, frozen=True):
-    """Rows that are to be there, in ascending order of their numbers; one that is already is the same one.
+    """Writes event rows, given in ascending order. Writing a row again leaves one row.
 
-    `segment_size` is the journal's: it says which segment each belongs to.
+    `segment_size` is the journal's, and determines the segment of each row.
     """
 
     rows: tuple[EventRow, ...]
@@ -125,24 +125,24 @@ class WriteRows(Struct, frozen=True):
 
 
 class DeleteRows(Struct, frozen=True):
-    """Rows of these numbers are to be gone, of whichever life; many of them were never there."""
+    """Deletes the rows with these sequence numbers, of any incarnation. The rows need not exist."""
 
     range: SeqRange
     segment_size: int
 
 
 class PutHead(Struct, frozen=True):
-    """The head row is to be this one, all columns of it."""
+    """Replaces all columns of the head row."""
 
     head: HeadRow
 
 
 class DropHead(Struct, frozen=True):
-    """The head row is to be gone."""
+    """Deletes the head row."""
 
 
 class DropSnapshots(Struct, frozen=True):
-    """Snapshots of the journal that were taken in this partition at or before this offset are to be gone."""
+    """Deletes the journal's snapshots that were taken in this partition at or before this offset."""
 
     place: Place
 

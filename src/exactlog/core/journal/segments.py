@@ -1,7 +1,7 @@
-"""In which segment of a table a row is: kafka-journal's formulas, on which its Cassandra partitions rest.
+"""kafka-journal's formulas for the `segment` column, which is part of its Cassandra partition keys.
 
-Two tables have segments, of two kinds. A journal's head row is in one of so many segments by the hash of its id; its
-events are in as many as it needs, so many numbers each. Wrong by one, and the rows of others are not found.
+A head row's segment is a hash bucket of the journal id. An event's segment is a fixed-size range of sequence numbers.
+Both formulas must match kafka-journal exactly, or neither program finds the other's rows.
 """
 
 from collections.abc import Iterator
@@ -12,13 +12,13 @@ from exactlog.core.journal.keys import SEQ_NR_MIN, SeqRange
 from exactlog.core.journal.rows import SEGMENT_SIZE_MIN
 
 SEGMENTS: Final = 10_000
-"""Of head rows that are written for the first time now."""
+"""The number of buckets for new head rows."""
 SEGMENTS_BEFORE: Final = 100
-"""Of head rows that kafka-journal wrote first before it changed the number: they stay where they are."""
+"""The number of buckets in older versions of kafka-journal. Head rows written then stay in their bucket."""
 
 
 def java_hash(text: str) -> int:
-    """Java's `String.hashCode`: over UTF-16 code units, wrapped to 32 bits, signed."""
+    """Compute Java's `String.hashCode`: a signed 32-bit hash over UTF-16 code units."""
     units = text.encode("utf-16-be", "surrogatepass")
     value = 0
     for at in range(0, len(units), 2):
@@ -27,40 +27,36 @@ def java_hash(text: str) -> int:
 
 
 def head_segment(key_id: str, *, segments: int) -> int:
-    """The segment of a journal's head row, from 0 on: the hash of the id in lower case.
+    """Return the bucket of a head row, from the hash of the lower-cased id.
 
-    The sign goes after 64-bit arithmetic: -2^31 has no positive 32-bit twin. Lower case is that of no language; a JVM
-    in a Turkish one makes another of `I`, and finds its own rows only.
+    The absolute value is taken in 64 bits, because -2^31 has no 32-bit negation. Lower-casing ignores the locale. A JVM
+    with a Turkish locale lower-cases `I` differently and finds only its own rows.
     """
     return abs(java_hash(key_id.lower())) % segments
 
 
 def head_segments(key_id: str, *, first: int = SEGMENTS, second: int = SEGMENTS_BEFORE) -> tuple[int, ...]:
-    """Where to look for a head row, in this order; it is written where it is found, else to the first."""
+    """Return the buckets to search for a head row, in order. A new row is written to the first."""
     found = head_segment(key_id, segments=first)
     return (found,) if first == second else (found, head_segment(key_id, segments=second))
 
 
 def event_segment(seq_nr: int, segment_size: int) -> int:
-    """The segment of an event, from 0 on.
-
-    Raises:
-        JournalInputError: the size is below 2.
-    """
+    """Return the zero-based segment of an event. Raises `JournalInputError` if the size is below 2."""
     if segment_size < SEGMENT_SIZE_MIN:
-        raise JournalInputError(f"a segment holds {SEGMENT_SIZE_MIN} numbers at least, not {segment_size}")
+        raise JournalInputError(f"the segment size must be at least {SEGMENT_SIZE_MIN}, not {segment_size}")
     return (seq_nr - SEQ_NR_MIN) // segment_size
 
 
 def event_segments(seq_range: SeqRange, segment_size: int) -> range:
-    """The segments in which events of these numbers can be, ascending."""
+    """Return the segments that cover these sequence numbers, in ascending order."""
     return range(event_segment(seq_range.first, segment_size), event_segment(seq_range.last, segment_size) + 1)
 
 
 def segments_of_partition(partition: int, *, partitions: int, segments: int) -> Iterator[int]:
-    """The segments of head rows that one of so many workers looks through; all together leave none out.
+    """Yield the head row buckets that one of `partitions` workers scans. Together the workers cover all.
 
-    With fewer segments than workers several look through the same one.
+    If there are more workers than buckets, several workers scan the same bucket.
     """
     if partitions >= segments:
         yield partition % segments

@@ -1,4 +1,4 @@
-"""Where a journal stands, and what each action makes of that: the one place with these rules.
+"""A journal's state, and the effect of each action on it.
 
 | before | append first..last | delete to t | purge |
 |---|---|---|---|
@@ -6,10 +6,11 @@
 | reset to r | last event `last`, deleted to first - 1 | reset to max(r, t) | no journal |
 | last event s, deleted to d | last event max(s, last) | deleted to max(d, min(t, s)) | no journal |
 
-- A delete says what may go of the events before it. It never takes one that comes after it, and never brings one back.
-- A number is given once in a life: an event whose number is not above the last one is not taken. That is a *fork*: a
-  second writer, or the same one again. Whoever came first in the log stands.
-- A journal that begins with a delete is *reset*: it exists, at that number, and has no event that could be taken twice.
+- A delete affects only events that precede it in the log, and never restores an event.
+- An incarnation uses each sequence number once. An event whose number is not above the last one is ignored, so the
+  first in the log wins. This is called a *fork*.
+- A journal that starts with a delete is *reset*: it exists at that number but has no events, so the next append may
+  start at any number.
 """
 
 from uuid import UUID
@@ -21,13 +22,13 @@ from exactlog.core.journal.keys import NOTHING_DELETED
 
 
 class JournalState(Struct, frozen=True):
-    """Where a journal stands after an action; None, in its place, says that there is no journal.
+    """A journal's state after an action. Where a state is expected, None means that the journal does not exist.
 
     Attributes:
-        seq_nr: its last sequence number.
-        delete_to: events up to this number are deleted; 0: none is.
-        is_reset: it began with a delete, and has had no event since.
-        record_id: its life, given by the action that began it; None in journals from before there were such ids.
+        seq_nr: the last sequence number.
+        delete_to: events up to this number are deleted. 0 if no event is.
+        is_reset: the journal started with a delete and has had no event since.
+        record_id: the incarnation. None for journals that older versions of kafka-journal wrote.
     """
 
     seq_nr: int
@@ -37,7 +38,7 @@ class JournalState(Struct, frozen=True):
 
 
 def append(state: JournalState | None, *, first: int, last: int, record_id: UUID) -> JournalState:
-    """A journal after events `first` to `last`; `record_id` is its life, if they begin one."""
+    """Return the state after events `first` to `last`. `record_id` is used if they create the journal."""
     if state is None:
         return JournalState(last, first - 1, record_id=record_id)
     if state.is_reset:
@@ -46,7 +47,7 @@ def append(state: JournalState | None, *, first: int, last: int, record_id: UUID
 
 
 def delete(state: JournalState | None, *, to: int, record_id: UUID) -> JournalState:
-    """A journal after its events up to `to` were deleted; `record_id` is its life, if that begins one."""
+    """Return the state after a delete up to `to`. `record_id` is used if the delete creates the journal."""
     if state is None:
         return JournalState(to, to, is_reset=True, record_id=record_id)
     if state.is_reset:
@@ -56,5 +57,5 @@ def delete(state: JournalState | None, *, to: int, record_id: UUID) -> JournalSt
 
 
 def next_free_seq_nr(state: JournalState | None) -> int:
-    """The lowest number that the next event may have."""
+    """Return the lowest sequence number that the next event may have."""
     return 1 if state is None or state.is_reset else state.seq_nr + 1

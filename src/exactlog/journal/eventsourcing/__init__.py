@@ -1,10 +1,11 @@
-"""A persistence module for the library `eventsourcing` (9.5): applications keep their events as journals on a log.
+"""A persistence module for the `eventsourcing` library (9.5) that stores an application's events as journals.
 
     PERSISTENCE_MODULE=exactlog.journal.eventsourcing
     EXACTLOG_URL=kafka://127.0.0.1:9092
     EXACTLOG_STORE_URL=sqlite:///journals.db
 
-It needs the extra `exactlog[eventsourcing]`. The library looks for the one factory that stands here.
+To install its dependency, run `pip install '.[eventsourcing]'` in a clone of exactlog. The library finds the factory
+class by inspecting this module, so it must export exactly one.
 """
 
 from exactlog.journal.eventsourcing.factory import JournalFactory as Factory

@@ -1,4 +1,4 @@
-"""The factory that the library finds: recorders as its environment says."""
+"""The `InfrastructureFactory` that creates recorders from an application's environment."""
 
 from typing import Final, TypeVar
 
@@ -27,18 +27,18 @@ _TOPIC_WITHOUT_NAME: Final = "stored_events"
 
 
 class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
-    """Makes recorders on a log. As all of the library's, each key may have the application's name before it.
+    """Creates recorders on a log. As usual in the library, each variable may be prefixed by the application's name.
 
-        EXACTLOG_URL               the log: kafka://HOST:PORT, embedded:DIRECTORY or memory:
-        EXACTLOG_STORE_URL         where one aggregate is read at the price of one: sqlite:///FILE,
-                                   cassandra://HOST:PORT/KEYSPACE; memory: unless told otherwise
-        EXACTLOG_TOPIC             the topic; the application's name in lower case unless told otherwise
-        EXACTLOG_REPLICATE         n: another program replicates the topic into the store
-        EXACTLOG_TRANSACTIONAL_ID  of an application that runs once: a new run ends what the last one left open
-        CREATE_TABLE               n: the topic is there already
+        EXACTLOG_URL                 the log: kafka://HOST:PORT, embedded:DIRECTORY or memory:
+        EXACTLOG_STORE_URL           the store: sqlite:///FILE, cassandra://HOST:PORT/KEYSPACE or memory: (default)
+        EXACTLOG_TOPIC               the topic; the default is the application's name in lower case
+        EXACTLOG_REPLICATE           n if another process replicates the topic into the store
+        EXACTLOG_TRANSACTIONAL_ID    for a single instance: a restart aborts the transaction that it left open
+        EXACTLOG_REPLICATION_FACTOR  the replication factor of a new topic; the default is the cluster's
+        CREATE_TABLE                 n if the topic already exists
 
     Raises:
-        OSError: EXACTLOG_URL is missing.
+        OSError: EXACTLOG_URL is not set.
     """
 
     EXACTLOG_URL = "EXACTLOG_URL"
@@ -54,18 +54,16 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
         url = self.env.get(self.EXACTLOG_URL)
         if not url:
             keys = ", ".join(self.env.create_keys(self.EXACTLOG_URL))
-            raise OSError(
-                f"the environment does not say where the log is: set {keys}, to kafka://HOST:PORT for example"
-            )
+            raise OSError(f"no log is configured: set {keys}, for example to kafka://HOST:PORT")
         self._url = url
         self._log_reference: LogReference | None = None
 
     def aggregate_recorder(self, purpose: str = EVENTS) -> AggregateRecorder:
-        """A recorder of aggregates alone; "snapshots" are kept apart from "events"."""
+        """Create an aggregate recorder. Each purpose, such as "events" or "snapshots", has its own journals."""
         return JournalAggregateRecorder(self._recorded(), purpose=purpose)
 
     def application_recorder(self) -> ApplicationRecorder:
-        """A recorder of an application, or of the class that APPLICATION_RECORDER_TOPIC names."""
+        """Create an application recorder, of the class in APPLICATION_RECORDER_TOPIC if that is set."""
         named = self.env.get(self.APPLICATION_RECORDER_TOPIC)
         recorder_class: type[JournalApplicationRecorder] = resolve_topic(named) if named else JournalApplicationRecorder
         return _checked(recorder_class, JournalApplicationRecorder)(self._recorded())
@@ -73,7 +71,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
     def tracking_recorder(
         self, tracking_recorder_class: type[JournalTrackingRecorder] | None = None
     ) -> JournalTrackingRecorder:
-        """A recorder of positions, of the class given, or of the one that TRACKING_RECORDER_TOPIC names."""
+        """Create a tracking recorder of the given class, or of the class in TRACKING_RECORDER_TOPIC if that is set."""
         if tracking_recorder_class is None:
             named = self.env.get(self.TRACKING_RECORDER_TOPIC)
             tracking_recorder_class = resolve_topic(named) if named else JournalTrackingRecorder
@@ -81,13 +79,13 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
         return _checked(recorder_class, JournalTrackingRecorder)(self._recorded())
 
     def process_recorder(self) -> ProcessRecorder:
-        """A recorder of an application that follows others, or of the class that PROCESS_RECORDER_TOPIC names."""
+        """Create a process recorder, of the class in PROCESS_RECORDER_TOPIC if that is set."""
         named = self.env.get(self.PROCESS_RECORDER_TOPIC)
         recorder_class: type[JournalProcessRecorder] = resolve_topic(named) if named else JournalProcessRecorder
         return _checked(recorder_class, JournalProcessRecorder)(self._recorded())
 
     def close(self) -> None:
-        """Give back the log. Recorders that were made here cannot be used any more."""
+        """Release the log. The recorders of this factory cannot be used afterwards."""
         if self._log_reference is not None:
             self._log_reference.close()
             self._log_reference = None
@@ -98,8 +96,8 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
         topic = self.env.get(self.EXACTLOG_TOPIC) or self.env.name.lower() or _TOPIC_WITHOUT_NAME
         transactional_id = self.env.get(self.EXACTLOG_TRANSACTIONAL_ID) or None
         with persistence_errors():
-            is_embedded = isinstance(log_place(self._url, what="the log of recorders"), InDirectory)
-        if transactional_id is None and is_embedded:  # nobody else can have the directory
+            is_embedded = isinstance(log_place(self._url, what="the log in EXACTLOG_URL"), InDirectory)
+        if transactional_id is None and is_embedded:  # the directory lock guarantees a single instance
             transactional_id = f"exactlog-recorders-{topic}"
         use = TopicUse(
             is_created=strtobool(self.env.get(self.CREATE_TABLE, "yes")),

@@ -1,12 +1,13 @@
-"""An event in the sequence of its application: the payload of event number N of the journal `$notifications`.
+"""The payload of an event in the journal `$notifications`, which holds an application's notification log.
 
-    MessagePack, an array of four
-    str     originator_id        of the aggregate; a UUID in its usual form, with hyphens
-    bool    is_uuid              whether the application knows it as a UUID
-    int     originator_version   as the application counts them
-    bin     state                as the application's mapper has made it
+It is a MessagePack array of four items:
 
-The event's number in the journal is its notification id, its one tag is its topic.
+    str     originator_id        the aggregate's id; a UUID is in its canonical form
+    bool    is_uuid              whether the application uses the id as a UUID
+    int     originator_version   the aggregate's version
+    bin     state                the output of the application's mapper
+
+The event's sequence number is the notification id, and its only tag is the event's topic (its class name).
 """
 
 from typing import Final
@@ -19,7 +20,7 @@ from exactlog.core.model.errors import DecodeError
 
 
 class NotifiedEvent(Struct, frozen=True, array_like=True):
-    """What the payload says; the topic is beside it."""
+    """The decoded payload of a notification."""
 
     originator_id: str
     is_uuid: bool
@@ -28,7 +29,7 @@ class NotifiedEvent(Struct, frozen=True, array_like=True):
 
     @property
     def originator(self) -> UUID | str:
-        """The id as the application knows it."""
+        """The aggregate's id, as the type that the application uses."""
         return UUID(self.originator_id) if self.is_uuid else self.originator_id
 
 
@@ -37,21 +38,17 @@ _decode: Final = msgspec.msgpack.Decoder(NotifiedEvent).decode
 
 
 def encode_notification(originator_id: UUID | str, originator_version: int, state: bytes) -> bytes:
-    """The payload of an event."""
+    """Encode the payload of a notification."""
     return _encode(NotifiedEvent(str(originator_id), isinstance(originator_id, UUID), originator_version, state))
 
 
 def decode_notification(payload: object) -> NotifiedEvent:
-    """The event of a payload.
-
-    Raises:
-        DecodeError: it is not as above.
-    """
+    """Decode the payload of a notification. Raises `DecodeError`."""
     try:
         if not isinstance(payload, bytes):
-            raise DecodeError(f"a notification is bytes, not {type(payload).__name__}")
+            raise DecodeError(f"a notification must be bytes, not {type(payload).__name__}")
         found = _decode(payload)
         _ = found.originator
     except (msgspec.DecodeError, ValueError) as error:
-        raise DecodeError(f"not the payload of a notification: {error}") from error
+        raise DecodeError(f"cannot decode a notification: {error}") from error
     return found

@@ -1,12 +1,12 @@
-"""Logs that are open for the recorders of this program.
+"""Shares open logs between the recorder factories of one process.
 
-One program opens a directory once: factories with the same log and store share what is open, and the last one that is
-closed, or forgotten, closes it. What is open when the program ends is closed then.
+A process can open a data directory only once, so factories with the same log and store share one `OpenLog`. It is
+closed when the last factory is closed or garbage collected, or when the process exits. A forked child opens its own.
 """
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # noqa: F401  what it registers for the end is to come behind what stands here
+import concurrent.futures.thread  # noqa: F401  its exit hook must be registered before ours
 import logging
 import os
 import threading
@@ -40,21 +40,22 @@ from exactlog.node.log_url import InDirectory, InMemory, log_place
 
 _log = logging.getLogger(__name__)
 
-# All of an application goes through one sequence: whoever comes second there tries again, however many there are.
+# All saves of an application append to `$notifications`, so concurrent writers need many retries.
 _SETTINGS: Final = JournalSettings(barrier=ReadBarrier.END_OFFSET, append_attempts_max=100)
 _THREAD_NAME: Final = "exactlog-recorders"
 _RETRY_PAUSE_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 3.0
-"""For a replicator that leaves its group: where the brokers are gone it would try for the deadline of its client."""
+"""How long to wait for a replicator to leave its group. Without a broker it would retry until its deadline."""
 
 
 class TopicUse(Struct, frozen=True, kw_only=True):
-    """How a topic is used.
+    """How a factory uses its topic.
 
     Attributes:
-        is_created: where it is not there yet, with one partition, and kept for ever.
-        is_replicated: into the store, from here.
-        transactional_id: that is this program's alone: a transaction that an earlier run left open under it is ended.
+        is_created: create the topic if it is missing, with one partition and unlimited retention.
+        is_replicated: replicate it into the store from this process.
+        transactional_id: an id that only this process uses. A transaction that an earlier run left open is aborted.
+        replication_factor: the replication factor of a new topic. None uses the cluster's default.
     """
 
     is_created: bool = True
@@ -64,12 +65,11 @@ class TopicUse(Struct, frozen=True, kw_only=True):
 
 
 class OpenLog:
-    """A log, a store, journals on both, and the thread that does the work. Several threads may use it.
+    """Open journals with their event loop thread and background tasks. It is thread-safe.
 
     Args:
-        url: of the log.
-        store_url: of the store.
-        group_prefix: of the groups in which replicators of this store share the topics of the log.
+        url: the log's URL.
+        store_url: the store's URL.
     """
 
     def __init__(self, url: str, store_url: str) -> None:
@@ -87,16 +87,16 @@ class OpenLog:
         self.journals = BlockingJournals(journals, self._loop)
 
     def use_topic(self, topic: str, use: TopicUse) -> None:
-        """Make a topic ready, the first time that it is used so."""
+        """Check, create and start replicating a topic, unless it was already prepared in the same way."""
         with self._lock:
             if self._topics.get(topic) != use:
                 self._loop.wait(self._prepare_topic(topic, use, self._topics.get(topic)))
                 self._topics[topic] = use
 
     def call_on_commits(self, topic: str, key_id: str, call: Callable[[], None]) -> Callable[[], None]:
-        """Call, in the thread of the log, whenever something was committed where a journal is; the answer ends that.
+        """Call `call` once now and after every commit to a journal's partition. Return a function that stops this.
 
-        It is called once at the beginning too.
+        The calls run in the event loop thread.
         """
         background = self._background
         task = self._loop.wait(background.start(_call_on_commits(self._parts.brokers, topic, key_id, call)))
@@ -110,7 +110,7 @@ class OpenLog:
         return end
 
     def close(self) -> None:
-        """Close all of it."""
+        """Stop the background tasks, and close the journals and the thread."""
         self._closing.close()
 
     def _stop_background(self) -> None:
@@ -129,7 +129,7 @@ class OpenLog:
 
 
 class _Background:
-    """What runs beside the callers, until it is stopped."""
+    """Background tasks that run until they are stopped."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
@@ -141,7 +141,7 @@ class _Background:
         return task
 
     async def stop(self, *tasks: asyncio.Task[None]) -> None:
-        """Let tasks end. What would still say good-bye to a broker that does not answer ends with the loop."""
+        """Cancel tasks and wait briefly. A task that is stuck on an unreachable broker ends when the loop is closed."""
         for task in tasks:
             task.cancel()
         if tasks:
@@ -153,13 +153,13 @@ class _Background:
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("what runs beside the recorders has ended: %s", error, exc_info=error)
+            _log.error("a background task of the recorders has failed: %s", error, exc_info=error)
 
 
 async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Callable[[], None]) -> None:
     while True:
         try:
-            async with brokers() as client:  # of its own: it waits for records all the time
+            async with brokers() as client:  # a separate client, because its fetches block the connection
                 count = (await describe(client, topic)).partition_count
                 topic_partition = TopicPartition(topic, partition_of_key(key_id.encode(), partition_count=count))
                 listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
@@ -171,7 +171,7 @@ async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Call
                     async for _ in records:
                         call()
         except ExactlogError as error:
-            _log.warning("topic %s: it is followed anew: %s", topic, error)
+            _log.warning("topic %s: the subscription will reconnect: %s", topic, error)
         await asyncio.sleep(_RETRY_PAUSE_S)
 
 
@@ -179,12 +179,12 @@ async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Call
 
 
 class _Shared:
-    """A log that is open while anybody has a share in it."""
+    """A reference-counted `OpenLog`."""
 
     def __init__(self, url: str, store_url: str) -> None:
         self._url = url
         self._store_url = store_url
-        self._lock = threading.Lock()  # whoever opens a directory again waits until it is closed
+        self._lock = threading.Lock()  # reopening a directory waits until it is closed
         self._log: OpenLog | None = None
         self._references = 0
         self.pid = os.getpid()
@@ -199,14 +199,14 @@ class _Shared:
 
     def release(self, log: OpenLog) -> None:
         with self._lock:
-            if log is not self._log:  # it was closed before
+            if log is not self._log:  # already closed
                 return
             self._references -= 1
             if self._references == 0:
                 self._close()
 
     def close(self) -> None:
-        """Close it, whoever has a share."""
+        """Close the log even if references remain."""
         with self._lock:
             self._close()
 
@@ -216,7 +216,7 @@ class _Shared:
             if log is not None:
                 log.close()
         finally:
-            _open_logs.discard(self)  # whoever closes all waits until this is done
+            _open_logs.discard(self)  # until here, `close_open_logs` waits for this close
 
 
 _lock = threading.Lock()
@@ -236,17 +236,17 @@ os.register_at_fork(after_in_child=_forget_parents_logs)
 
 
 class LogReference:
-    """The share that a factory and its recorders have in an open log: it stays open as long as this is not closed.
+    """A factory's reference to a shared log, which keeps the log open.
 
     Raises:
-        InterfaceError: another program has the directory of the log open.
+        InterfaceError: another process has the log's directory open.
         OperationalError: the store cannot be reached.
-        DatabaseError: a URL is none.
+        DatabaseError: a URL is malformed.
     """
 
     def __init__(self, url: str, store_url: str) -> None:
         with persistence_errors():
-            location = log_place(url, what="the log of recorders")
+            location = log_place(url, what="the log in EXACTLOG_URL")
             if isinstance(location, InMemory):
                 shared = _Shared(url, store_url)
             else:
@@ -260,7 +260,7 @@ class LogReference:
 
     @property
     def log(self) -> OpenLog:
-        """The log. Raises `InterfaceError` when the share was given back."""
+        """The log. Raises `InterfaceError` after `close`, and in a forked child."""
         if not self._finalizer.alive:
             raise closed_error()
         with persistence_errors():
@@ -268,33 +268,34 @@ class LogReference:
         return self._log
 
     def close(self) -> None:
-        """Give the share back. The last one closes the log."""
+        """Release the reference. The last one closes the log."""
         if self._finalizer.detach() is None or self._shared.pid != os.getpid():
             return
-        if threading.current_thread().name == _THREAD_NAME:  # an application that is forgotten closes itself anywhere
+        # The garbage collector can close an application in the event loop thread.
+        if threading.current_thread().name == _THREAD_NAME:
             _release_in_thread(self._shared, self._log)
         else:
             self._shared.release(self._log)
 
 
 def closed_error() -> InterfaceError:
-    """What is told to who uses a recorder whose factory was closed."""
+    """Build the error for using a recorder after its factory was closed."""
     return InterfaceError("the log of this recorder is closed")
 
 
 def close_open_logs() -> None:
-    """Close all logs that are open for recorders, whoever has a share in them. It is done when the program ends."""
+    """Close all shared logs, even those that are still referenced. This runs when the process exits."""
     for shared in list(_open_logs):
         shared.close()
 
 
-# When functions of `atexit` are called no executor takes work any more, and a broker in this program cannot be stopped
-# in order. What `concurrent.futures` itself is called by comes before that, the last one registered first.
+# An embedded broker needs executors to shut down, and `atexit` functions run after executors stop accepting work.
+# Threading's exit hooks run earlier, in reverse order, so this one runs before that of `concurrent.futures`.
 getattr(threading, "_register_atexit", atexit.register)(close_open_logs)
 
 
 def _release_in_thread(shared: _Shared, log: OpenLog) -> None:
-    """Nobody knows in which thread a thing is forgotten: it may be the one that would have to do the closing."""
+    """Release a log in a new thread. A finalizer can run in any thread, including the one that has to be joined."""
     if shared.pid != os.getpid():
         return
     threading.Thread(target=shared.release, args=(log,), name="exactlog-recorders-close", daemon=True).start()

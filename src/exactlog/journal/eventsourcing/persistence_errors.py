@@ -1,4 +1,4 @@
-"""What the library is told when a log or a store refuses: its own errors, which follow PEP 249."""
+"""Translates exactlog's errors into the PEP 249 errors that the `eventsourcing` library expects."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,14 +20,14 @@ from exactlog.core.model.errors import DirectoryLockedError, ExactlogError, Kafk
 
 @contextmanager
 def persistence_errors() -> Iterator[None]:
-    """Raise what the library expects in place of what this package raises.
+    """Translate any `ExactlogError` that the block raises.
 
     Raises:
-        IntegrityError: a version was recorded before, or a later one was.
-        DataError: an event cannot be recorded: it is too large, or its version is out of range.
-        OperationalError: not now, or whether it was recorded is not known.
-        InterfaceError: the log cannot be opened.
-        DatabaseError: anything else.
+        IntegrityError: this version or a later one is already recorded.
+        DataError: an event is too large or invalid.
+        OperationalError: a temporary failure, or the outcome of a write is unknown.
+        InterfaceError: the log is locked by another process, or was opened before a fork.
+        DatabaseError: any other failure.
     """
     try:
         yield

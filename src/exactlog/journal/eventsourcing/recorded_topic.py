@@ -1,11 +1,11 @@
-"""One application's topic: the journals of its aggregates, of its sequence, and of what it has seen of others.
+"""The topic of one application, and the journals that its recorders keep there.
 
-| journal | its events |
+| journal id | events |
 |---|---|
-| the id of an aggregate | its events: version N is number N + 1, the topic is the tag, the state the payload |
-| `$notifications` | all of them once more, in one sequence: the number is the notification id |
-| `$tracking/NAME` | how far the application NAME was followed: notification N is number N + 1 |
-| `$PURPOSE/ID` | what another recorder keeps of an aggregate, as `$snapshots/ID` |
+| an aggregate's id | its events: version N has number N + 1, the event's topic is the tag, its state the payload |
+| `$notifications` | a copy of all events in commit order; the sequence number is the notification id |
+| `$tracking/NAME` | the position in the upstream application NAME: notification N has number N + 1 |
+| `$PURPOSE/ID` | an aggregate's records for another purpose, such as `$snapshots/ID` |
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -18,20 +18,20 @@ from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 
 EVENTS: Final = "events"
-"""The purpose of a recorder of the aggregates' own events."""
+"""The purpose of the recorder that stores the aggregates' own events."""
 
 NOTIFICATIONS: Final = "$notifications"
 RESERVED: Final = "$"
-"""What ids of aggregates do not begin with."""
+"""The prefix of internal journal ids. An aggregate's id must not start with it."""
 
 
 class RecordedTopic:
-    """The topic of an application, for its recorders.
+    """Gives recorders access to the journals of an application's topic.
 
     Args:
-        share: in the log.
-        name: of the topic.
-        use: how it is used.
+        share: the reference to the open log.
+        name: the topic's name.
+        use: how to prepare the topic.
     """
 
     def __init__(self, share: LogReference, name: str, use: TopicUse) -> None:
@@ -46,16 +46,16 @@ class RecordedTopic:
         _ = self._log_reference.log
 
     def journal(self, key_id: str) -> BlockingJournal:
-        """A journal of the topic. What it raises are errors of `exactlog.journal`.
+        """Return a journal of the topic. Its methods raise the errors of `exactlog.journal`.
 
         Raises:
-            InterfaceError: the log was closed.
+            InterfaceError: the log is closed.
         """
         return self._log_reference.log.journals[self.name, key_id]
 
     @contextmanager
     def transaction(self) -> Iterator[BlockingTransaction]:
-        """A transaction, written when the block ends; all of it counts, or nothing. Raises as `persistence_errors`."""
+        """Commit the block's appends atomically when it ends. Raises the errors of `persistence_errors`."""
         with (
             persistence_errors(),
             self._log_reference.log.journals.transaction(self._use.transactional_id) as transaction,
@@ -65,9 +65,9 @@ class RecordedTopic:
     def events(
         self, key_id: str, *, first: int, last: int | None, limit: int | None = None, tags: Collection[str] = ()
     ) -> list[EventRecord]:
-        """The first so many events of a journal's range, as the log has them now; with tags: that have one of them.
+        """Return up to `limit` events of a range. If `tags` is not empty, return only events with one of them.
 
-        Raises as `persistence_errors`.
+        Raises the errors of `persistence_errors`.
         """
         found: list[EventRecord] = []
         with persistence_errors(), closing(self.journal(key_id).read(first, last)) as records:
@@ -79,7 +79,7 @@ class RecordedTopic:
         return found
 
     def last_number(self, key_id: str) -> int | None:
-        """The number of a journal's last event; None: it has none. Raises as `persistence_errors`."""
+        """Return a journal's last sequence number, or None. Raises the errors of `persistence_errors`."""
         with persistence_errors():
             return self.journal(key_id).pointer()
 

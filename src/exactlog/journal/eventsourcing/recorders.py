@@ -1,7 +1,7 @@
-"""Recorders of the library `eventsourcing` on journals.
+"""The `eventsourcing` library's recorders, implemented on journals.
 
-What is inserted together is one transaction of the log: the events of the aggregates, the same events in the sequence
-of the application, and the tracking record. Versions of an aggregate rise: one that is not behind its last is refused.
+Each insert is one Kafka transaction that holds the aggregates' events, their copies in the notification log, and the
+tracking record. An aggregate's versions must increase: a version that is not above its last one is rejected.
 """
 
 import logging
@@ -38,7 +38,7 @@ from exactlog.journal.transaction import PendingAppend
 _log = logging.getLogger(__name__)
 
 _APPEND_BYTES_MAX: Final = 512 * 1024
-"""Of states, in one record of the log: brokers take records of 1 MiB."""
+"""The limit for event states in one record. By default, brokers accept records of about 1 MiB."""
 
 _AGGREGATES_REMEMBERED_MAX: Final = 10_000
 _LOOK_BACK_GROWTH: Final = 16
@@ -46,10 +46,10 @@ _TRACKINGS_KEPT_MAX: Final = 1_000
 
 
 class _JournalRecorder(Recorder):
-    """What all recorders have.
+    """Base class of the recorders.
 
     Attributes:
-        recorded: the topic of the application.
+        recorded: the application's topic.
     """
 
     def __init__(self, recorded: RecordedTopic) -> None:
@@ -57,11 +57,11 @@ class _JournalRecorder(Recorder):
 
 
 class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
-    """Records events of aggregates, each in a journal of its own.
+    """Records each aggregate's events in its own journal.
 
     Args:
-        recorded: the topic of the application.
-        purpose: "events"; recorders of other purposes ("snapshots") keep what they record apart.
+        recorded: the application's topic.
+        purpose: "events", or another purpose such as "snapshots", which gets separate journals.
     """
 
     def __init__(self, recorded: RecordedTopic, *, purpose: str = EVENTS) -> None:
@@ -71,11 +71,11 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
         self._last_numbers: OrderedDict[str, int] = OrderedDict()
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
-        """Record events: all of them, or none.
+        """Record events atomically.
 
         Raises:
-            IntegrityError: a version was recorded before, or a later one of its aggregate was.
-            PersistenceError: as `persistence_errors`.
+            IntegrityError: one of the versions, or a later version of its aggregate, is already recorded.
+            PersistenceError: see `persistence_errors`.
         """
         with self._recording(stored_events) as transaction:
             self._record(transaction, stored_events, **kwargs)
@@ -90,7 +90,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
-        """The events of an aggregate, as they are in the log now."""
+        """Return an aggregate's events, including unreplicated ones."""
         first = 1 if gt is None else max(1, gt + 2)
         last = None if lte is None else lte + 1
         if (last is not None and last < first) or (limit is not None and limit < 1):
@@ -105,10 +105,10 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
 
     @contextmanager
     def _recording(self, stored_events: Sequence[StoredEvent]) -> Iterator[BlockingTransaction]:
-        """The transaction of an insert.
+        """Open the transaction of an insert.
 
-        A program's transactions come one after the other. So who waits here can be told, when its turn has come, that
-        somebody else of this program was quicker, at the price of a look and not of a transaction.
+        A recorder runs one transaction at a time. If another thread has recorded the same version while this one
+        waited, a read detects that, which is cheaper than a transaction that has to be aborted.
         """
         firsts: dict[str, int] = {}
         lasts: dict[str, int] = {}
@@ -133,10 +133,10 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
     def _reject_stale_version(self, key_id: str, first: int) -> None:
         last = self.recorded.last_number(key_id)
         if last is not None and last >= first:
-            raise IntegrityError(f"{key_id} has come to version {last - 1}: {first - 1} cannot be recorded any more")
+            raise IntegrityError(f"cannot record version {first - 1} of {key_id}: it is already at version {last - 1}")
 
     def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
-        """What happens in the transaction of an insert."""
+        """Queue the appends of an insert. Subclasses add their own."""
         by_id: defaultdict[str, list[StoredEvent]] = defaultdict(list)
         for event in stored_events:
             by_id[self._key_id(event.originator_id)].append(event)
@@ -144,7 +144,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             events.sort(key=lambda event: event.originator_version)
             versions = [event.originator_version for event in events]
             if len(set(versions)) < len(versions):
-                raise IntegrityError(f"two of the events to be recorded have one version, of {key_id}: {versions}")
+                raise IntegrityError(f"cannot record events of {key_id} with duplicate versions: {versions}")
             journal = self.recorded.journal(key_id)
             for chunk in _chunks(events):
                 envelopes = [
@@ -155,11 +155,11 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
     def _key_id(self, originator_id: UUID | str) -> str:
         key_id = str(originator_id)
         if key_id.startswith(RESERVED):
-            raise DataError(f"the id of an aggregate does not begin with {RESERVED!r}: {key_id}")
+            raise DataError(f"an aggregate's id must not start with {RESERVED!r}: {key_id}")
         return self._prefix + key_id
 
     def _last_of(self, key_id: str, *, first: int, last: int | None, limit: int | None) -> list[EventRecord]:
-        """The last so many of a range, descending. Numbers may have gaps, so it looks back further and further."""
+        """Return the last events of a range in descending order. Numbers may have gaps, so the window grows."""
         end = self.recorded.last_number(key_id)
         if end is None:
             return []
@@ -175,17 +175,17 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
 
 
 class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
-    """Records events of aggregates, and all of them in the sequence of the application.
+    """Records aggregates' events and the application's notification log.
 
-    Notification ids are 1, 2, 3, ... in the order of the transactions, without gaps; one is seen when its transaction
-    is committed, and then all before it are.
+    Notification ids are 1, 2, 3, ... in commit order, without gaps. When a notification is visible, so are all earlier
+    ones.
     """
 
     def __init__(self, recorded: RecordedTopic) -> None:
         super().__init__(recorded)
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
-        """Record events, all of them or none; the answer is their notification ids. Raises as its base."""
+        """Record events atomically and return their notification ids. Raises the errors of the base class."""
         with self._recording(stored_events) as transaction:
             self._record(transaction, stored_events, **kwargs)
             pending = self._notify(transaction, stored_events)
@@ -204,7 +204,7 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
         *,
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
-        """Events of the application in their sequence, as it is in the log now."""
+        """Return a section of the notification log, including unreplicated notifications."""
         first = 1 if start is None else max(1, start if inclusive_of_start else start + 1)
         last = stop
         if not topics:
@@ -216,11 +216,11 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
             return [_notification(record) for record in records]
 
     def max_notification_id(self) -> int | None:
-        """The id of the last notification; None: there is none."""
+        """Return the id of the last notification, or None if there is none."""
         return self.recorded.last_number(NOTIFICATIONS)
 
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> Subscription[ApplicationRecorder]:
-        """The notifications with greater ids, without an end: also those that other programs record."""
+        """Follow the notifications after `gt` indefinitely, including those that other processes record."""
         return JournalSubscription(self, self.recorded, gt=gt, topics=topics)
 
     def _notify(
@@ -246,9 +246,9 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
 
 
 class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
-    """Records how far the notifications of other applications were followed.
+    """Records the position reached in the notification logs of other applications.
 
-    A class of one's own that keeps a view puts what it keeps into the transaction of `tracked`.
+    A subclass that maintains a view writes the view in the transaction of `tracked`.
     """
 
     def __init__(self, recorded: RecordedTopic) -> None:
@@ -256,20 +256,20 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
         self._tracked_since_prune: defaultdict[str, int] = defaultdict(int)
 
     def insert_tracking(self, tracking: Tracking) -> None:
-        """Record a position. Raises `IntegrityError` where it is not behind the last one of that application."""
+        """Record a position. Raises `IntegrityError` unless it is after the last one for that application."""
         with self.tracked(tracking):
             pass
 
     @contextmanager
     def tracked(self, tracking: Tracking) -> Iterator[BlockingTransaction]:
-        """A transaction in which a position is recorded, and whatever else is to count with it.
+        """Open a transaction that records a position atomically with the block's appends.
 
             with self.tracked(tracking) as transaction:
                 transaction.append(self.recorded.journal("view"), [{"opened": 1}])
 
         Raises:
-            IntegrityError: when the block ends: the position is not behind the last one of that application.
-            PersistenceError: as `persistence_errors`.
+            IntegrityError: at the end of the block, unless the position is after the last one for that application.
+            PersistenceError: see `persistence_errors`.
         """
         with self.recorded.transaction() as transaction:
             self._track(transaction, tracking)
@@ -277,7 +277,7 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
         self._prune_tracking(tracking)
 
     def max_tracking_id(self, application_name: str) -> int | None:
-        """The last position of an application; None: there is none."""
+        """Return the last recorded position in an application, or None."""
         number = self.recorded.last_number(_tracking_id(application_name))
         return None if number is None else number - 1
 
@@ -286,7 +286,7 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
         transaction.append(journal, [Envelope(None, seq_nr=tracking.notification_id + 1)])
 
     def _prune_tracking(self, tracking: Tracking) -> None:
-        """Delete what is of no use any more, now and then. The position stands without it."""
+        """Occasionally delete old tracking events. Only the journal's last sequence number is needed."""
         name = tracking.application_name
         self._tracked_since_prune[name] += 1
         if self._tracked_since_prune[name] < _TRACKINGS_KEPT_MAX:
@@ -295,14 +295,14 @@ class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
         try:
             self.recorded.journal(_tracking_id(name)).delete(max(1, tracking.notification_id))
         except ExactlogError as error:  # the tracking itself is committed
-            _log.warning("older tracking records of %s stay for now: %s", name, error)
+            _log.warning("cannot delete old tracking records of %s, and will try again later: %s", name, error)
 
 
 class JournalProcessRecorder(JournalTrackingRecorder, JournalApplicationRecorder, ProcessRecorder):
-    """Records events with the position of what they come from: `insert_events(events, tracking=...)`, both or none."""
+    """Records events atomically with the upstream position that caused them."""
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
-        """As `JournalApplicationRecorder`; a keyword `tracking` is recorded in the same transaction."""
+        """Record events, and the optional keyword `tracking` in the same transaction. Return the notification ids."""
         ids = super().insert_events(stored_events, **kwargs)
         tracking: Tracking | None = kwargs.get("tracking")
         if tracking is not None:
@@ -328,7 +328,7 @@ def _check_stored_event(event: StoredEvent) -> None:
 
 
 def _chunks(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:
-    """The events, cut where a record of the log would become too large."""
+    """Split events into chunks that each fit in one record."""
     chunks: list[list[StoredEvent]] = []
     chunk_bytes = 0
     for event in events:

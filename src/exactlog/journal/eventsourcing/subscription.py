@@ -1,4 +1,4 @@
-"""Following an application: what was recorded, and what is recorded from then on, by whomever."""
+"""A subscription to an application's notification log."""
 
 from collections.abc import Callable, Sequence
 
@@ -8,13 +8,13 @@ from exactlog.journal.eventsourcing.recorded_topic import NOTIFICATIONS, Recorde
 
 
 class JournalSubscription(ListenNotifySubscription[ApplicationRecorder]):
-    """The notifications of an application, without an end: it looks again whenever something is committed.
+    """Yields existing and new notifications indefinitely. It queries again after every commit to the partition.
 
     Args:
-        recorder: to read from.
+        recorder: the recorder to read from.
         recorded: its topic.
-        gt: only notifications with greater ids.
-        topics: only events of these topics; none: all.
+        gt: deliver only notifications with higher ids.
+        topics: deliver only events of these topics. Empty means all.
     """
 
     def __init__(
@@ -26,13 +26,13 @@ class JournalSubscription(ListenNotifySubscription[ApplicationRecorder]):
         topics: Sequence[str] = (),
     ) -> None:
         self._end_calls: Callable[[], None] | None = None
-        super().__init__(recorder=recorder, gt=gt, topics=topics)  # reads in a thread from here on
+        super().__init__(recorder=recorder, gt=gt, topics=topics)  # starts the reading thread
         self._end_calls = recorded.call_on_commits(NOTIFICATIONS, self._has_been_notified.set)
         if self._has_been_stopped:
             self._end_calls()
 
     def _pull(self) -> None:
-        """Hand on what has come. What is of other topics is passed over once, and not looked at again."""
+        """Queue the new notifications. The position also advances over filtered ones, so they are read only once."""
         while not self._has_been_stopped:
             self._has_been_notified.clear()
             found = self._recorder.select_notifications(
@@ -50,7 +50,7 @@ class JournalSubscription(ListenNotifySubscription[ApplicationRecorder]):
                 break
 
     def stop(self) -> None:
-        """Stop: the iteration ends."""
+        """End the iteration."""
         super().stop()
         if self._end_calls is not None:
             self._end_calls()

@@ -1,4 +1,4 @@
-"""The log of actions: topics of a broker of any make, seen through a client."""
+"""Writes and reads actions in the topics of any Kafka-compatible broker."""
 
 import asyncio
 from collections import defaultdict
@@ -25,27 +25,27 @@ from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.store_binding import store_ahead
 
 Written: TypeAlias = Callable[[TopicPartition, ActionRecord], None]
-"""Who is told of every action that was written here, and where it stands."""
+"""A callback for each action that this process writes."""
 
 _STALL_MS: Final = 1_000
 """After this long without a record, a scan checks whether an open transaction is what blocks it."""
 
 _SAMPLED_PARTITIONS: Final = 8
 _SAMPLED_RECORDS: Final = 256
-"""Of each partition; one fetch, mostly."""
+"""Records sampled per partition, usually one fetch."""
 _SAMPLED_KEYS: Final = 32
-"""After so many that are where they should be, a topic that has doubled is missed once in four billion times."""
+"""With this many keys in the right partition, a doubled partition count is missed once in four billion times."""
 
 
 class ActionLog:
-    """Writes actions, and reads those of one journal. It does not own the client.
+    """Writes actions and reads those of one journal. The caller owns the client.
 
     Args:
-        client: of the brokers.
-        clock: gives actions their time.
-        no_progress_ms: a read that gets nothing for so long gives up.
-        metrics: what is counted.
-        written: told of every action that is written.
+        client: the Kafka client.
+        clock: the source of record timestamps.
+        no_progress_ms: a read fails if no record arrives for this long.
+        metrics: the counters to update.
+        written: called for each action that is written.
     """
 
     def __init__(
@@ -66,12 +66,12 @@ class ActionLog:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def partition_of(self, key: JournalKey) -> TopicPartition:
-        """The partition of a journal, as every client of Kafka chooses it.
+        """Return a journal's partition, chosen by Kafka's default partitioner. The topic must exist.
 
         Raises:
-            Repartitioned: the topic had another number of partitions when it was first used here, or when its first
+            Repartitioned: the partition count has changed since the topic was first used here, or since its first
                 records were written.
-            Retriable: its first records cannot be read.
+            Retriable: the first records cannot be read.
         """
         topic = key.topic
         count = await self._client.partition_count(topic)
@@ -85,11 +85,12 @@ class ActionLog:
     place_of = partition_of
 
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
-        """Write an action and say where it stands.
+        """Write an action and return it with its position.
 
         Raises:
-            UnavailableError: the log could not be reached; whether the action is in it is then not known.
-            KafkaError: the broker refuses it, as too large or not allowed.
+            OutcomeUnknownError: the action may be in the log.
+            UnavailableError: the broker could not be reached.
+            KafkaError: the broker rejected the record, for example as too large.
         """
         now_ms = self._clock.now_ms()
         record = encode_action(key, action, timestamp_ms=now_ms)
@@ -105,7 +106,7 @@ class ActionLog:
         return written
 
     async def end(self, topic_partition: TopicPartition) -> int:
-        """The offset behind the last record, of open transactions too."""
+        """Return the high watermark, which includes the records of open transactions."""
         return int((await self._client.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0)
 
     async def stable_end(self, topic_partition: TopicPartition) -> int:
@@ -121,18 +122,18 @@ class ActionLog:
         return None
 
     async def start(self, topic_partition: TopicPartition) -> int:
-        """The first offset that is left."""
+        """Return the log start offset."""
         return int((await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset or 0)
 
     async def actions(
         self, topic_partition: TopicPartition, offsets: OffsetRange, key_id: str
     ) -> AsyncIterator[ActionRecord]:
-        """The actions of one journal in a stretch that is there, or will be at once.
+        """Yield one journal's committed actions in an offset range that ends at or before the high watermark.
 
         Raises:
-            HeadLost: the first of its offsets were removed.
-            DecodeError: one of them cannot be read.
-            Retriable: nothing came for too long, as when a transaction stays open.
+            HeadLost: the start of the range was deleted from the log.
+            DecodeError: one of the actions is malformed.
+            Retriable: no record arrived in time, for example because an open transaction has written to this journal.
         """
         key = key_id.encode()
         self._metrics.spared[Spared.PARTITIONS].inc(self._partition_counts.get(topic_partition.topic, 1) - 1)
@@ -201,10 +202,10 @@ class ActionLog:
         return records
 
     async def _check_partition_count(self, topic: str, partition_count: int) -> None:
-        """Remember the number of partitions, unless the first records say that it was another one.
+        """Record a topic's partition count, after checking that its first records were partitioned with it.
 
-        Partitions are only ever added, and what was written before stays in the first ones, whatever the keys say now.
-        A key stays where it was with a chance of a half at most, so that a few of them tell.
+        Partitions can only be added, and old records stay in the lower partitions. A key still hashes to its old
+        partition with a probability of at most one half, so a small sample detects the change.
         """
         if topic in self._partition_counts:
             return
@@ -216,7 +217,10 @@ class ActionLog:
                 wanted = partition_of_key(key, partition_count=partition_count)
                 if wanted != partition:
                     name = key.decode(errors="replace")
-                    evidence = f"has {partition_count} partitions, and journal {name} of {wanted} in {partition}"
+                    evidence = (
+                        f"has {partition_count} partitions, but journal {name} is in partition {partition} instead "
+                        f"of {wanted}"
+                    )
                     raise _repartitioned(topic, evidence)
             keys |= sampled
             if len(keys) >= _SAMPLED_KEYS:
@@ -280,5 +284,5 @@ def _has_action_header(record: Record) -> bool:
 def _repartitioned(topic: str, what: str) -> Repartitioned:
     return Repartitioned(
         f"topic {topic} {what}",
-        hint="its journals would be looked for where they are not: copy the topic into one of the new number",
+        hint="ids now hash to other partitions than their events are in; copy the topic by key into a new one",
     )

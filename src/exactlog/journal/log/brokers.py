@@ -1,4 +1,4 @@
-"""Clients for the URL of a log: of brokers that run, or of one that is started here."""
+"""Turns the URL of a log into a client factory, and starts an embedded broker if the URL asks for one."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -10,21 +10,21 @@ from exactlog.client.ports import Client, ClientSettings
 from exactlog.node.log_url import AtBrokers, log_place, start_own_broker
 
 Connect: TypeAlias = Callable[[], Client]
-"""Makes a client, with connections of its own: one that waits for records holds up nobody else."""
+"""Creates a client with its own connections, so that its long fetches do not delay other clients."""
 
 
 @asynccontextmanager
 async def open_brokers(url: str, settings: ClientSettings | None = None) -> AsyncIterator[Connect]:
-    """What makes clients of a log, for as long as the context lasts.
+    """Yield a client factory that is valid until the context ends.
 
-    `kafka://HOST:PORT` is a broker of any make. `embedded:DIRECTORY` starts a broker in this process, on this event
-    loop; `memory:` one that keeps nothing.
+    `kafka://HOST:PORT` is any Kafka-compatible broker. `embedded:DIRECTORY` starts a broker on this event loop, and
+    `memory:` starts one that stores nothing on disk.
 
     Raises:
         ClientUrlError: the URL is malformed.
         DirectoryLockedError: another process has the directory open.
     """
-    location = log_place(url, what="the log of journals")
+    location = log_place(url, what="the event journal's log")
     if isinstance(location, AtBrokers):
         yield partial(connect, location.url, settings)
         return

@@ -1,4 +1,4 @@
-"""Streams that are closed when nobody reads on, whoever makes them."""
+"""Like `contextlib.aclosing`, but for any async iterator."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,7 +9,7 @@ Item = TypeVar("Item")
 
 @asynccontextmanager
 async def closing(items: AsyncIterator[Item]) -> AsyncIterator[AsyncIterator[Item]]:
-    """The stream, closed when the context is left: what it holds open is given back at once."""
+    """Yield the iterator. On exit close it if it is a generator, so that its resources are released immediately."""
     try:
         yield items
     finally:

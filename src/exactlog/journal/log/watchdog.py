@@ -1,14 +1,14 @@
-"""A time limit for each of many waits, of which most are over at once."""
+"""A cheap timeout for a long series of mostly short waits."""
 
 import asyncio
 from types import TracebackType
 
 
 class Watchdog:
-    """As `asyncio.timeout` around each `with` block, one after the other, but with one timer for all of them.
+    """Works like `asyncio.timeout` around each of many consecutive `with` blocks, but uses one timer for all.
 
-    A fetch brings thousands of records, and a timer for each costs as much as to read it. Time between two blocks does
-    not count. A block that takes too long is cancelled, and raises `TimeoutError`.
+    A fetch returns thousands of records, and a timer per record would cost as much as decoding it. The time between two
+    blocks is not measured. A block that takes too long is cancelled and raises `TimeoutError`.
     """
 
     def __init__(self, limit_ms: int) -> None:
@@ -36,7 +36,7 @@ class Watchdog:
                 raise TimeoutError from error
 
     def close(self) -> None:
-        """Take the timer off the loop, behind the last block."""
+        """Cancel the timer. Call it after the last block."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -45,7 +45,7 @@ class Watchdog:
         self._timer = None
         if self._task is None:
             return
-        if self._loop.time() < self._due_at:  # it was set for an earlier block
+        if self._loop.time() < self._due_at:  # the timer was set for an earlier block
             self._timer = self._loop.call_at(self._due_at, self._check)
         else:
             self._has_expired = True

@@ -1,11 +1,11 @@
-"""Following the head of each partition that is read from, so that a read need not look for deletes in the log.
+"""Follows the unreplicated tail (the head) of each partition that is read, so that reads need not scan it.
 
-A follower reads its partition from where the store ends, keeps a small summary of every journal that it meets, and lets
-go of what has been replicated since. A read whose mark it has come to asks it in place of the log. Where it cannot tell
-(it is new, or too slow, or had to forget) the read looks for itself: the cache is never more than a short cut.
+A follower reads its partition from the store's pointer, keeps a small summary per journal, and evicts summaries once
+they are replicated. The cache is only an optimization: if it is new, too slow, or has evicted a journal, the read scans
+the log.
 
-It reads when somebody asks for more than it has, one Fetch for all who ask at a time, and now and then by itself, so
-that it never has far to go. What was written here it is told: where nobody else has written it reads nothing.
+A follower fetches when a reader needs a later offset, with one Fetch for all concurrent readers. It also fetches
+periodically, so that it never falls far behind. Actions written by this process are added directly and are not fetched.
 """
 
 import asyncio
@@ -30,11 +30,11 @@ from exactlog.journal.store_ports import EventualJournal
 _log = logging.getLogger(__name__)
 
 _OWN_RECORDS_MAX: Final = 1_000
-"""That were written here and wait for what lies before them to be read. What is one too many is read as well."""
+"""Limit for own actions that wait for the records before them. Further ones are fetched like any others."""
 
 
 class HeadCache:
-    """The followers of one `Journals`; `close` ends them."""
+    """The partition followers of one `Journals`."""
 
     def __init__(
         self, brokers: Connect, store: EventualJournal, settings: JournalSettings, metrics: JournalMetrics
@@ -48,7 +48,7 @@ class HeadCache:
     async def summary(
         self, topic_partition: TopicPartition, key_id: str, *, offset: int, end: int
     ) -> HeadSummary | None:
-        """What stands behind an offset, up to `end` or further; None: it cannot tell."""
+        """See `HeadSummaries.summary`."""
         cache = await self._follower(topic_partition).wait_for(end)
         found = Behind() if cache is None else cache.get(key_id, end=end)
         match found:
@@ -65,10 +65,7 @@ class HeadCache:
         return None
 
     async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
-        """Whether it knows that no action of a journal lies behind one offset and before another one.
-
-        It is not waited for where it would have to read what is needless here.
-        """
+        """See `HeadSummaries.is_untouched`. If the follower lags and the range is short, scanning it is faster."""
         follower = self._follower(topic_partition)
         is_lagging = follower.end is None or follower.end <= after
         if is_lagging and is_near(after, before):
@@ -77,13 +74,13 @@ class HeadCache:
         return cache is not None and cache.is_untouched(key_id, after=after, before=before)
 
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
-        """A summary that came from here, decided since by who knew the state before it."""
+        """See `HeadSummaries.settled`."""
         follower = self._followers.get(topic_partition)
         if follower is not None and follower.cache is not None:
             follower.cache.put_settled(key_id, summary)
 
     def written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
-        """An action that was written here just now, and stands in the log: it need not be read."""
+        """Add an action that this process has just written, so that it need not be fetched."""
         follower = self._followers.get(topic_partition)
         if follower is not None:
             follower.add_own(record)
@@ -96,14 +93,14 @@ class HeadCache:
         return follower
 
     async def close(self) -> None:
-        """Follow no more."""
+        """Stop all followers."""
         for follower in self._followers.values():
             await follower.stop()
         self._followers.clear()
 
 
 class _Follower:
-    """One partition, followed by a task of its own."""
+    """The task that keeps the cache of one partition up to date."""
 
     def __init__(
         self, topic_partition: TopicPartition, brokers: Connect, store: EventualJournal, settings: JournalSettings
@@ -116,9 +113,9 @@ class _Follower:
         self._moved = asyncio.Event()
         self._requested = asyncio.Event()
         self._requested_at = asyncio.get_running_loop().time()
-        self._wanted = 0  # somebody has asked for all before this offset
+        self._wanted = 0  # the highest offset that a reader has waited for
         self._stalled_at: int | None = None  # a wait made no progress here, so later readers do not wait again
-        self._own: dict[int, ActionRecord] = {}  # written here, ahead of what is known
+        self._own: dict[int, ActionRecord] = {}  # own actions past the end of the cache, by offset
         self._task = asyncio.create_task(self._run(), name=f"exactlog head of {topic_partition}")
 
     @property
@@ -127,11 +124,11 @@ class _Follower:
 
     @property
     def end(self) -> int | None:
-        """All before this offset is known; None: nothing is yet."""
+        """The offset that the cache has reached, or None if it has not started."""
         return None if self.cache is None else self.cache.end
 
     async def wait_for(self, end: int) -> PartitionCache | None:
-        """The cache, once it knows all before `end`; None, where that takes too long."""
+        """Return the cache once it has reached `end`, or None if that takes too long."""
         self._requested_at = asyncio.get_running_loop().time()
         if self.cache is None or self.cache.end < end:
             self._wanted = max(self._wanted, end)
@@ -151,7 +148,7 @@ class _Follower:
         return None
 
     def add_own(self, record: ActionRecord) -> None:
-        """It counts as read as soon as all before it is known."""
+        """Queue an own action. It enters the cache as soon as the cache reaches its offset."""
         if self.cache is None or record.offset < self.cache.end or len(self._own) >= _OWN_RECORDS_MAX:
             return
         self._own[record.offset] = record
@@ -170,14 +167,14 @@ class _Follower:
                 self.cache = PartitionCache(
                     self._topic_partition, start=start, steps_max=self._settings.cache_steps_max
                 )
-                # With a client of its own: where a transaction holds it up it holds up nobody else.
+                # Use a separate client, because an open transaction can block its fetches.
                 client = await connected.enter_async_context(self._brokers())
                 following = tasks.create_task(self._follow(self.cache, client))
                 await self._evict_replicated(self.cache)
                 following.cancel()
         except* ExactlogError as errors:
             _log.warning(
-                "%s: the head is followed no more, reads look for themselves: %s",
+                "%s: the head cache has stopped, so reads will scan the log: %s",
                 self._topic_partition,
                 errors.exceptions,
             )
@@ -190,7 +187,7 @@ class _Follower:
         return -1 if pointer is None else pointer.offset
 
     async def _evict_replicated(self, cache: PartitionCache) -> None:
-        """Of what is replicated; and of everything once nobody has asked for long enough."""
+        """Evict replicated summaries periodically. Return when the partition has been idle for `cache_idle_ms`."""
         now = asyncio.get_running_loop().time
         while now() - self._requested_at < self._settings.cache_idle_ms / 1000:
             await asyncio.sleep(self._settings.pointer_ms / 1000)
@@ -198,14 +195,14 @@ class _Follower:
                 self._notify()
 
     async def _follow(self, cache: PartitionCache, client: Client) -> None:
-        """Read what is asked for, and when nobody has asked for a while what is there."""
+        """Fetch up to the offset that readers need, or up to the last stable offset after an idle interval."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._settings.pointer_ms / 1000):
                     while self._wanted <= cache.end:
                         self._requested.clear()
                         await self._requested.wait()
-                        await asyncio.sleep(0)  # others ask, or are told where they have written, at the same moment
+                        await asyncio.sleep(0)  # let concurrent readers and writers register before fetching
             if self._wanted <= cache.end:
                 listed = await client.list_offsets(
                     {self._topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED

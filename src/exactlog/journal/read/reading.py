@@ -1,4 +1,4 @@
-"""Reading the events of a journal: first from the store, then what it has not got yet from the log."""
+"""Streams a journal's events: first from the store, then the unreplicated rest from the log."""
 
 from collections.abc import AsyncIterator, Sequence
 
@@ -16,7 +16,7 @@ from exactlog.journal.store_ports import EventualJournal
 
 
 class EventReader:
-    """Reads journals. However long one is, little of it is in memory at a time."""
+    """Reads journals of any length in bounded memory."""
 
     def __init__(self, views: ViewLoader, log: ActionLog, store: EventualJournal, metrics: JournalMetrics) -> None:
         self._views = views
@@ -25,19 +25,19 @@ class EventReader:
         self._metrics = metrics
 
     async def read(self, key: JournalKey, wanted: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal with these numbers, as it is when the first one is asked for.
+        """Yield a journal's events in a range, as of the moment when iteration starts.
 
         Raises:
-            JournalDeleted: they were deleted, or the journal purged, while they were being read.
-            ForkedJournalError: the store has two events of one number.
-            ExactlogError: as `ViewLoader.load`.
+            JournalDeleted: the events were deleted, or the journal was purged, during the read.
+            ForkedJournalError: the store has two events with the same number.
+            ExactlogError: see `ViewLoader.load`.
         """
         view = await self._views.load(key)
         async for row in self.read_view(key, view, wanted):
             yield row
 
     async def read_view(self, key: JournalKey, view: JournalView, wanted: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal that was looked at. Raises as `read`."""
+        """Yield the events of a journal whose view is already loaded. Raises the errors of `read`."""
         plan = plan_read(key, wanted, head=view.stored.head, summary=view.summary)
         self._metrics.reads[plan.path].inc()
         if plan.wanted is None:
@@ -57,12 +57,12 @@ class EventReader:
         async for row in self._rest(key, plan, view, part, progress):
             yield row
 
-    # --- what the store did not give ----------------------------------------------------------------------------------
+    # --- the unreplicated rest ----------------------------------------------------------------------------------------
 
     async def _rest(
         self, key: JournalKey, plan: ReadPlan, view: JournalView, part: LogPart, progress: "_Progress"
     ) -> AsyncIterator[EventRow]:
-        """The rest, by the cheapest way: what was kept, the store if it has caught up, else the log."""
+        """Yield the remaining events from the cheapest source: the scan's buffer, a caught-up store, or the log."""
         if view.kept is not None:
             self._metrics.spared[Spared.SECOND_READ].inc()
             for row in _buffered_rows(plan, part, progress, view.kept):
@@ -106,7 +106,7 @@ class EventReader:
             await self._check_not_deleted(key, plan, None)
 
     async def _caught_up(self, key: JournalKey, plan: ReadPlan, view: JournalView) -> HeadRow | None:
-        """The head row, if by now the store has the rest too, of the same life."""
+        """Return the head row if the store has reached the barrier by now. Raise if the incarnation has changed."""
         assert plan.state is not None
         pointer = await self._store.pointer(view.topic_partition)
         if pointer is None or pointer.offset < view.end - 1:
@@ -117,9 +117,10 @@ class EventReader:
         return head
 
     async def _check_not_deleted(self, key: JournalKey, plan: ReadPlan, view: JournalView | None) -> None:
-        """There was a gap. Gaps are allowed; a delete that has begun since would leave one too.
+        """Raise `JournalDeleted` if a gap in the returned events was caused by a concurrent delete or purge.
 
-        A store without transactions drops rows before its head says so: the log has to be asked.
+        Gaps are also legal. A store without transactions deletes rows before it updates the head row, so only the log
+        can distinguish the two cases.
         """
         assert plan.state is not None
         assert plan.wanted is not None
@@ -136,7 +137,7 @@ class EventReader:
 
 
 class _Progress:
-    """How far the reader has been told, and whether a number was left out on the way."""
+    """Tracks the last sequence number that was returned, and whether any number was skipped."""
 
     def __init__(self, wanted: SeqRange) -> None:
         self.wanted = wanted
@@ -148,7 +149,7 @@ class _Progress:
         return self.wanted.first if self.last is None else self.last + 1
 
     def is_gapless_to(self, seq_nr: int) -> bool:
-        """Whether every number up to this one was told."""
+        """Return whether every number up to this one was returned."""
         return self._is_gapless and self.next_seq_nr > seq_nr
 
     async def track(self, rows: AsyncIterator[EventRow]) -> AsyncIterator[EventRow]:
@@ -168,6 +169,6 @@ def _buffered_rows(
 
 def _deleted(key: JournalKey) -> JournalDeleted:
     return JournalDeleted(
-        f"journal {key}: events that were being read were deleted meanwhile",
-        hint="read it again: what is left then is all there is",
+        f"journal {key}: events were deleted while they were being read",
+        hint="read the journal again",
     )

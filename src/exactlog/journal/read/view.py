@@ -1,6 +1,7 @@
-"""Looking at a journal: what the store holds of it, and what the log makes of that up to now (seed 003).
+"""Loads a consistent view of a journal: its state in the store, plus the effect of the unreplicated log.
 
-Nothing is told of a journal before every action ahead of the store is known.
+A read returns nothing until it has seen all of the journal's unreplicated actions, because any of them could be a
+delete or a purge.
 """
 
 import asyncio
@@ -30,11 +31,11 @@ from exactlog.journal.store_ports import EventualJournal
 
 _DOUBT_PAUSE_S: Final = 0.05
 _SHORT_SCAN_RECORDS: Final = 16
-"""So few records of others are read as soon as the cache is asked."""
+"""Scanning this many records is as fast as querying the cache or the store."""
 
 
 class StoredState(Struct, frozen=True):
-    """What a store holds of a journal: every action up to `offset`, and none behind it."""
+    """A journal in the store. It reflects every action up to `offset` and none after it."""
 
     topic_partition: TopicPartition
     offset: int
@@ -43,13 +44,13 @@ class StoredState(Struct, frozen=True):
 
 
 class JournalView(Struct, frozen=True):
-    """A journal at one moment.
+    """A journal at one point in the log.
 
     Attributes:
-        held: what the store holds.
-        end: every action before this offset is in the sight.
-        summary: of the log behind what is held, decided.
-        kept: the actions that were found there; None: they were too many, or the summary came from elsewhere.
+        stored: the journal in the store.
+        end: the barrier. The view includes every action before this offset.
+        summary: the settled summary of the log after `stored`.
+        kept: the actions in that range, or None if they were too many to buffer or the summary came from the cache.
     """
 
     stored: StoredState
@@ -59,22 +60,22 @@ class JournalView(Struct, frozen=True):
 
     @property
     def topic_partition(self) -> TopicPartition:
-        """The partition."""
+        """The journal's partition."""
         return self.stored.topic_partition
 
     @property
     def state(self) -> JournalState | None:
-        """Where the journal stands; None: there is none."""
+        """The journal's current state, or None if it does not exist."""
         return self.summary.state_after(self.before)
 
     @property
     def before(self) -> JournalState | None:
-        """Where it stands in the store."""
+        """The journal's state in the store."""
         return _state(self.stored.head)
 
 
 class StateAtOffset(Struct, frozen=True):
-    """A journal as it was once: every action up to `offset` is in the state, none behind it."""
+    """A journal's state after every action up to `offset`, and none after it."""
 
     topic_partition: TopicPartition
     offset: int
@@ -82,22 +83,26 @@ class StateAtOffset(Struct, frozen=True):
 
 
 class HeadSummaries(Protocol):
-    """Who may know what the head of a partition makes of a journal, without a look at the log."""
+    """A cache that may know the effect of the unreplicated log on a journal without a scan."""
 
     async def summary(
         self, topic_partition: TopicPartition, key_id: str, *, offset: int, end: int
     ) -> HeadSummary | None:
-        """What stands behind an offset, up to `end` or further; None: it cannot tell."""
+        """Return the journal's summary from after `offset` to at least `end`, or None if it is not cached."""
 
     async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
-        """Whether they know that no action of a journal lies behind one offset and before another one."""
+        """Return True if the journal certainly has no action strictly between the two offsets."""
 
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
-        """A summary that came from here, decided since by who knew the state before it."""
+        """Replace a summary from this cache by its settled form."""
 
 
 class ViewLoader:
-    """Looks at journals."""
+    """Loads journal views and states.
+
+    Attributes:
+        topics: the checks that a topic must pass before it is read or written.
+    """
 
     def __init__(
         self,
@@ -120,28 +125,29 @@ class ViewLoader:
 
     @property
     def has_cache(self) -> bool:
-        """Whether a look is likely not to read the log."""
+        """Whether a head cache is in use, so that `load` usually needs no scan."""
         return self._cache is not None
 
     async def stored(self, key: JournalKey) -> StoredState:
-        """What the store holds of a journal.
+        """Return a journal's state in the store.
 
         Raises:
-            Repartitioned: it holds it in another partition.
-            Retriable: the store cannot be asked.
+            Repartitioned: the store has the journal in another partition.
+            Retriable: the store is unavailable.
         """
         if not await self.topics.exists(key.topic):
             return _empty_view(key).stored
         return await self._stored(key, await self._log.partition_of(key))
 
     async def load(self, key: JournalKey) -> JournalView:
-        """The journal as it is now.
+        """Return the journal's current view. It is empty if the topic does not exist.
 
         Raises:
-            HeadLost: a part of the log is gone that is not replicated.
-            Repartitioned: the topic has another number of partitions than it had.
-            DecodeError: an action of the journal cannot be read.
-            Retriable: the log or the store cannot be asked, or what they say cannot be told apart yet.
+            HeadLost: unreplicated records were deleted from the log.
+            StoreMismatch: the store was filled from another log.
+            Repartitioned: the topic's partition count has changed.
+            DecodeError: an action of the journal is malformed.
+            Retriable: the log or the store is unavailable, or a conditional purge is still ambiguous.
         """
         if not await self.topics.exists(key.topic):
             return _empty_view(key)
@@ -153,24 +159,20 @@ class ViewLoader:
                 return view
             if asyncio.get_running_loop().time() > deadline:
                 raise Retriable(
-                    f"journal {key}: whether the purge at offset {doubt_at} of {view.topic_partition} "
-                    "was carried out cannot "
-                    "be told before it is replicated",
-                    hint="see that the replicator of the topic runs, and read again",
+                    f"journal {key}: the outcome of the purge at offset {doubt_at} of {view.topic_partition} is "
+                    "unknown until it is replicated",
+                    hint="check that the topic's replicator is running, and read again",
                 )
             await asyncio.sleep(_DOUBT_PAUSE_S)
 
     async def state_at(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
-        """The state of a journal behind every action before `end`, from one that is known of an earlier offset.
-
-        Raises as `load`.
-        """
+        """Advance a known state over the actions before `end`. Raises the errors of `load`."""
         return known.state if await self.is_untouched(key, known, end=end) else await self.scan_to(key, known, end=end)
 
     async def is_untouched(self, key: JournalKey, known: StateAtOffset, *, end: int) -> bool:
-        """Whether there is no action of a journal behind what is known and before `end`, so far as the cache knows.
+        """Return True if the journal certainly has no action after `known` and before `end`.
 
-        Where many journals are appended to at once, each would else read what all others have written meanwhile.
+        Without this check, each of many concurrent appends would fetch the records of all the others.
         """
         if end <= known.offset + 1:
             return True
@@ -181,28 +183,28 @@ class ViewLoader:
         return is_untouched
 
     async def scan_to(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
-        """As `state_at`, where the log has to be read. Raises as `load`."""
+        """Advance a known state over the actions before `end` by reading the log. Raises the errors of `load`."""
         newer = known if is_near(known.offset, end) else await self._newer_state(key, known, end=end)
         if newer is not known and await self.is_untouched(key, newer, end=end):
             return newer.state
         summary, _ = await self._scan(newer, key, end=end)
         if newer is not known and summary.doubt_at(newer.state) is not None:
             summary, _ = await self._scan(known, key, end=end)
-        return summary.state_after(known.state)  # it is settled: what was before is in it
+        return summary.state_after(known.state)  # the summary is settled, so it ignores this argument
 
     async def applied(self, key: JournalKey, record: ActionRecord) -> JournalState | None:
-        """The state behind an action, where that is the last one that the store has carried out; None: it is not."""
+        """Return the state after an action if it is the last one that the store has applied, and otherwise None."""
         head = (await self.stored(key)).head
         return head.state if head is not None and head.offset == record.offset else None
 
     async def _newer_state(self, key: JournalKey, known: StateAtOffset, *, end: int) -> StateAtOffset:
-        """What the store holds, where that is more than what is known, and not too much."""
+        """Return the store's state if its offset is between `known` and `end`, and otherwise `known`."""
         stored = await self._stored(key, known.topic_partition)
         is_between = known.offset < stored.offset < end
         return StateAtOffset(known.topic_partition, stored.offset, _state(stored.head)) if is_between else known
 
     async def barrier(self, key: JournalKey, topic_partition: TopicPartition) -> int:
-        """The offset before which a read that begins now is to see everything."""
+        """Return the offset before which a read that starts now must see every action."""
         if self._settings.barrier is ReadBarrier.END_OFFSET or not self.topics.allows_marks(key.topic):
             return await self._log.end(topic_partition)
         try:
@@ -211,11 +213,11 @@ class ViewLoader:
             return await self._log.end(topic_partition)
 
     async def write_mark(self, key: JournalKey, topic_partition: TopicPartition, mark_id: str) -> ActionRecord:
-        """Write a mark."""
+        """Write a mark for a journal."""
         mark = Mark(id=mark_id, origin=self._writer.origin, version=self._writer.version)
         return await self._log.write(key, topic_partition, mark)
 
-    # --- one look -----------------------------------------------------------------------------------------------------
+    # --- loading a view -----------------------------------------------------------------------------------------------
 
     async def _load_once(self, key: JournalKey) -> JournalView:
         topic_partition = await self._log.partition_of(key)
@@ -241,7 +243,7 @@ class ViewLoader:
         if view is None and self._cache is not None and not is_near(stored.offset, end):
             stored = await self._stored(
                 key, topic_partition
-            )  # the store may have gone on, and the cache forgotten what it has
+            )  # The store may have advanced, and the cache evicted the records that it now has
             view = await self._without_scan(stored, key, end=end)
         if view is None:
             summary, kept = await self._scan(
@@ -251,7 +253,7 @@ class ViewLoader:
         return view
 
     async def _without_scan(self, stored: StoredState, key: JournalKey, *, end: int) -> JournalView | None:
-        """The sight, where the log need not be read for it."""
+        """Return the view if the store is up to date or the cache has the summary, and otherwise None."""
         if unreplicated_range(stored.topic_partition, pointer=stored.pointer, end=end, log_start=0) is None:
             self._metrics.spared[Spared.LOG].inc()
             return JournalView(stored, end, empty_summary(stored.topic_partition, stored.offset + 1), ())
@@ -259,7 +261,7 @@ class ViewLoader:
         return None if summary is None else JournalView(stored, end, summary, None)
 
     async def _stored(self, key: JournalKey, topic_partition: TopicPartition) -> StoredState:
-        """The pointer first: the head row is at least as new then."""
+        """Read the pointer before the head row, so that the row is at least as new as the pointer."""
         pointer_row = await self._store.pointer(topic_partition)
         head = await self._store.head(key)
         pointer = None if pointer_row is None else pointer_row.offset
@@ -282,7 +284,7 @@ class ViewLoader:
     async def _scan(
         self, known: StateAtOffset, key: JournalKey, *, end: int
     ) -> tuple[HeadSummary, list[ActionRecord] | None]:
-        """Read the log once, and keep what was found, if it is not too much. The summary is small in any case."""
+        """Summarize the log up to `end`. Also return the journal's actions, unless they exceed the buffer limits."""
         self._metrics.scans.inc()
         offsets = OffsetRange(known.offset + 1, end)
         summary = settle(empty_summary(known.topic_partition, offsets.start), known.state)
@@ -300,7 +302,7 @@ class ViewLoader:
 
 
 def is_near(offset: int, end: int) -> bool:
-    """Whether what is behind an offset is read from the log as soon as anybody else is asked."""
+    """Return whether the range from `offset` to `end` is short enough to scan directly."""
     return end - offset <= _SHORT_SCAN_RECORDS
 
 

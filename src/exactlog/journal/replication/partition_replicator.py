@@ -1,8 +1,7 @@
-"""Replicating one partition: polls of records go into the store, the journals beside each other, the pointer last.
+"""Replicates one partition: applies each poll to the store, several journals concurrently, and moves the pointer last.
 
-`ActionApplier` writes what it is given; where that comes from is no concern of it: the replicator in this process and
-the tasks of one on Spark have it in common. `PartitionReplicator` knows the log besides, and reads from it what it was
-not given.
+`ActionApplier` applies the records that it is given. The in-process replicator and the Spark tasks both use it.
+`PartitionReplicator` adds access to the log, and fills any gap between the store's pointer and those records.
 """
 
 import asyncio
@@ -28,37 +27,37 @@ from exactlog.journal.store_ports import PartitionJournal
 _log = logging.getLogger(__name__)
 
 CONCURRENT_KEYS_MAX: Final = 64
-"""Journals that are written beside each other: enough to hide a store's latency, and no flood."""
+"""Journals written concurrently: enough to hide a store's latency without overloading it."""
 GAP_RECORDS_MAX: Final = 5_000
 """Records of a gap that are applied together."""
 GAP_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Likewise, of their values."""
+"""The limit for the value bytes of those records."""
 
 
 class PartitionReader(Protocol):
-    """The log of a partition, for whoever was not given all of it."""
+    """Reads the records of a partition that a replicator was not given."""
 
     async def start(self, topic_partition: TopicPartition) -> int:
-        """The first offset that is left."""
+        """Return the log start offset."""
 
     def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
-        """The committed records of a stretch that is there. Raises `HeadLost`, `Retriable`."""
+        """Yield the committed records of an offset range. Raises `HeadLost` and `Retriable`."""
 
 
 PartitionLog = PartitionReader
 
 
 class ActionApplier:
-    """What records of one partition say, carried out in a store: each journal in its order, what cannot be is parked.
+    """Applies one partition's records to a store, in log order for each journal, and quarantines bad records.
 
     Args:
-        place: the partition.
-        journal: the store, for this partition.
-        clock: for the times in the store.
-        metrics: what is counted.
+        topic_partition: the partition.
+        journal: the store's writer for this partition.
+        clock: the source of the store's `created` and `updated` times.
+        metrics: the counters to update.
 
     Attributes:
-        parking: what is parked, and what may be passed over.
+        quarantine: the quarantined and skipped records.
     """
 
     def __init__(
@@ -74,29 +73,29 @@ class ActionApplier:
 
     @property
     def pointer(self) -> int | None:
-        """Up to which offset the partition is replicated, as far as it is known here; None: nothing is."""
+        """The last replicated offset that this object knows of, or None."""
         return self._pointer
 
     @property
     def position(self) -> int:
-        """Everything before this offset has been seen to: it is in the store, or waits."""
+        """The next offset to process. Every earlier record is applied, quarantined, or blocked by the quarantine."""
         return self._position
 
     async def read_pointer(self) -> int | None:
-        """The pointer as it stands in the store. It is the truth, whatever anybody else says."""
+        """Read the pointer from the store, which is the authority on replication progress."""
         pointer = await self._journal.pointer()
         self._pointer = None if pointer is None else pointer.offset
         return self._pointer
 
     def seek(self, position: int, quarantined: Iterable[QuarantinedRecord] = ()) -> None:
-        """All before this offset has been seen to; of that, these records are parked."""
+        """Set the position, and replace the quarantine by these records from before it."""
         self._position = position
         self.quarantine.restore(quarantined)
 
     stand_at = seek
 
     async def move_to(self, position: int) -> None:
-        """All before this offset is done: the pointer goes there, or to before the first record that is parked."""
+        """Advance the position, and move the pointer up to it or to just before the first quarantined record."""
         self._position = max(self._position, position)
         first_quarantined = self.quarantine.first_offset
         target = self._position - 1 if first_quarantined is None else min(self._position, first_quarantined) - 1
@@ -112,22 +111,22 @@ class ActionApplier:
     # --- the journals -------------------------------------------------------------------------------------------------
 
     async def apply(self, records: Sequence[Record]) -> None:
-        """Carry out what records say, in the order of the log; the pointer stays, but where a purge needs it moved.
+        """Apply records in log order. The pointer moves only where a conditional purge requires it.
 
-        Those before `position` are passed over. Nothing committed may be missing between them and what came before.
+        Records before `position` are skipped. The caller must not leave out any committed record after it.
 
         Raises:
-            Retriable: the store cannot be written to; the same records may be given again.
+            Retriable: the store is unavailable. The call can be repeated with the same records.
         """
         records = [record for record in records if record.offset >= self._position]
         for group in cut_at_purges(self._decoded(records)):
             if any(map(is_conditional_purge, group)):
-                await self.move_to(group[0].offset)  # what is before it never comes again
+                await self.move_to(group[0].offset)  # earlier actions must not be replayed
             await self._apply_group(group)
         self._metrics.records.inc(len(records))
 
     def _decoded(self, records: Sequence[Record]) -> list[ActionRecord]:
-        """Their actions, in order; a record that cannot be read is parked."""
+        """Decode the records' actions in order, and quarantine malformed records."""
         decoded = []
         for record in records:
             if self.quarantine.is_skipped(record.offset):
@@ -147,9 +146,10 @@ class ActionApplier:
         await all_of(self._apply_key(key_id, actions, slots) for key_id, actions in by_key.items())
 
     def _by_key(self, group: Sequence[ActionRecord]) -> dict[str, list[ActionRecord]]:
-        """The actions of each journal, without those that wait.
+        """Group actions by journal, leaving out those that a quarantined record blocks.
 
-        A purge on terms waits as well where a record before it is parked: the pointer cannot pass what came before it.
+        A conditional purge after any quarantined record is quarantined too, because the pointer cannot be moved up to
+        it.
         """
         first_quarantined = self.quarantine.first_offset
         by_key: defaultdict[str, list[ActionRecord]] = defaultdict(list)
@@ -159,14 +159,16 @@ class ActionApplier:
                 continue
             if first_quarantined is not None and first_quarantined < action.offset and is_conditional_purge(action):
                 self._quarantine_record(
-                    key_id, action.offset, f"a purge on terms waits for offset {first_quarantined}, which is parked"
+                    key_id,
+                    action.offset,
+                    f"this conditional purge must wait for the quarantined record at offset {first_quarantined}",
                 )
                 continue
             by_key[key_id].append(action)
         return by_key
 
     async def _apply_key(self, key_id: str, actions: list[ActionRecord], slots: asyncio.Semaphore) -> None:
-        """One journal; what is wrong with it is its own affair."""
+        """Apply one journal's actions. A permanent error quarantines its record and affects no other journal."""
         async with slots:
             for group in (actions, *([action] for action in actions)):
                 try:
@@ -175,7 +177,7 @@ class ActionApplier:
                     if error.retryable:
                         raise
                     if len(group) > 1:
-                        continue  # one after the other then: those before the bad one count
+                        continue  # retry one action at a time, so that those before the bad one are applied
                     self._quarantine_record(key_id, group[0].offset, str(error))
                     return
                 self._metrics.actions.inc(len(group))
@@ -183,7 +185,7 @@ class ActionApplier:
                 for fork in plan.forks:
                     self._metrics.forks.inc()
                     _log.warning(
-                        "%s offset %d, journal %s: events %d to %d were appended when it had come to %d already",
+                        "%s offset %d, journal %s: events %d to %d reuse sequence numbers; those up to %d are ignored",
                         self.topic_partition,
                         fork.offset,
                         key_id,
@@ -197,11 +199,17 @@ class ActionApplier:
     def _quarantine_record(self, key_id: str | None, offset: int, reason: str) -> None:
         quarantined = self.quarantine.add(key_id, offset, reason)
         if quarantined.offset == offset:
-            _log.error("%s offset %d, journal %s: parked: %s", self.topic_partition, offset, key_id, reason)
+            _log.error(
+                "%s offset %d, journal %s: the record is quarantined, and blocks this journal until it is skipped: %s",
+                self.topic_partition,
+                offset,
+                key_id,
+                reason,
+            )
 
 
 class PartitionReplicator:
-    """One partition. What it was given before, or is in the store already, it passes over."""
+    """Replicates one partition. It skips records that it has already processed or that the store already has."""
 
     def __init__(
         self,
@@ -218,25 +226,24 @@ class PartitionReplicator:
 
     @property
     def quarantine(self) -> Quarantine:
-        """What is parked, and what may be passed over."""
+        """The quarantined and skipped records."""
         return self._applier.quarantine
 
     parking = quarantine
 
     @property
     def pointer(self) -> int | None:
-        """Up to which offset the partition is replicated, as far as it is known here; None: nothing is."""
+        """The last replicated offset that this object knows of, or None."""
         return self._applier.pointer
 
     async def apply(self, records: Sequence[Record]) -> None:
-        """Replicate what was read of the partition, in the order of the log.
+        """Apply fetched records, given in log order, and move the pointer.
 
-        Where it does not follow what came before (another replicator had the partition meanwhile, or the group has
-        committed more than the store has), what lies between is read from the log first.
+        If they do not follow the previous ones, for example after a rebalance, the gap is read from the log first.
 
         Raises:
-            Retriable: the store cannot be written to; the same records may be given again.
-            HeadLost: what lies between is gone.
+            Retriable: the store is unavailable. The call can be repeated with the same records.
+            HeadLost: records of the gap were deleted from the log.
         """
         first, last = records[0].offset, records[-1].offset
         if last < self._applier.position:
@@ -247,17 +254,13 @@ class PartitionReplicator:
         await self._applier.move_to(last + 1)
 
     async def skip(self, offset: int) -> None:
-        """Pass over a record that is parked, and replicate what waited behind it."""
+        """Skip a quarantined record, and replicate the actions that it blocked."""
         self.quarantine.skip(offset)
         if self._is_open:
             await self.catch_up(self._applier.position)
 
     async def catch_up(self, before: int) -> None:
-        """Go on from the pointer of the store, whatever the group has committed, and read from the log up to an offset.
-
-        Raises:
-            Retriable, HeadLost: as `apply`.
-        """
+        """Replicate from the store's pointer up to offset `before`. Raises the errors of `apply`."""
         pointer = await self._applier.read_pointer()
         position = 0 if pointer is None else pointer + 1
         if position < before and position < (log_start := await self._log.start(self.topic_partition)):

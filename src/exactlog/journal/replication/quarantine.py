@@ -1,4 +1,4 @@
-"""Journals whose replication stands still because of one record, while all others go on."""
+"""Tracks records that cannot be replicated. Each blocks its own journal, and all other journals continue."""
 
 from collections.abc import Iterable
 
@@ -8,20 +8,20 @@ from exactlog.core.model.ids import TopicPartition
 
 
 class SkippedRecord(Struct, frozen=True):
-    """A record that an operator has decided to pass over."""
+    """A record that an operator has chosen to skip."""
 
     place: TopicPartition
     offset: int
 
 
 class QuarantinedRecord(Struct, frozen=True):
-    """A record that cannot be replicated. Later actions of its journal wait behind it.
+    """A record that cannot be replicated. It blocks the later actions of its journal.
 
     Attributes:
-        place: the partition.
-        offset: of the record.
-        key_id: the journal; None: not even its id can be read.
-        reason: what is wrong.
+        place: its topic and partition.
+        offset: its offset.
+        key_id: the id of its journal, or None if the key cannot be decoded.
+        reason: the error message.
     """
 
     place: TopicPartition
@@ -31,7 +31,7 @@ class QuarantinedRecord(Struct, frozen=True):
 
 
 class Quarantine:
-    """What is parked in one partition, and what may be passed over."""
+    """The quarantined and skipped records of one partition."""
 
     def __init__(self, place: TopicPartition) -> None:
         self._place = place
@@ -40,34 +40,34 @@ class Quarantine:
 
     @property
     def records(self) -> tuple[QuarantinedRecord, ...]:
-        """In the order of their offsets."""
+        """The quarantined records, in offset order."""
         return tuple(sorted(self._records.values(), key=lambda record: record.offset))
 
     parked = records
 
     @property
     def first_offset(self) -> int | None:
-        """Of what is parked; the pointer must not pass it. None: nothing is."""
+        """The lowest quarantined offset, or None. The pointer must stay before it."""
         return min((record.offset for record in self._records.values()), default=None)
 
     def skip(self, offset: int) -> None:
-        """Pass over the record at this offset from now on."""
+        """Release the record at this offset, and ignore it from now on."""
         self._skipped.add(offset)
         self._records = {key: record for key, record in self._records.items() if record.offset != offset}
 
     def is_skipped(self, offset: int) -> bool:
-        """Whether an operator has said so."""
+        """Return whether an operator has chosen to skip this offset."""
         return offset in self._skipped
 
     def is_blocked(self, key_id: str, offset: int) -> bool:
-        """Whether an action of a journal waits behind one that is parked."""
+        """Return whether the journal has a quarantined record at or before this offset."""
         record = self._records.get(key_id)
         return record is not None and record.offset <= offset
 
     def add(self, key_id: str | None, offset: int, reason: str) -> QuarantinedRecord:
-        """Park a record, and return the one that its journal waits behind: the first in the log.
+        """Quarantine a record, and return the journal's earliest quarantined record.
 
-        That need not be the first to be found, for a whole poll is decoded before any of it is carried out.
+        Records are not always found in offset order, because a whole poll is decoded before any of it is applied.
         """
         key: str | int = offset if key_id is None else key_id
         if key not in self._records or offset < self._records[key].offset:
@@ -75,7 +75,7 @@ class Quarantine:
         return self._records[key]
 
     def restore(self, records: Iterable[QuarantinedRecord] = ()) -> None:
-        """Nothing is parked but these records: where a partition is read again, the rest is found again."""
+        """Replace the quarantined records. Any others are found again when the partition is reread."""
         self._records = {record.offset if record.key_id is None else record.key_id: record for record in records}
 
 

@@ -1,4 +1,4 @@
-"""The numbers that a replicator keeps about itself."""
+"""The metrics of a replicator."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,17 +9,17 @@ _LATENCY_BOUNDS_S: Final = (0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 600, 3600)
 
 
 class ReplicationMetrics:
-    """The instruments of one `Replicator`.
+    """The metrics of one `Replicator`.
 
     Attributes:
-        registry: all of them.
-        records: that were seen to.
-        actions: that were carried out, or had been before.
+        registry: the registry that holds them all.
+        records: records processed.
+        actions: actions applied, including replayed ones.
         refused: actions whose expectation failed.
-        forks: appends with numbers that were given already.
-        polls: groups of records that were read at once.
-        restarts: topics that were begun anew after a failure.
-        latency: seconds from the time of a record to when it was replicated.
+        forks: appends with sequence numbers that were already used.
+        polls: batches of records applied.
+        restarts: restarts of a topic's replication after a failure.
+        latency: seconds from a record's timestamp to its replication.
     """
 
     def __init__(
@@ -31,20 +31,24 @@ class ReplicationMetrics:
     ) -> None:
         self.registry = registry or Registry()
         counter = self.registry.counter
-        self.records = counter("exactlog_replicator_records_total", "Records that were seen to.")
-        self.actions = counter("exactlog_replicator_actions_total", "Actions that were carried out.")
+        self.records = counter("exactlog_replicator_records_total", "Records processed.")
+        self.actions = counter("exactlog_replicator_actions_total", "Actions applied to the store.")
         self.refused = counter("exactlog_replicator_refused_total", "Actions whose expectation failed.")
-        self.forks = counter("exactlog_replicator_forks_total", "Appends with numbers that were given already.")
-        self.polls = counter("exactlog_replicator_polls_total", "Groups of records that were read at once.")
-        self.restarts = counter("exactlog_replicator_restarts_total", "Topics that were begun anew after a failure.")
-        self.latency = self.registry.histogram(
-            "exactlog_replicator_latency_seconds", "From the time of a record to the store.", _LATENCY_BOUNDS_S
+        self.forks = counter("exactlog_replicator_forks_total", "Appends with sequence numbers that were already used.")
+        self.polls = counter("exactlog_replicator_polls_total", "Batches of records applied.")
+        self.restarts = counter(
+            "exactlog_replicator_restarts_total", "Restarts of a topic's replication after a failure."
         )
-        self.registry.gauge("exactlog_replicator_parked", "Records that cannot be replicated.", read=count_quarantined)
+        self.latency = self.registry.histogram(
+            "exactlog_replicator_latency_seconds",
+            "Time from a record's timestamp to its replication.",
+            _LATENCY_BOUNDS_S,
+        )
+        self.registry.gauge("exactlog_replicator_parked", "Quarantined records.", read=count_quarantined)
         self.registry.gauge(
             "exactlog_replicator_failing", "Topics and partitions whose replication is failing.", read=count_failures
         )
 
     def snapshot(self) -> dict[str, float]:
-        """Every series by its name."""
+        """Return the value of every series by name."""
         return self.registry.snapshot()

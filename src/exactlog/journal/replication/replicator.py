@@ -1,8 +1,7 @@
-"""The replicator (`exactlog journal replicate`): topics of journals go into a store.
+"""The replicator behind `exactlog journal replicate`, which applies event journal topics to a store.
 
-Replicators of one store share the partitions of each topic as a consumer group. How far a partition is replicated
-stands in the store, which is the truth; the group's offsets, committed every few seconds and when partitions go to
-another replicator, are for those who watch.
+The replicators of one store share each topic's partitions as a consumer group. The store's pointers are the authority
+on progress. The group's offsets are committed periodically and before a rebalance, only for monitoring.
 """
 
 import asyncio
@@ -40,18 +39,18 @@ _PERIODIC_COMMIT_FRACTION: Final = 0.9
 
 
 class ReplicatorSettings(Struct, frozen=True, kw_only=True):
-    """How a replicator behaves.
+    """The settings of a `Replicator`.
 
     Attributes:
-        group_prefix: the group of a topic is called this and the topic. Replicators of different stores need different
-            ones.
-        discovery_ms: between two looks for new topics.
-        poll_records_max: records that are applied together.
-        poll_bytes_max: likewise, of their values.
-        backoff_ms: after a first failure; it doubles from one to the next.
-        backoff_ms_max: where it stops doubling.
-        no_progress_ms: a gap that is read from the log and gives nothing for so long is given up for now.
-        member: of the groups.
+        group_prefix: a topic's consumer group is this prefix plus the topic name. The default is `replicator-<store
+            id>-`. Replicators of different stores must not share a prefix.
+        discovery_ms: the interval between checks for new topics.
+        poll_records_max: the most records that are applied together.
+        poll_bytes_max: the limit for the value bytes of those records.
+        backoff_ms: the pause after a first failure. It doubles with each further failure.
+        backoff_ms_max: the longest pause.
+        no_progress_ms: reading a gap fails, and is retried later, if no record arrives for this long.
+        member: the consumer group settings.
     """
 
     group_prefix: str | None = None
@@ -65,7 +64,7 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
 
 
 class _Shared(Struct, frozen=True, kw_only=True):
-    """What the topics of one replicator have in common."""
+    """The dependencies that all topics of one replicator share."""
 
     brokers: Connect
     store: JournalStore
@@ -75,15 +74,15 @@ class _Shared(Struct, frozen=True, kw_only=True):
 
 
 class Replicator:
-    """Replicates topics until it is stopped. Nothing happens before `run`.
+    """Replicates topics into a store while `run` is running.
 
     Args:
-        brokers: makes clients of the log: one for each topic, and one to find topics with.
-        store: to write to.
-        clock: for the times in the store.
-        topic_prefixes: topics with names that begin so are replicated.
-        skipped: records that an operator has decided to pass over.
-        settings: how it behaves.
+        brokers: the client factory. Each topic gets a client, and topic discovery gets another.
+        store: the store to fill.
+        clock: the source of the store's `created` and `updated` times.
+        topic_prefixes: topics whose names start with one of these are replicated.
+        skipped: records that an operator has chosen to skip.
+        settings: the replicator's settings.
     """
 
     def __init__(
@@ -113,7 +112,7 @@ class Replicator:
 
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
-        """What cannot be replicated, of the partitions that this replicator has or had."""
+        """The quarantined records of the partitions that this replicator has or had assigned."""
         return tuple(quarantined for topic in self._topics.values() for quarantined in topic.quarantined)
 
     parked = quarantined  # former name
@@ -124,17 +123,20 @@ class Replicator:
         return {scope: error for topic in self._topics.values() for scope, error in topic.failures.items()}
 
     async def skip(self, place: TopicPartition, offset: int) -> None:
-        """Pass over a record from now on, and replicate what waits behind it.
+        """Skip a record from now on, and replicate the actions that it blocked.
 
         Raises:
             NotFoundError: this replicator does not have the partition.
         """
         topic = self._topics.get(place.topic)
         if topic is None or not await topic.skip(place, offset):
-            raise NotFoundError(f"{place} is not replicated here", hint="ask the replicator that has parked the record")
+            raise NotFoundError(
+                f"{place} is not assigned to this replicator",
+                hint="call skip on the replicator that quarantined the record",
+            )
 
     async def run(self) -> None:
-        """Replicate until cancelled: what was begun is finished or will be done again by the next one."""
+        """Replicate until cancelled. The next replicator repeats any unfinished work."""
         async with self._shared.brokers() as client, asyncio.TaskGroup() as topics:
             while True:
                 for name in await self._new_topics(client):
@@ -145,7 +147,7 @@ class Replicator:
                 await asyncio.sleep(self._shared.settings.discovery_ms / 1000)
 
     async def _new_topics(self, client: Client) -> list[str]:
-        """New topics; for now none, where the brokers cannot be asked."""
+        """Return the matching topics that are not replicated yet, or none if the topics cannot be listed."""
         try:
             listed = await client.list_topics()
         except Exception as error:  # noqa: BLE001  the topics that are already running must continue
@@ -159,13 +161,13 @@ class Replicator:
 
 
 class _RevokedError(ExactlogError):
-    """Partitions are about to go to another replicator, and something read of them is not in the store yet."""
+    """A rebalance is about to revoke partitions, and some of their fetched records are not applied yet."""
 
     code = "revoked"
 
 
 class _TopicReplicator:
-    """One topic, as a member of its group."""
+    """Replicates one topic as a member of its consumer group."""
 
     def __init__(self, topic: str, shared: _Shared) -> None:
         self._topic = topic
@@ -197,7 +199,7 @@ class _TopicReplicator:
             return True
 
     async def run(self) -> None:
-        """As a member of the group, and again after every failure, a little later each time."""
+        """Run the group member, and restart it with exponential backoff after every failure."""
         backoff_ms = self._settings.backoff_ms
         while True:
             polls = self._shared.metrics.polls.value
@@ -266,20 +268,20 @@ class _TopicReplicator:
                 try:
                     await self._read(consumer)
                 except _RevokedError:
-                    await self._apply()  # and only then let the partitions go
+                    await self._apply()  # apply the fetched records before the partitions are revoked
                 except asyncio.CancelledError:
-                    self._unapplied = []  # the next replicator begins where the store ends
+                    self._unapplied = []  # the next replicator resumes from the store's pointer
                     raise
 
     async def _read(self, consumer: GroupConsumer) -> None:
-        """Gather what is there at once, and apply it while more is asked for."""
+        """Collect the records that are already fetched, and apply them while the next fetch is in flight."""
         self._committed_at = asyncio.get_running_loop().time()
         records = consumer.records()
         value_bytes = 0
         while True:
             next_record = asyncio.ensure_future(_next(records))
             try:
-                await asyncio.sleep(0)  # what was fetched before is there after this
+                await asyncio.sleep(0)  # an already fetched record is ready after this
                 if self._unapplied and not next_record.done():
                     await self._apply()
                     value_bytes = 0
@@ -296,14 +298,15 @@ class _TopicReplicator:
                 value_bytes = 0
 
     def _before_commit(self) -> None:
-        """A commit before its time is one before partitions go: what they gave has to be in the store first.
+        """Prevent the commit that precedes a rebalance while records are unapplied, so that they are applied first.
 
-        Others may run ahead of the store by what is being applied. The pointer in the store is what counts.
+        That commit is recognized by coming earlier than the commit interval. Periodic commits may run ahead of the
+        store, which is harmless because replication resumes from the store's pointer.
         """
         now = asyncio.get_running_loop().time()
         interval_s = self._settings.member.commit_interval_ms / 1000
         if self._unapplied and now - self._committed_at < interval_s * _PERIODIC_COMMIT_FRACTION:
-            raise _RevokedError(f"topic {self._topic}: partitions go to another replicator")
+            raise _RevokedError(f"topic {self._topic}: partitions are being reassigned")
         self._committed_at = now
 
     # --- applying -----------------------------------------------------------------------------------------------------
@@ -335,7 +338,7 @@ class _TopicReplicator:
     def _partition(self, place: TopicPartition) -> PartitionReplicator:
         partition = self._partitions.get(place)
         if partition is None:
-            assert self._log is not None, "a member reads"
+            assert self._log is not None, "set before the group is joined"
             journal = self._shared.store.topic(place.topic).partition(place.partition)
             partition = PartitionReplicator(place, journal, self._log, self._shared.clock, self._shared.metrics)
             for offset in self._skipped.get(place, ()):
@@ -348,11 +351,11 @@ async def _next(records: AsyncIterator[ConsumedRecord]) -> ConsumedRecord:
     try:
         return await anext(records)
     except StopAsyncIteration:
-        raise _EndedError("the group has nothing to read any more") from None
+        raise _EndedError("the group consumer stopped unexpectedly") from None
 
 
 class _EndedError(ExactlogError):
-    """The stream of the group has ended, which it does not by itself."""
+    """The group consumer's stream ended, which it should never do."""
 
     code = "ended"
     retryable = True

@@ -1,1 +1,1 @@
-"""Stores of event journals: in memory, in one SQLite file, in Apache Cassandra. `store_url.py` opens one by its url."""
+"""Event journal stores: in memory, in a SQLite file, and in Apache Cassandra. `store_url.py` selects one by URL."""

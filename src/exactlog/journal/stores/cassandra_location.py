@@ -1,4 +1,4 @@
-"""Where an Apache Cassandra is, and how a store is made in it."""
+"""The connection settings of a Cassandra store."""
 
 import re
 from collections.abc import Sequence
@@ -13,15 +13,15 @@ _DATACENTER: Final = re.compile(r"[\w.-]{1,100}")
 
 
 class CassandraLocation(Struct, frozen=True, kw_only=True):
-    """A keyspace of an Apache Cassandra.
+    """A keyspace in an Apache Cassandra cluster.
 
     Attributes:
-        contact_points: host and port of nodes that are asked first; the others are learnt from them.
-        keyspace: it is made where there is none.
-        local_dc: the data centre that LOCAL_QUORUM means; None: that of the first node.
-        replication_factor: of a keyspace that is made.
-        user: None: nobody in particular.
-        segments: how many the head rows of a topic are spread over, of journals that begin now and of older ones.
+        contact_points: the host and port of the first nodes to contact. The driver discovers the others.
+        keyspace: the keyspace, which is created if it is missing.
+        local_dc: the data center for LOCAL_QUORUM. None means that of the first node.
+        replication_factor: the replication factor of a new keyspace.
+        user: the user name, or None to connect without authentication.
+        segments: the number of head row buckets per topic, for new journals and for older ones.
     """
 
     contact_points: Sequence[tuple[str, int]]
@@ -34,18 +34,20 @@ class CassandraLocation(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if _KEYSPACE.fullmatch(self.keyspace) is None:
-            raise ValueError(f"{self.keyspace!r} is no keyspace: a letter, then letters, digits and _, 48 at most")
+            raise ValueError(
+                f"{self.keyspace!r} is not a valid keyspace: use a letter followed by up to 47 letters, digits or _"
+            )
         if self.local_dc is not None and _DATACENTER.fullmatch(self.local_dc) is None:
-            raise ValueError(f"{self.local_dc!r} is no data centre")
+            raise ValueError(f"{self.local_dc!r} is not a valid data center name")
         if self.replication_factor < 1 or min(self.segments) < 1:
-            raise ValueError("there is one replica and one segment at least")
+            raise ValueError("replication_factor and the segment counts must be at least 1")
 
     def __str__(self) -> str:
         hosts = ",".join(f"{host}:{port}" for host, port in self.contact_points)
         return f"cassandra://{hosts}/{self.keyspace}"
 
     def __repr__(self) -> str:
-        return str(self)  # no password in logs
+        return str(self)  # keeps the password out of logs
 
 
 CassandraPlace = CassandraLocation

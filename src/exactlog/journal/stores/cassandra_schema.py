@@ -1,9 +1,9 @@
-"""The tables of a store in Apache Cassandra, and how they came to be.
+"""The tables of a Cassandra store and their migrations.
 
-Two rows of programs' numbered steps are kept in `setting`: kafka-journal's own, under its key and with its numbers, so
-that either program brings the tables of the other up to date; and ours, which add what it has no place for. Each step
-is carried out under the lock of kafka-journal's programs (`locks`), its number saved when it has succeeded, and looked
-for before it is carried out: one that was done and not saved is not done again.
+The `setting` table tracks two series of numbered steps. One is kafka-journal's own, with its key and numbers, so that
+either program can migrate the other's tables. The second adds exactlog's columns and tables. Steps run under
+kafka-journal's lock in `locks`. A step's number is saved after it succeeds, and each step first checks the schema, so
+one that ran without being saved is not repeated.
 """
 
 import asyncio
@@ -22,16 +22,16 @@ from exactlog.journal.stores.errors import NewerSchemaError
 _log = logging.getLogger(__name__)
 
 LOCK: Final = "kafka-journal"
-"""Its programs take this one."""
+"""The lock id that kafka-journal uses too."""
 LOCK_SECONDS: Final = 60
-"""A lock whose owner died ends by itself."""
+"""The lock's time to live, which releases it if its owner dies."""
 LOCK_SECONDS_MAX: Final = 90
 LOCK_POLL_SECONDS: Final = 0.1
 NO_VERSION: Final = -1
 
 
 class AddColumn(Struct, frozen=True):
-    """A column that a table gets."""
+    """A migration step that adds a column."""
 
     table: str
     column: str
@@ -39,13 +39,13 @@ class AddColumn(Struct, frozen=True):
 
 
 class CreateTable(Struct, frozen=True):
-    """A table, or a table with what belongs to it."""
+    """A migration step that creates a table with its indexes."""
 
     table: str
 
 
 class DropTable(Struct, frozen=True):
-    """A table of an older version that nobody reads any more."""
+    """A migration step that drops an obsolete table."""
 
     table: str
 
@@ -76,11 +76,11 @@ TABLES: Final[Mapping[str, str]] = {
 _AFTER_COLUMNS: Final = {"snapshot": "WITH CLUSTERING ORDER BY (record_id ASC, seq_nr DESC)"}
 _KAFKA_JOURNAL_TABLES: Final = ("metajournal", "journal", "pointer2", "setting")
 _INDEXES: Final = ("created_date", "expire_on")
-"""Of `metajournal`: kafka-journal asks by them."""
+"""The indexed columns of `metajournal`, which kafka-journal queries by."""
 
 
 class Track(Struct, frozen=True):
-    """A row of steps, and the key in `setting` that says how far they are done."""
+    """A series of migration steps, and the key in `setting` that holds the number of the last completed one."""
 
     key: str
     steps: Sequence[Step]
@@ -110,7 +110,7 @@ TRACKS: Final = (KAFKA_JOURNAL, OURS)
 
 
 class CassandraSchema:
-    """The tables of one keyspace."""
+    """Creates and migrates the tables of one keyspace."""
 
     def __init__(self, session: CassandraSession, *, tracks: Sequence[Track] = TRACKS) -> None:
         self._session = session
@@ -118,11 +118,11 @@ class CassandraSchema:
         self._tracks = tracks
 
     async def set_up(self) -> None:
-        """Make the tables, or bring them up to date. Where they are, it is a look and no more.
+        """Create or migrate the tables. If they are up to date, this only reads.
 
         Raises:
-            NewerSchemaError: a newer version made them; nothing is done.
-            Retriable: a step did not succeed for now; its number stays as it was.
+            NewerSchemaError: a newer version created the tables. Nothing is changed.
+            Retriable: a step failed temporarily. Its number is not saved.
         """
         tables = await self._tables()
         if tables is None:
@@ -158,7 +158,7 @@ class CassandraSchema:
     async def _migrate(self) -> None:
         tables = await self._tables() or {}
         if await self._is_up_to_date(tables):
-            return  # another program was here while we waited
+            return  # another process migrated while this one waited for the lock
         is_fresh = not any(name in tables for name in _KAFKA_JOURNAL_TABLES)
         for name in _KAFKA_JOURNAL_TABLES:
             if name not in tables:
@@ -183,11 +183,11 @@ class CassandraSchema:
                 if column not in tables[table]:
                     await self._session.execute_once(f"ALTER TABLE {self._keyspace}.{table} ADD {column} {kind}")
 
-    # --- what is there ------------------------------------------------------------------------------------------------
+    # --- inspecting the schema ----------------------------------------------------------------------------------------
 
     async def _tables(self) -> Mapping[str, frozenset[str]] | None:
-        """The columns of each table; None: there is no such keyspace."""
-        name = (self._keyspace.lower(),)  # as it is written without quotes
+        """Return the column names of each table, or None if the keyspace does not exist."""
+        name = (self._keyspace.lower(),)  # unquoted names are stored in lower case
         of_keyspace = "FROM system_schema.{} WHERE keyspace_name = %s"
         if not await self._session.execute_once(f"SELECT keyspace_name {of_keyspace.format('keyspaces')}", name):
             return None
@@ -199,11 +199,7 @@ class CassandraSchema:
         return {table: frozenset(names) for table, names in columns.items()}
 
     async def _is_up_to_date(self, tables: Mapping[str, frozenset[str]]) -> bool:
-        """Whether nothing is to be done.
-
-        Raises:
-            NewerSchemaError: nothing can be done.
-        """
+        """Return whether no migration is needed. Raises `NewerSchemaError`."""
         if "setting" not in tables:
             return False
         versions = [await self._version(track) for track in self._tracks]
@@ -215,7 +211,7 @@ class CassandraSchema:
         return has_all and versions == [track.newest for track in self._tracks]
 
     async def _version(self, track: Track) -> int:
-        """The number of the last step; what is no number is -1, as for kafka-journal."""
+        """Return the number of the last completed step. As in kafka-journal, a non-numeric value means -1."""
         rows = await self._session.execute_once(
             f"SELECT value FROM {self._keyspace}.setting WHERE key = %s",  # noqa: S608  checked name
             (track.key,),
@@ -225,7 +221,7 @@ class CassandraSchema:
         except (TypeError, ValueError):
             return NO_VERSION
 
-    # --- changing it --------------------------------------------------------------------------------------------------
+    # --- changing the schema ------------------------------------------------------------------------------------------
 
     async def _create_keyspace(self) -> None:
         place = self._session.place
@@ -269,7 +265,7 @@ class CassandraSchema:
                 return
             if time.monotonic() > deadline:
                 raise Retriable(
-                    f"{self._session.place}: another program holds the lock of the schema",
-                    hint=f"a lock that was left ends after {LOCK_SECONDS} s; open the store again then",
+                    f"{self._session.place}: another process holds the schema lock",
+                    hint=f"an abandoned lock expires after {LOCK_SECONDS} s; open the store again then",
                 )
             await asyncio.sleep(LOCK_POLL_SECONDS)

@@ -1,7 +1,8 @@
-"""A session of cassandra-driver, asked by coroutines.
+"""An asyncio wrapper around a cassandra-driver session.
 
-The driver's own threads do the work; a coroutine waits for its answer. Every statement here may be carried out twice,
-so what does not come back in time, or finds too few nodes, is tried again before it is given up.
+The driver's threads execute the requests. Prepared statements are idempotent, so they are retried after a timeout or
+when too few nodes respond. Every driver error is translated: a rejected statement raises `StoreRejectedError`, and any
+other failure raises `Retriable`.
 """
 
 import asyncio
@@ -41,21 +42,21 @@ try:
     from cassandra.query import PreparedStatement, Statement, tuple_factory
 except ImportError as error:
     raise DriverMissingError(
-        "stores in Apache Cassandra need the package cassandra-driver",
+        "a Cassandra store needs the package cassandra-driver",
         hint="run pip install '.[cassandra]' in a clone of exactlog",
     ) from error
 
 Row = tuple[Any, ...]
 
 PAGE_ROWS: Final = 1_000
-"""Rows that are fetched at a time, as kafka-journal does."""
+"""Rows per page, the same as in kafka-journal."""
 REQUEST_SECONDS_MAX: Final = 10
 DDL_SECONDS_MAX: Final = 30
 TRIES_MAX: Final = 4
 BACKOFF_SECONDS: Final = 0.05
-"""Before the second try; twice as long before each further one, and up to half as long again by chance."""
+"""The pause before the second attempt. It doubles for each further one, with up to 50% jitter."""
 IN_FLIGHT_MAX: Final = 64
-"""Requests of one store that are on their way: a long poll does not flood the nodes."""
+"""The limit for concurrent requests of one store, so that a long poll does not overload the nodes."""
 
 _TRANSIENT: Final = (
     ConnectionException,
@@ -69,7 +70,7 @@ _TRANSIENT: Final = (
 
 
 class CassandraSession:
-    """A session with the nodes of one place."""
+    """A session with one Cassandra cluster."""
 
     def __init__(self, place: CassandraLocation, cluster: Cluster, session: Session) -> None:
         self.place = place
@@ -80,11 +81,7 @@ class CassandraSession:
 
     @classmethod
     async def connect(cls, place: CassandraLocation) -> "CassandraSession":
-        """Connect to the nodes.
-
-        Raises:
-            Retriable: none of them answers.
-        """
+        """Connect to the cluster. Raises `Retriable` if no node accepts the connection."""
         auth = None if place.user is None else PlainTextAuthProvider(place.user, place.password or "")
         profile = ExecutionProfile(
             load_balancing_policy=TokenAwarePolicy(DCAwareRoundRobinPolicy(place.local_dc or "")),
@@ -111,35 +108,23 @@ class CassandraSession:
         return cls(place, cluster, session)
 
     async def close(self) -> None:
-        """Let go of the nodes."""
+        """Close all connections."""
         await asyncio.to_thread(self._cluster.shutdown)
 
     async def prepare(self, cql: str) -> PreparedStatement:
-        """A statement whose values come later.
-
-        Raises:
-            Retriable: no node answers.
-        """
+        """Prepare an idempotent statement at LOCAL_QUORUM."""
         prepared = await self._with_retries(lambda: asyncio.to_thread(self._session.prepare, cql))
         prepared.consistency_level = ConsistencyLevel.LOCAL_QUORUM
         prepared.fetch_size = PAGE_ROWS
-        prepared.is_idempotent = True  # the driver may ask another node, too
+        prepared.is_idempotent = True  # lets the driver retry on another node
         return prepared
 
     async def execute(self, statement: Statement) -> Sequence[Row]:
-        """All rows of a statement.
-
-        Raises:
-            Retriable: it was not carried out in time, or by too few nodes; it may have been all the same.
-        """
+        """Execute a statement and return all its rows. After a `Retriable` error it may still have taken effect."""
         return [row async for page in self.pages(statement) for row in page]
 
     async def pages(self, statement: Statement) -> AsyncIterator[Sequence[Row]]:
-        """The rows of a statement as they come.
-
-        Raises:
-            Retriable: as `execute`.
-        """
+        """Execute a statement and yield its rows page by page."""
         paging_state = None
         while True:
             page = await self._page(statement, paging_state)
@@ -149,18 +134,14 @@ class CassandraSession:
                 return
 
     async def execute_all(self, statements: Sequence[Statement]) -> None:
-        """Carry all of them out, in any order; when this is over, none is on its way any more.
-
-        Raises:
-            Retriable: one of them was not.
-        """
+        """Execute statements concurrently. Even if one fails, none is still in flight when this returns."""
         await all_of(map(self.execute, statements))
 
     async def execute_once(self, cql: str, parameters: Sequence[object] = ()) -> Sequence[Row]:
-        """A statement that is not tried again: of a schema, or a conditional one.
+        """Execute a statement without retries, such as a schema change or a lock operation.
 
         Raises:
-            Retriable: whether it was carried out is not known, or not all nodes have heard of it yet.
+            Retriable: the outcome is unknown, or the nodes do not agree on the schema yet.
         """
         try:
             future = self._session.execute_async(cql, tuple(parameters) or None, timeout=DDL_SECONDS_MAX)
@@ -168,10 +149,12 @@ class CassandraSession:
         except Exception as error:  # the driver's errors have no common base class
             raise self._translate(error) from error
         if not future.is_schema_agreed:
-            raise Retriable(f"{self.place}: its nodes do not agree on the schema yet", hint="see that all are up")
+            raise Retriable(
+                f"{self.place}: its nodes do not agree on the schema yet", hint="check that all nodes are up"
+            )
         return list(result.current_rows)
 
-    # --- trying -------------------------------------------------------------------------------------------------------
+    # --- retries ------------------------------------------------------------------------------------------------------
 
     async def _page(self, statement: Statement, paging_state: bytes | None) -> ResultSet:
         async def request() -> ResultSet:
@@ -180,7 +163,7 @@ class CassandraSession:
 
         return await self._with_retries(request)
 
-    async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  what the driver gives has no types
+    async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  the driver is untyped
         tries_left = TRIES_MAX
         seconds = BACKOFF_SECONDS
         while True:
@@ -192,7 +175,7 @@ class CassandraSession:
                     raise self._translate(error) from error
             except Exception as error:  # the driver's errors have no common base class
                 raise self._translate(error) from error
-            await asyncio.sleep(seconds * random.uniform(1, 1.5))  # noqa: S311  no secret
+            await asyncio.sleep(seconds * random.uniform(1, 1.5))  # noqa: S311  jitter
             seconds *= 2
 
     def _translate(self, error: Exception) -> ExactlogError:
@@ -205,7 +188,7 @@ class CassandraSession:
         return Retriable(message, hint="check that enough nodes are up and not overloaded")
 
     def _request_slots(self) -> asyncio.Semaphore:
-        """Of the loop that runs: a session may outlive one."""
+        """Return the semaphore of the running event loop. A session can outlive a loop."""
         loop = asyncio.get_running_loop()
         if self._slots is None or self._slots_loop is not loop:
             self._slots, self._slots_loop = asyncio.Semaphore(IN_FLIGHT_MAX), loop
@@ -213,12 +196,12 @@ class CassandraSession:
 
 
 async def _result_of(future: ResponseFuture) -> ResultSet:
-    """Wait for the driver's answer, which comes in a thread of its own."""
+    """Await a driver future, whose callbacks run in a driver thread."""
     loop = asyncio.get_running_loop()
     result: asyncio.Future[ResultSet] = loop.create_future()
 
     def complete(rows: object, error: BaseException | None) -> None:
-        if result.done():  # who asked was cancelled
+        if result.done():  # the caller was cancelled
             return
         if error is None:
             result.set_result(ResultSet(future, rows))

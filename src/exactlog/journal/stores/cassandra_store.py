@@ -1,13 +1,15 @@
-"""A store in Apache Cassandra, in kafka-journal's tables: either program reads what the other has written.
+"""A store in Apache Cassandra that uses kafka-journal's tables, so each program can read the other's data.
 
-There are no transactions here. The steps of a plan are carried out one after the other, each whole at LOCAL_QUORUM
-before the next begins: rows before the head that says they count, and rows gone before the head that says so. Whatever
-ends in between is made good by the same batches (`key_journal.py`), since every statement may be carried out twice.
+Cassandra has no transactions. The steps of a plan run one at a time, each at LOCAL_QUORUM, in the crash-safe order that
+`key_journal.py` describes. Every statement is idempotent.
 
-Cassandra lets the later of two writes win, by the clocks of who writes. Replicators that take a partition over from
-each other need clocks that differ by less than that takes. What one writes late counts as of when it was decided, so
-that it changes nothing of what the next one has written. Pointers are not left to clocks at all: they move by
-conditional statements, which a node decides.
+Of two writes to a cell, Cassandra keeps the one with the higher timestamp. With wall-clock timestamps, a replicator
+whose clock is behind its predecessor's would have its writes silently discarded. So timestamps come from a hybrid
+logical clock per topic, which is stored in the `setting` table. A writer reads that clock, picks a timestamp above both
+the clock and its own time, and stores the new value before it writes. It also stays above the timestamp of the head row
+that it replaces, which kafka-journal may have written. Snapshots have a second clock per topic.
+
+Pointers do not use these timestamps. They move by lightweight transactions.
 """
 
 import asyncio
@@ -59,9 +61,9 @@ from exactlog.journal.stores.event_journal_store_format import CLOCK_SETTING, ST
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
-"""Segments without rows that are looked into together; those of a journal without gaps one by one."""
+"""The most segments that are queried concurrently. A read uses more than one only to cross a gap."""
 SEGMENTS_WALKED_MAX: Final = 100_000
-"""Of a journal with a gap of so many segments those with rows are looked up: slow, but no walk for ever."""
+"""For a range with more segments than this, a slow table scan finds the segments that have rows."""
 
 
 _RESERVED_US: Final = 100
@@ -69,12 +71,12 @@ _RESERVED_US: Final = 100
 
 
 class CassandraJournalStore:
-    """A `JournalStore` in a keyspace.
+    """A `JournalStore` in a Cassandra keyspace.
 
     Args:
-        place: of the keyspace.
-        segment_size: of journals that begin in it.
-        connect: how to get a session, where not by connecting to the place.
+        place: the cluster and keyspace.
+        segment_size: the segment size for new journals.
+        connect: creates the session.
     """
 
     row_bytes_max = 15 * 1024 * 1024
@@ -95,11 +97,11 @@ class CassandraJournalStore:
         self._reserving: dict[str, asyncio.Task[int]] = {}
 
     async def __aenter__(self) -> Self:
-        """Connect, and bring the tables up to date.
+        """Connect and migrate the tables.
 
         Raises:
-            Retriable: no node answers, or a step of the schema did not succeed for now.
-            NewerSchemaError: a newer version made the tables; they are left as they are.
+            Retriable: no node responds, or a migration step failed temporarily.
+            NewerSchemaError: a newer version created the tables. They are left unchanged.
         """
         session = await self._connect(self._place)
         try:
@@ -116,7 +118,7 @@ class CassandraJournalStore:
         await self.close()
 
     async def close(self) -> None:
-        """Let go of the nodes."""
+        """Close the session."""
         if self._opened is not None:
             session, _ = self._opened
             self._opened = None
@@ -133,7 +135,7 @@ class CassandraJournalStore:
     @property
     def _session_and_tables(self) -> tuple[CassandraSession, CassandraTables]:
         if self._opened is None:
-            raise Retriable(f"{self._place} is not open", hint="enter the context of the store first")
+            raise Retriable(f"{self._place} is not open", hint="open the store with `async with` first")
         return self._opened
 
     async def store_id(self) -> UUID:
@@ -160,22 +162,22 @@ class CassandraJournalStore:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
-        """How far a partition is replicated."""
+        """See `EventualJournal.pointer`."""
         rows = await self._session.execute(self._tables.bound("pointer", *topic_partition))
         return pointer_of(rows[0]) if rows else None
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
-        """How far each partition of a topic is replicated."""
+        """See `EventualJournal.pointers`."""
         rows = await self._session.execute(self._tables.bound("pointers"))
         return {place.partition: pointer for place, pointer in pointers_of(rows) if place.topic == topic}
 
     async def head(self, key: JournalKey) -> HeadRow | None:
-        """Where a journal stands."""
+        """See `EventualJournal.head`."""
         _, head = await self.located_head(key)
         return head
 
     async def located_head(self, key: JournalKey) -> tuple[int, HeadRow | None]:
-        """The head row and its segment; where there is none, the segment that it would be written to."""
+        """Return the head row's bucket and the row. Without a row, return the bucket for a new one."""
         segment, head, _ = await self.head_with_write_time(key)
         return segment, head
 
@@ -191,7 +193,7 @@ class CassandraJournalStore:
         return segments[0], None, 0
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal within these numbers, ascending, a page at a time."""
+        """See `EventualJournal.rows`."""
         within = range_within(head, seq_range)
         if within is None:
             return
@@ -212,7 +214,7 @@ class CassandraJournalStore:
             concurrency = min(concurrency * 2, CONCURRENT_SEGMENTS_MAX) if is_empty else 1
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
-        """The ids of all journals of a topic that have a head row."""
+        """See `EventualJournal.ids`."""
         for segments in _chunks(await self._head_segments_of(topic)):
             queries = (self._session.execute(self._tables.bound("ids", topic, segment)) for segment in segments)
             for segment, rows in zip(segments, await all_of(queries), strict=True):
@@ -221,7 +223,7 @@ class CassandraJournalStore:
                         yield key_id
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        """The journals of a topic whose last day is this one or was before."""
+        """See `EventualJournal.due`."""
         for segments in _chunks(await self._head_segments_of(topic)):
             queries = (
                 self._session.execute(self._tables.bound("due", topic, segment, through)) for segment in segments
@@ -240,7 +242,7 @@ class CassandraJournalStore:
         to_seq_nr: int | None = None,
         to_timestamp_ms: int | None = None,
     ) -> SnapshotRow | None:
-        """The snapshot of this life with the greatest number."""
+        """See `EventualJournal.latest_snapshot`."""
         to = SEQ_NR_MAX if to_seq_nr is None else to_seq_nr
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         rows = await self._session.execute(
@@ -251,18 +253,18 @@ class CassandraJournalStore:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def topics(self) -> frozenset[str]:
-        """The topics that have a pointer."""
+        """See `ReplicatedJournal.topics`."""
         return frozenset(topic for topic, _ in await self._session.execute(self._tables.bound("topics")))
 
     def topic(self, topic: str) -> TopicTier:
-        """The journals of one topic."""
+        """See `ReplicatedJournal.topic`."""
         return TopicTier(self, topic, segment_size=self._segment_size)
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
-        """Create the pointer, or move it, on the condition that it is not as far yet.
+        """Create the pointer, or move it forward.
 
-        One replicator at a time has the partition; but one that has lost it may not know, and come with what it had
-        looked up before. The node decides then, not the clocks.
+        A replicator that has lost its partition without noticing may still call this with an old offset. The statements
+        are conditional, so the pointer never moves back.
         """
         tables, session = self._tables, self._session
         pointer = await self.pointer(topic_partition)
@@ -276,11 +278,11 @@ class CassandraJournalStore:
         await session.execute(tables.bound("move_pointer", offset, now_ms, *topic_partition, offset))
 
     def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_CassandraKeyJournal":
-        """One journal."""
+        """See `WrittenTables.key_journal`."""
         return _CassandraKeyJournal(self, key, context_at)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
-        """Carry out steps of a plan, or of a test, each whole before the next."""
+        """Execute arbitrary steps one at a time, without planning them."""
         at_us = await self.reserve_timestamps(key.topic)
         segment, _, written_us = await self.head_with_write_time(key)
         at_us = max(at_us, written_us + 1)
@@ -289,7 +291,7 @@ class CassandraJournalStore:
             await self.carry_out_step(key, segment, at_us + after_us, step)
 
     async def carry_out_step(self, key: JournalKey, segment: int, at_us: int, step: Step) -> None:
-        """One step, as of a time; the head row is in this segment."""
+        """Execute one step with write timestamp `at_us`. `segment` is the head row's bucket."""
         tables, session = self._tables, self._session
         match step:
             case WriteRows():
@@ -302,7 +304,7 @@ class CassandraJournalStore:
                     )
             case PutHead(head=head):
                 await session.execute(tables.put_head(key, segment, head, at_us=at_us))
-            case DropHead():  # in both: one that is hidden by the other is not to come to light
+            case DropHead():  # in both buckets, or a hidden duplicate would become visible
                 keys = [(key.topic, number, key.id) for number in self._head_segments(key)]
                 await session.execute_all([tables.bound("drop_head", at_us, *row_key) for row_key in keys])
             case DropSnapshots(place=place):
@@ -311,14 +313,14 @@ class CassandraJournalStore:
                 )
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
-        """Keep a snapshot; one of the same life and number is replaced."""
+        """See `SnapshotStore.save_snapshot`."""
         at_us = await self._reserve(_snapshot_clock(key))
         await self._session.execute(self._tables.put_snapshot(key, snapshot, at_us=at_us))
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
-        """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
+        """See `SnapshotStore.delete_snapshots`."""
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         await self._drop_snapshots(
             key, lambda found: from_seq_nr <= found.seq_nr <= to_seq_nr and found.timestamp_ms <= until_ms
@@ -348,18 +350,18 @@ class CassandraJournalStore:
         return at_us
 
     def now_us(self) -> int:
-        """The present time for what is decided now, microseconds since 1970; it never goes back."""
+        """Return the local time in epoch microseconds, raised above every timestamp that this object has used."""
         self._now_us = max(self._now_us + 1, time.time_ns() // 1_000)
         return self._now_us
 
-    # --- where rows are -----------------------------------------------------------------------------------------------
+    # --- locating rows ------------------------------------------------------------------------------------------------
 
     def _head_segments(self, key: JournalKey) -> tuple[int, ...]:
         first, second = self._place.segments
         return tuple(dict.fromkeys(head_segments(key.id, first=first, second=second)))
 
     async def _is_first(self, key: JournalKey, segment: int) -> bool:
-        """Whether a head row that was found there is the one that counts."""
+        """Return whether the head row in this bucket is the one that reads use, and not a hidden duplicate."""
         first, *rest = self._head_segments(key)
         if segment == first:
             return True
@@ -372,7 +374,7 @@ class CassandraJournalStore:
         return sorted(found)
 
     async def _segments(self, key: JournalKey, seq_range: SeqRange, segment_size: int) -> Sequence[int]:
-        """Those in which rows of a range can be, ascending."""
+        """Return the segments that may hold rows of a range, in ascending order."""
         segments = event_segments(seq_range, segment_size)
         if len(segments) <= SEGMENTS_WALKED_MAX:
             return segments
@@ -382,7 +384,7 @@ class CassandraJournalStore:
         return sorted(found)
 
     async def _pages(self, key: JournalKey, segment: int, within: SeqRange) -> AsyncIterator[Sequence[EventRow]]:
-        """The first page is there, though it may be empty."""
+        """Yield a segment's rows in pages. There is always a first page, which may be empty."""
         statement = self._tables.bound("events", key.id, key.topic, segment, within.first, within.last)
         async for page in self._session.pages(statement):
             yield [event_of(row) for row in page]
@@ -412,10 +414,11 @@ def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
 
 
 class _CassandraKeyJournal:
-    """It remembers the head row that it wrote last: a partition has one replicator at a time.
+    """Writes one journal, and caches the head row that it wrote last. A partition has one replicator at a time.
 
-    One that has lost its partition, and does not know, may still come with what it made of a head row that it read
-    before. So everything is written as of the time when that was read: whoever has read it since has the last word.
+    A replicator that has lost its partition without noticing may still write a plan based on an old head row.
+    Timestamps are therefore reserved before the head row is read. Its successor reserves higher ones, so the
+    successor's writes win.
     """
 
     def __init__(self, store: CassandraJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:

@@ -1,7 +1,7 @@
-"""The statements of a store in Apache Cassandra: rows in, rows out.
+"""The CQL statements of a Cassandra store, and the conversions between columns and rows.
 
-What writes a journal says at which time it was decided (`at_us`, microseconds since 1970): of two writes of one row the
-later one stands, whichever comes to the node last.
+Every write to a journal has an explicit timestamp, `at_us`, in epoch microseconds. Of two writes to a cell, the one
+with the higher timestamp wins, whichever arrives last.
 """
 
 import struct
@@ -34,7 +34,7 @@ from exactlog.journal.stores.event_journal_store_format import (
 
 BATCH_ROWS_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 1 << 16
-"""Of payloads in one batch, which is of one partition; the node warns of larger ones, and holds them in memory."""
+"""The limit for all column values in one batch. Cassandra warns about large batches and holds them in memory."""
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001  the driver's times have no zone
 _MS: Final = timedelta(milliseconds=1)
 _DAY_NS: Final = 86_400_000_000_000
@@ -61,7 +61,7 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "head_segments": "SELECT DISTINCT topic, segment FROM {keyspace}.metajournal",
     "ids": "SELECT id FROM {keyspace}.metajournal WHERE topic = ? AND segment = ?",
     "due": "SELECT id, expire_on, seq_nr, record_id FROM {keyspace}.metajournal "
-    "WHERE topic = ? AND segment = ? AND expire_on <= ? ALLOW FILTERING",  # within one partition of the table
+    "WHERE topic = ? AND segment = ? AND expire_on <= ? ALLOW FILTERING",  # filters within one Cassandra partition
     "events": "SELECT {event} FROM {keyspace}.journal WHERE {of_events} AND seq_nr >= ? AND seq_nr <= ?",
     "put_event": "INSERT INTO {keyspace}.journal (id, topic, segment, {event}) VALUES ({x17}) USING TIMESTAMP ?",
     "drop_events": "DELETE FROM {keyspace}.journal USING TIMESTAMP ? WHERE {of_events} AND seq_nr >= ? AND seq_nr <= ?",
@@ -88,33 +88,29 @@ STATEMENTS: Final[Mapping[str, str]] = {
 
 
 class CassandraTables:
-    """Statements that are prepared, and what they are bound to."""
+    """The prepared statements, with methods that bind rows to them."""
 
     def __init__(self, statements: Mapping[str, PreparedStatement]) -> None:
         self._statements = statements
 
     @classmethod
     async def prepare(cls, session: CassandraSession) -> "CassandraTables":
-        """Prepare every statement.
-
-        Raises:
-            Retriable: no node answers.
-        """
+        """Prepare every statement. Raises `Retriable` if no node responds."""
         keyspace = session.place.keyspace
         texts = {name: cql.format(keyspace=keyspace, **_PARTS) for name, cql in STATEMENTS.items()}
         return cls({name: await session.prepare(cql) for name, cql in texts.items()})
 
     def bound(self, name: str, *values: object) -> Statement:
-        """A statement with its values."""
+        """Bind values to a statement. Raises `StoreRejectedError` if a value does not fit its column."""
         try:
             return self._statements[name].bind(values)
         except (TypeError, ValueError, OverflowError, struct.error) as error:
             raise StoreRejectedError(f"Cassandra cannot store a value of statement {name}: {error}") from error
 
-    # --- rows in ------------------------------------------------------------------------------------------------------
+    # --- binding rows -------------------------------------------------------------------------------------------------
 
     def put_head(self, key: JournalKey, segment: int, head: HeadRow, *, at_us: int) -> Statement:
-        """All columns of a head row; what it has not becomes null."""
+        """Bind all columns of a head row. Absent values are written as null."""
         expiry = head.expiry
         created_date = datetime.fromtimestamp(head.created_ms / 1_000, UTC).date()
         return self.bound(
@@ -138,7 +134,7 @@ class CassandraTables:
         )
 
     def put_rows(self, key: JournalKey, step: WriteRows, *, at_us: int) -> Iterator[Statement]:
-        """Rows as batches, each of one partition of the table: a batch is there whole, or not."""
+        """Yield batches that write the rows. Each batch is within one Cassandra partition, so it is atomic."""
         batch: list[Statement] = []
         batch_bytes, batch_segment = 0, None
         for row in step.rows:
@@ -159,10 +155,10 @@ class CassandraTables:
     def _put_event(
         self, key: JournalKey, segment: int, row: EventRow, payload: PayloadColumns, *, at_us: int
     ) -> Statement:
-        """What is null is not written, for it would be a mark of deletion in each row that is read.
+        """Bind an event row, leaving null columns unset because each null would be a tombstone.
 
-        But for the life and the kind of payload: they say what a row is, in place of one of another life that was left
-        there with its number and time.
+        The record id and the payload type are always written. They must overwrite those of a leftover row from another
+        incarnation that has the same number and timestamp.
         """
         return self.bound(
             "put_event",
@@ -188,14 +184,14 @@ class CassandraTables:
     def drop_segment(
         self, key: JournalKey, segment: int, segment_size: int, deleted: SeqRange, *, at_us: int
     ) -> Statement:
-        """The rows of a range in one segment: all of it at once, where the range holds it."""
+        """Bind the deletion of a range within one segment, as a partition delete if the range covers the segment."""
         first, last = segment * segment_size + 1, (segment + 1) * segment_size
         if deleted.first <= first and last <= deleted.last:
             return self.bound("drop_segment", at_us, key.id, key.topic, segment)
         return self.bound("drop_events", at_us, key.id, key.topic, segment, deleted.first, deleted.last)
 
     def put_snapshot(self, key: JournalKey, snapshot: SnapshotRow, *, at_us: int) -> Statement:
-        """All columns of a snapshot."""
+        """Bind all columns of a snapshot."""
         return self.bound(
             "put_snapshot",
             key.id,
@@ -210,11 +206,11 @@ class CassandraTables:
         )
 
 
-# --- rows out ---------------------------------------------------------------------------------------------------------
+# --- converting columns -----------------------------------------------------------------------------------------------
 
 
 def head_of(columns: Row) -> HeadRow:
-    """The head row of its columns. Older rows, and those of other programs, lack some."""
+    """Convert columns to a head row. Older rows and kafka-journal's rows lack some columns."""
     partition, offset, size, seq_nr, delete_to, created, updated, after, on, record_id, origin, properties = columns
     return HeadRow(
         place=Place(partition, Offset(offset)),
@@ -231,11 +227,7 @@ def head_of(columns: Row) -> HeadRow:
 
 
 def event_of(columns: Row) -> EventRow:
-    """The row of an event.
-
-    Raises:
-        DecodeError: a column is not as a journal writes it.
-    """
+    """Convert columns to an event row. Raises `DecodeError` if a column is malformed."""
     (seq_nr, timestamp, partition, offset, origin, version, record_id, event_id, tags, metadata, *payload, headers) = (
         columns
     )
@@ -253,25 +245,25 @@ def event_of(columns: Row) -> EventRow:
 
 
 def due_of(topic: str, columns: Row) -> DueJournal:
-    """A journal that is due."""
+    """Convert columns to an expired journal."""
     key_id, expire_on, seq_nr, record_id = columns
     return DueJournal(key=JournalKey(topic, key_id), expire_on=_date_of(expire_on), seq_nr=seq_nr, record_id=record_id)
 
 
 def pointer_of(columns: Row) -> PointerRow:
-    """A pointer."""
+    """Convert columns to a pointer."""
     offset, created, updated = columns
     return PointerRow(offset=offset, created_ms=_ms_of(created), updated_ms=_ms_of(updated))
 
 
 def pointers_of(rows: Sequence[Row]) -> Iterator[tuple[TopicPartition, PointerRow]]:
-    """Pointers with their partitions."""
+    """Convert rows to pointers with their partitions."""
     for topic, partition, *columns in rows:
         yield TopicPartition(topic, partition), pointer_of(tuple(columns))
 
 
 class FoundSnapshot(NamedTuple):
-    """What is asked of a snapshot to know whether it is to go; `record_id` as it stands in the table."""
+    """The columns that decide whether a snapshot is deleted. `record_id` is as stored, never None."""
 
     record_id: UUID
     seq_nr: int
@@ -282,13 +274,13 @@ class FoundSnapshot(NamedTuple):
 
 
 def found_snapshot_of(columns: Row) -> FoundSnapshot:
-    """A snapshot that was found."""
+    """Convert columns to a `FoundSnapshot`."""
     record_id, seq_nr, partition, offset, timestamp, written_us = columns
     return FoundSnapshot(record_id, seq_nr, partition, offset, _ms_of(timestamp), written_us or 0)
 
 
 def snapshot_of(columns: Row) -> SnapshotRow:
-    """A snapshot."""
+    """Convert columns to a snapshot."""
     record_id, seq_nr, partition, offset, timestamp, *payload, metadata = columns
     return SnapshotRow(
         seq_nr=seq_nr,
@@ -323,5 +315,5 @@ def _date_of(day: Date) -> date:
 
 
 def _expire_after_of(duration: Any) -> ExpireAfter:  # noqa: ANN401  the driver has no types
-    """A month is 30 days here: kafka-journal writes none."""
+    """Convert a CQL duration. A month is taken as 30 days, although kafka-journal never writes months."""
     return ExpireAfter((duration.months * 30 + duration.days) * _DAY_NS + duration.nanoseconds)

@@ -1,34 +1,34 @@
-"""How opening a store can fail."""
+"""The errors of event journal stores."""
 
 from exactlog.core.journal.errors import JournalError
 
 
 class StoreUrlError(JournalError):
-    """A url names no store that there is."""
+    """A store URL is malformed or has an unknown scheme."""
 
     code = "store-url"
 
 
 class StoreSchemaError(JournalError):
-    """The tables of a store are not such as this version of exactlog makes, or can bring up to date."""
+    """This version of exactlog cannot use or migrate the store's tables."""
 
     code = "store-schema"
 
 
 class NewerSchemaError(StoreSchemaError):
-    """A newer version of a program made the tables. They are left as they are.
+    """A newer program version created the tables. They are left unchanged.
 
     Attributes:
-        version: of the schema that is there.
-        known: the newest version that is known here.
+        version: the store's schema version.
+        known: the newest version that this code supports.
     """
 
     code = "store-schema-newer"
 
     def __init__(self, location: str, *, version: int, known: int) -> None:
         super().__init__(
-            f"{location} has schema version {version}; this version of exactlog knows those up to {known}",
-            hint="use the version of exactlog that made it, or a later one",
+            f"{location} has schema version {version}, but this version of exactlog supports only up to {known}",
+            hint="use the version of exactlog that created the store, or a later one",
         )
         self.version = version
         self.known = known
@@ -41,6 +41,6 @@ class StoreRejectedError(JournalError):
 
 
 class DriverMissingError(JournalError):
-    """The package through which a store is reached is not installed."""
+    """The store's database driver is not installed."""
 
     code = "driver-missing"

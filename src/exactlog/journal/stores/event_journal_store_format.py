@@ -1,16 +1,16 @@
-"""What stands in the columns of a store's tables: kafka-journal's, and a few of ours.
+"""The contents of a store's columns. Most are kafka-journal's. See `docs/formats/event_journal_store_format.md`.
 
-    payload_type   "json", "text" or "binary"; null: the event carries nothing
-    payload_txt    of json and text: the text
-    payload_bin    of binary: the bytes
-    metadata       of an event: JSON (event_journal_format.py); of a snapshot: JSON of its writer
-    properties     of a head row: {"reset": "true"} where it began with a delete and has had no event since; else null
-    record_id      the life of the journal; null, and in a key the zero UUID: from before there were such ids
-    expire_after   in nanoseconds: a DURATION of nanoseconds, or an integer
-    expire_on      a date, UTC
+    payload_type   "json", "text" or "binary"; null for an event without a payload
+    payload_txt    the content of a json or text payload
+    payload_bin    the content of a binary payload
+    metadata       an event's metadata (see event_journal_format.py), or a snapshot's metadata as JSON
+    properties     {"reset": "true"} in the head row of a reset journal, otherwise null
+    record_id      the incarnation; null for old journals, or the zero UUID where it is part of a key
+    expire_after   nanoseconds, as a DURATION or an integer
+    expire_on      a UTC date
 
-SQLite has no sets, maps, dates and UUIDs: there tags are a JSON array, headers a JSON object, and dates and UUIDs text.
-The tables are on the page of the same name.
+SQLite has no sets, maps, dates or UUIDs. It stores tags as a JSON array, headers as a JSON object, and dates and UUIDs
+as text.
 """
 
 from collections.abc import Mapping
@@ -44,7 +44,7 @@ class PayloadColumns(NamedTuple):
 
 
 def payload_columns(payload: Payload | None) -> PayloadColumns:
-    """The columns of a payload."""
+    """Convert a payload to its columns."""
     match payload:
         case None:
             return PayloadColumns()
@@ -57,10 +57,10 @@ def payload_columns(payload: Payload | None) -> PayloadColumns:
 
 
 def payload_of(columns: PayloadColumns) -> Payload | None:
-    """The payload of the columns. A null beside a kind is an empty one: some programs write it so.
+    """Convert columns to a payload. Null content with a type is an empty payload, as some writers store it.
 
     Raises:
-        DecodeError: the kind is none of the above.
+        DecodeError: the payload type is unknown.
     """
     match columns.kind:
         case None:
@@ -72,77 +72,65 @@ def payload_of(columns: PayloadColumns) -> Payload | None:
         case "binary":
             return BinaryPayload(columns.content or b"")
         case kind:
-            raise DecodeError(f'payload_type is "json", "text" or "binary", not {kind!r}')
+            raise DecodeError(f'payload_type must be "json", "text" or "binary", not {kind!r}')
 
 
 def properties_column(*, is_reset: bool) -> Mapping[str, str] | None:
-    """The column `properties` of a head row."""
+    """Return the `properties` column of a head row."""
     return {_RESET: _TRUE} if is_reset else None
 
 
 def is_reset_by(properties: Mapping[str, str] | None) -> bool:
-    """What the column says; what other programs keep there is passed over."""
+    """Return whether the `properties` column marks the journal as reset. Other entries are ignored."""
     return properties is not None and properties.get(_RESET) == _TRUE
 
 
 def incarnation_key(record_id: UUID | None) -> UUID:
-    """The id of a life where it is part of a key, which has no null."""
+    """Return a record id for use in a primary key, which cannot be null."""
     return record_id or ZERO_UUID
 
 
 def incarnation_of_key(record_id: UUID) -> UUID | None:
-    """The life that a part of a key names."""
+    """Return the record id that a primary key column stands for."""
     return None if record_id == ZERO_UUID else record_id
 
 
-# --- what SQLite has no type for --------------------------------------------------------------------------------------
+# --- types that SQLite lacks ------------------------------------------------------------------------------------------
 
 
 def tags_text(tags: frozenset[str]) -> str | None:
-    """Tags as a JSON array, sorted; none of them: null."""
+    """Encode tags as a sorted JSON array, or as null if there are none."""
     return _encode(sorted(tags)).decode() if tags else None
 
 
 def tags_of(text: str | None) -> frozenset[str]:
-    """The tags that a text says.
-
-    Raises:
-        DecodeError: it is not an array of texts.
-    """
+    """Decode the `tags` column. Raises `DecodeError`."""
     try:
         return frozenset() if text is None else _decode_tags(text)
     except msgspec.DecodeError as error:
-        raise DecodeError(f"the tags of an event are not a JSON array of texts: {error}") from None
+        raise DecodeError(f"the tags of an event are not a JSON array of strings: {error}") from None
 
 
 def headers_text(headers: Mapping[str, str]) -> str | None:
-    """Headers as a JSON object; none of them: null."""
+    """Encode headers as a JSON object, or as null if there are none."""
     return _encode(dict(headers)).decode() if headers else None
 
 
 def headers_of(text: str | None) -> Mapping[str, str]:
-    """The headers that a text says.
-
-    Raises:
-        DecodeError: it is not an object of texts.
-    """
+    """Decode the `headers` column. Raises `DecodeError`."""
     try:
         return {} if text is None else _decode_headers(text)
     except msgspec.DecodeError as error:
-        raise DecodeError(f"the headers of an event are not a JSON object of texts: {error}") from None
+        raise DecodeError(f"the headers of an event are not a JSON object of strings: {error}") from None
 
 
 def uuid_text(value: UUID | None) -> str | None:
-    """A UUID as text."""
+    """Encode an optional UUID as text."""
     return None if value is None else str(value)
 
 
 def uuid_of(text: str | None) -> UUID | None:
-    """The UUID that a text says.
-
-    Raises:
-        DecodeError: it says none.
-    """
+    """Decode an optional UUID. Raises `DecodeError`."""
     try:
         return None if text is None else UUID(text)
     except ValueError:

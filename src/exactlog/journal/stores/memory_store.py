@@ -1,4 +1,4 @@
-"""A store in the memory of the program: for tests, and for journals that need not outlive it."""
+"""An in-memory store, for tests and for processes that rebuild it from the log at startup."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import date
@@ -33,15 +33,15 @@ from exactlog.journal.stores.sorted_rows import SortedRows
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 _Segments: TypeAlias = dict[int, SortedRows]
-"""Of one journal."""
+"""One journal's rows, by segment."""
 _Snapshots: TypeAlias = dict[tuple[int, UUID | None], SnapshotRow]
 
 
 class MemoryJournalStore:
-    """A `JournalStore` of dictionaries. It is empty when made, and keeps what it has when its context is left.
+    """A `JournalStore` in dictionaries. It starts empty and keeps its data after it is closed.
 
     Args:
-        segment_size: of journals that begin in it.
+        segment_size: the segment size for new journals.
     """
 
     def __init__(self, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> None:
@@ -70,19 +70,19 @@ class MemoryJournalStore:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
-        """How far a partition is replicated."""
+        """See `EventualJournal.pointer`."""
         return self._pointers.get(topic_partition)
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
-        """How far each partition of a topic is replicated."""
+        """See `EventualJournal.pointers`."""
         return {place.partition: pointer for place, pointer in self._pointers.items() if place.topic == topic}
 
     async def head(self, key: JournalKey) -> HeadRow | None:
-        """Where a journal stands."""
+        """See `EventualJournal.head`."""
         return self._heads.get(key)
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal within these numbers, ascending."""
+        """See `EventualJournal.rows`."""
         within = range_within(head, seq_range)
         if within is None:
             return
@@ -90,12 +90,12 @@ class MemoryJournalStore:
             yield row
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
-        """The ids of all journals of a topic that have a head row."""
+        """See `EventualJournal.ids`."""
         for key in [key for key in self._heads if key.topic == topic]:
             yield key.id
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        """The journals of a topic whose last day is this one or was before."""
+        """See `EventualJournal.due`."""
         for key, head in list(self._heads.items()):
             if key.topic == topic and head.expiry is not None and head.expiry.on <= through:
                 yield DueJournal(key=key, expire_on=head.expiry.on, seq_nr=head.seq_nr, record_id=head.record_id)
@@ -108,7 +108,7 @@ class MemoryJournalStore:
         to_seq_nr: int | None = None,
         to_timestamp_ms: int | None = None,
     ) -> SnapshotRow | None:
-        """The snapshot of this life with the greatest number."""
+        """See `EventualJournal.latest_snapshot`."""
         wanted = [
             snapshot
             for snapshot in self._snapshots.get(key, {}).values()
@@ -121,15 +121,15 @@ class MemoryJournalStore:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def topics(self) -> frozenset[str]:
-        """The topics that have a pointer."""
+        """See `ReplicatedJournal.topics`."""
         return frozenset(place.topic for place in self._pointers)
 
     def topic(self, topic: str) -> TopicTier:
-        """The journals of one topic."""
+        """See `ReplicatedJournal.topic`."""
         return TopicTier(self, topic, segment_size=self._segment_size)
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
-        """Create the pointer, or move it."""
+        """See `WrittenTables.raise_pointer`."""
         pointer = self._pointers.get(topic_partition)
         if pointer is None:
             self._pointers[topic_partition] = PointerRow(offset=offset, created_ms=now_ms, updated_ms=now_ms)
@@ -137,22 +137,22 @@ class MemoryJournalStore:
             self._pointers[topic_partition] = replace(pointer, offset=offset, updated_ms=now_ms)
 
     def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_MemoryKeyJournal":
-        """One journal."""
+        """See `WrittenTables.key_journal`."""
         return _MemoryKeyJournal(self, key, context_at)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
-        """Carry out steps of a plan, or of a test."""
+        """Execute steps in order."""
         for step in steps:
             self._execute(key, step)
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
-        """Keep a snapshot; one of the same life and number is replaced."""
+        """See `SnapshotStore.save_snapshot`."""
         self._snapshots.setdefault(key, {})[snapshot.seq_nr, snapshot.record_id] = snapshot
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
-        """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
+        """See `SnapshotStore.delete_snapshots`."""
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         self._drop_snapshots(
             key,
@@ -160,7 +160,7 @@ class MemoryJournalStore:
         )
 
     async def close(self) -> None:
-        """Nothing to give back."""
+        """Do nothing, because the store holds no resources."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -205,7 +205,7 @@ class MemoryJournalStore:
         self._snapshots[key] = {place: row for place, row in snapshots.items() if not is_dropped(row)}
 
     def _rows_in(self, key: JournalKey, within: SeqRange) -> Iterator[EventRow]:
-        """By and by: what is written or goes meanwhile is seen, or not."""
+        """Yield rows lazily. Concurrent writes and deletes may or may not be seen."""
         segments = self._rows.get(key, {})
         for number in sorted(number for number, rows in segments.items() if rows.has_any(within)):
             yield from segments.get(number, SortedRows()).within(within)

@@ -1,4 +1,4 @@
-"""Rows of events by number and timestamp, in order: what a store in memory keeps of a segment."""
+"""One segment of the in-memory store: event rows ordered by sequence number and timestamp."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -8,21 +8,21 @@ from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.keys import SeqRange
 
 _ROWS_AT_A_TIME: Final = 256
-"""That a reader has in hand while others may write."""
+"""Keys that a reader copies at a time, so that writers can change the segment during iteration."""
 
 RowKey = tuple[int, int]
-"""Number and timestamp: what makes a row in kafka-journal's tables."""
+"""Sequence number and timestamp, the clustering key of kafka-journal's `journal` table."""
 
 
 class SortedRows(dict[RowKey, EventRow]):
-    """Rows by their places. They are written with `put` and taken away with `drop`, which keep them in order."""
+    """Rows by key. Change it only through `put` and `drop`, which maintain the order."""
 
     def __init__(self) -> None:
         super().__init__()
         self._order: list[RowKey] = []
 
     def put(self, row: EventRow) -> None:
-        """Keep a row; one of the same place is replaced."""
+        """Insert a row, replacing one with the same key."""
         key = (row.seq_nr, row.timestamp_ms)
         if key not in self:
             if self._order and key < self._order[-1]:
@@ -32,19 +32,19 @@ class SortedRows(dict[RowKey, EventRow]):
         self[key] = row
 
     def drop(self, numbers: SeqRange) -> None:
-        """Take away the rows with these numbers."""
+        """Delete the rows with these sequence numbers."""
         first, end = self._bounds(numbers)
         for key in self._order[first:end]:
             del self[key]
         del self._order[first:end]
 
     def has_any(self, numbers: SeqRange) -> bool:
-        """Whether there is a row with one of these numbers."""
+        """Return whether any row has one of these sequence numbers."""
         first, end = self._bounds(numbers)
         return first < end
 
     def within(self, numbers: SeqRange) -> Iterator[EventRow]:
-        """The rows with these numbers, ascending. What is written or goes meanwhile is seen, or not."""
+        """Yield the rows with these numbers in ascending order. Concurrent changes may or may not be seen."""
         next_key: RowKey | tuple[int] = (numbers.first,)
         while True:
             start = bisect_left(self._order, next_key)

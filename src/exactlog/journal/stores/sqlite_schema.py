@@ -1,8 +1,8 @@
-"""The tables of a store in a SQLite file, and how they came to be: numbered statements, each applied once.
+"""The tables of a SQLite store, as numbered migrations that are each applied once.
 
-The version is that of the last statement that was carried out, from 0 on, under `schema-version` in `setting`. A
-statement and its version are one transaction, which takes the write lock of the file first: of two programs that open
-it at once one waits. A statement is never changed; a new one goes to the end.
+`schema-version` in the `setting` table holds the number of the last applied migration, starting at 0. A migration and
+its version update are one transaction that takes the write lock first, so concurrent openers are serialized. Never
+change an existing migration. Append a new one, and use only SQL that SQLite 3.24 supports.
 """
 
 import sqlite3
@@ -35,7 +35,7 @@ MIGRATIONS: Final[Sequence[str]] = (
     ) WITHOUT ROWID
     """,
     "CREATE INDEX metajournal_expire_on ON metajournal (topic, expire_on, id) WHERE expire_on IS NOT NULL",
-    # by journal, not by time of writing: all events of one stand together, and are read so
+    # The primary key clusters the rows by journal, which is how they are read.
     """
     CREATE TABLE journal (
       topic TEXT NOT NULL,
@@ -89,11 +89,11 @@ SCHEMA_VERSION: Final = len(MIGRATIONS) - 1
 
 
 def schema_version(connection: sqlite3.Connection, *, location: str) -> int:
-    """The version of the tables that are there; -1: none is.
+    """Return the schema version, or -1 for an empty database.
 
     Raises:
-        StoreSchemaError: the version is no number.
-        NewerSchemaError: it is greater than the newest that is known.
+        StoreSchemaError: the version is not a number.
+        NewerSchemaError: the version is newer than this code supports.
     """
     has_settings = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'setting'"
     if connection.execute(has_settings).fetchone() is None:
@@ -105,7 +105,8 @@ def schema_version(connection: sqlite3.Connection, *, location: str) -> int:
         version = int(row[0])
     except ValueError:
         raise StoreSchemaError(
-            f"{location} has the schema version {row[0]!r}, which is no number", hint="restore it from a copy"
+            f"{location} has the schema version {row[0]!r}, which is not a number",
+            hint="restore the file from a backup",
         ) from None
     if version > SCHEMA_VERSION:
         raise NewerSchemaError(location, version=version, known=SCHEMA_VERSION)
@@ -113,11 +114,12 @@ def schema_version(connection: sqlite3.Connection, *, location: str) -> int:
 
 
 def migrate_schema(connection: sqlite3.Connection, *, location: str, migrations: Sequence[str] = MIGRATIONS) -> None:
-    """Bring the tables up to date. `connection` commits by itself (isolation level None).
+    """Apply the missing migrations. `connection` must be in autocommit mode (isolation level None).
 
     Raises:
-        StoreSchemaError: a statement was refused: there is such a table of another program. The version stays.
-        NewerSchemaError: the tables are newer; nothing is done.
+        StoreSchemaError: a migration failed, usually because another application has a table of that name. The version
+            is unchanged.
+        NewerSchemaError: the schema is newer than this code supports. Nothing is changed.
         sqlite3.Error: the file cannot be written.
     """
     while schema_version(connection, location=location) < len(migrations) - 1:
@@ -127,7 +129,7 @@ def migrate_schema(connection: sqlite3.Connection, *, location: str, migrations:
 def _migrate_once(connection: sqlite3.Connection, migrations: Sequence[str], *, location: str) -> None:
     connection.execute("BEGIN IMMEDIATE")
     try:
-        version = schema_version(connection, location=location) + 1  # another program may have been here meanwhile
+        version = schema_version(connection, location=location) + 1  # another process may have migrated meanwhile
         if version < len(migrations):
             connection.execute(
                 "CREATE TABLE IF NOT EXISTS setting (key TEXT NOT NULL PRIMARY KEY, value TEXT NOT NULL)"
@@ -138,8 +140,8 @@ def _migrate_once(connection: sqlite3.Connection, migrations: Sequence[str], *, 
                 if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                     raise
                 raise StoreSchemaError(
-                    f"{location}: statement {version} of its schema was refused: {error}",
-                    hint="keep the journals in a file of their own",
+                    f"{location}: schema migration {version} failed: {error}",
+                    hint="use a separate file for the event journal store",
                 ) from error
             connection.execute(
                 "INSERT OR REPLACE INTO setting (key, value) VALUES (?, ?)", (SCHEMA_VERSION_KEY, str(version))

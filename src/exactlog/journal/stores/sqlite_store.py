@@ -1,8 +1,8 @@
-"""A store in one SQLite file: the one that is used where none is named.
+"""A store in one SQLite file.
 
-One thread writes and one reads (`sqlite_thread.py`), so that a reader waits for no writer; the file is in WAL mode, so
-that other programs may read it too, and write to it in turn. All that one poll makes of a journal is one transaction,
-its head row read within it; those of several journals that are written at one time share one commit, and one sync.
+One thread writes and another reads (see `sqlite_thread.py`), so readers never wait for a writer. The file is in WAL
+mode, so other processes can read it concurrently and take turns writing. The changes of one poll to one journal are
+atomic, including the read of its head row. Journals that are written concurrently share one commit and one sync.
 """
 
 import sqlite3
@@ -37,18 +37,18 @@ from exactlog.journal.stores.sqlite_thread import SqliteThread
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 BUSY_MS_MAX: Final = 10_000
-"""How long a writer waits for another program that writes to the file, before it is told to come again."""
+"""How long a writer waits for another process's write lock before it raises `Retriable`."""
 _SQLITE_VERSION_MIN: Final = (3, 24)  # INSERT ... ON CONFLICT DO UPDATE
 _TIMESTAMP_MIN: Final = -(2**63)
 
 
 class SqliteJournalStore:
-    """A `JournalStore` in a file.
+    """A `JournalStore` in a SQLite file.
 
     Args:
-        path: of the file; it is made where there is none, its folder is not.
-        segment_size: of journals that begin in it.
-        busy_ms_max: how long to wait for another program that writes, milliseconds.
+        path: the file. It is created if it is missing, but its directory must exist.
+        segment_size: the segment size for new journals.
+        busy_ms_max: how long to wait for another process's write lock.
     """
 
     def __init__(
@@ -62,13 +62,13 @@ class SqliteJournalStore:
     # --- opening ------------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        """Open the file and bring its tables up to date.
+        """Open the file and migrate its tables.
 
         Raises:
-            NewerSchemaError: a newer version made them; the file is left as it is.
-            StoreSchemaError: the file has tables of another program under such names.
-            Retriable: the file cannot be opened or written for now.
-            DamageError: it is no database, or a broken one.
+            NewerSchemaError: a newer version created the tables. The file is left unchanged.
+            StoreSchemaError: another application has tables with the same names, or SQLite is older than 3.24.
+            Retriable: the file cannot be opened or written at the moment.
+            DamageError: the file is corrupt or is not a database.
         """
         location = str(self._path)
         if sqlite3.sqlite_version_info < _SQLITE_VERSION_MIN:
@@ -91,7 +91,7 @@ class SqliteJournalStore:
         await self.close()
 
     async def close(self) -> None:
-        """Do what was asked, and close the file."""
+        """Finish the queued work and close the file."""
         if self._threads is not None:
             writer, reader = self._threads
             self._threads = None
@@ -112,7 +112,7 @@ class SqliteJournalStore:
                     f"{location}: this file system does not allow SQLite's WAL mode, only {mode!r}",
                     hint="keep the file on a local disk",
                 )
-            connection.execute("PRAGMA synchronous = FULL")  # what is answered outlives a power cut
+            connection.execute("PRAGMA synchronous = FULL")  # a commit survives a power failure
             connection.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not flush the drive's cache
             migrate_schema(connection, location=location)
         except BaseException:
@@ -121,7 +121,7 @@ class SqliteJournalStore:
         return connection
 
     def _check_schema_version(self, location: str) -> None:
-        """WAL mode is written into a file: not into one that is newer than we are."""
+        """Reject a newer schema through a read-only connection, because enabling WAL mode modifies the file."""
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, timeout=self._busy_ms_max / 1_000)
         try:
             schema_version(connection, location=location)
@@ -150,7 +150,7 @@ class SqliteJournalStore:
     @property
     def _opened(self) -> tuple[SqliteThread, SqliteThread]:
         if self._threads is None:
-            raise Retriable(f"{self._path} is not open", hint="enter the context of the store first")
+            raise Retriable(f"{self._path} is not open", hint="open the store with `async with` first")
         return self._threads
 
     async def store_id(self) -> UUID:
@@ -169,19 +169,19 @@ class SqliteJournalStore:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
-        """How far a partition is replicated."""
+        """See `EventualJournal.pointer`."""
         return await self._reader.run(lambda connection: tables.select_pointer(connection, topic_partition))
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
-        """How far each partition of a topic is replicated."""
+        """See `EventualJournal.pointers`."""
         return await self._reader.run(lambda connection: tables.select_pointers(connection, topic))
 
     async def head(self, key: JournalKey) -> HeadRow | None:
-        """Where a journal stands."""
+        """See `EventualJournal.head`."""
         return await self._reader.run(lambda connection: tables.select_head(connection, key))
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
-        """The events of a journal within these numbers, ascending, a page at a time."""
+        """See `EventualJournal.rows`."""
         within = range_within(head, seq_range)
         if within is None:
             return
@@ -195,7 +195,7 @@ class SqliteJournalStore:
                 after = page[-1].seq_nr, page[-1].timestamp_ms
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
-        """The ids of all journals of a topic that have a head row."""
+        """See `EventualJournal.ids`."""
         after: str | None = None
         while page := await self._reader.run(_page_of_ids(topic, after)):
             for key_id in page:
@@ -203,7 +203,7 @@ class SqliteJournalStore:
             after = page[-1]
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        """The journals of a topic whose last day is this one or was before, by day."""
+        """See `EventualJournal.due`."""
         after = ("", "")
         while page := await self._reader.run(_page_of_due(topic, through, after)):
             for found in page:
@@ -218,7 +218,7 @@ class SqliteJournalStore:
         to_seq_nr: int | None = None,
         to_timestamp_ms: int | None = None,
     ) -> SnapshotRow | None:
-        """The snapshot of this life with the greatest number."""
+        """See `EventualJournal.latest_snapshot`."""
         to = SEQ_NR_MAX if to_seq_nr is None else to_seq_nr
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         return await self._reader.run(
@@ -230,25 +230,25 @@ class SqliteJournalStore:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def topics(self) -> frozenset[str]:
-        """The topics that have a pointer."""
+        """See `ReplicatedJournal.topics`."""
         return await self._reader.run(tables.select_topics)
 
     def topic(self, topic: str) -> TopicTier:
-        """The journals of one topic."""
+        """See `ReplicatedJournal.topic`."""
         return TopicTier(self, topic, segment_size=self._segment_size)
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
-        """Create the pointer, or move it."""
+        """See `WrittenTables.raise_pointer`."""
         await self._writer.run(
             lambda connection: tables.raise_pointer(connection, topic_partition, offset, now_ms=now_ms)
         )
 
     def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_SqliteKeyJournal":
-        """One journal."""
+        """See `WrittenTables.key_journal`."""
         return _SqliteKeyJournal(self, key, context_at)
 
     async def apply_batches(self, key: JournalKey, batches: Sequence[Batch], context: PlanContext) -> KeyPlan:
-        """Head row and all steps in one transaction."""
+        """Read the head row, plan the batches, and execute the steps, all in one transaction."""
 
         def plan_and_execute(connection: sqlite3.Connection) -> KeyPlan:
             plan = plan_batches(tables.select_head(connection, key), batches, context)
@@ -259,7 +259,7 @@ class SqliteJournalStore:
         return await self._writer.run(plan_and_execute)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
-        """Carry out steps of a plan, or of a test, in one transaction."""
+        """Execute arbitrary steps in one transaction, without planning them."""
 
         def execute(connection: sqlite3.Connection) -> None:
             for step in steps:
@@ -268,13 +268,13 @@ class SqliteJournalStore:
         await self._writer.run(execute)
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
-        """Keep a snapshot; one of the same life and number is replaced."""
+        """See `SnapshotStore.save_snapshot`."""
         await self._writer.run(lambda connection: tables.put_snapshot(connection, key, snapshot))
 
     async def delete_snapshots(
         self, key: JournalKey, *, to_seq_nr: int, from_seq_nr: int = SEQ_NR_MIN, to_timestamp_ms: int | None = None
     ) -> None:
-        """Drop the snapshots with these numbers, taken at this time or before, of whichever life."""
+        """See `SnapshotStore.delete_snapshots`."""
         until_ms = TIMESTAMP_MS_MAX if to_timestamp_ms is None else to_timestamp_ms
         await self._writer.run(
             lambda connection: tables.drop_snapshots(

@@ -1,4 +1,4 @@
-"""The statements of a store in a SQLite file: rows in, rows out, on a connection that is at hand."""
+"""The SQL statements of a SQLite store, and the conversions between columns and rows."""
 
 import sqlite3
 from collections.abc import Sequence
@@ -39,9 +39,9 @@ from exactlog.journal.stores.event_journal_store_format import (
 )
 
 PAGE_ROWS_MAX: Final = 1_000
-"""Rows that are read at a time: kafka-journal's fetch size."""
+"""Rows per page, the same as kafka-journal's fetch size."""
 PAGE_BYTES_MAX: Final = 1 << 20
-"""Of payloads: a page ends early with large ones, with one row at least."""
+"""A page ends early when its payloads reach this size. It always has at least one row."""
 
 _HEAD: Final = (
     "partition, offset, segment_size, seq_nr, delete_to, created, updated, expire_after, expire_on, record_id, origin, "
@@ -74,7 +74,7 @@ def select_setting(connection: sqlite3.Connection, key: str) -> str | None:
 
 
 def select_pointers(connection: sqlite3.Connection, topic: str) -> dict[int, PointerRow]:
-    """The pointers of a topic, by partition."""
+    """Return a topic's pointers by partition number."""
     found = connection.execute("SELECT partition, offset, created, updated FROM pointer2 WHERE topic = ?", (topic,))
     return {
         partition: PointerRow(offset=offset, created_ms=created, updated_ms=updated)
@@ -83,7 +83,7 @@ def select_pointers(connection: sqlite3.Connection, topic: str) -> dict[int, Poi
 
 
 def select_pointer(connection: sqlite3.Connection, topic_partition: TopicPartition) -> PointerRow | None:
-    """The pointer of a partition."""
+    """Return a partition's pointer, or None."""
     found = connection.execute(
         "SELECT offset, created, updated FROM pointer2 WHERE topic = ? AND partition = ?", tuple(topic_partition)
     ).fetchone()
@@ -91,12 +91,12 @@ def select_pointer(connection: sqlite3.Connection, topic_partition: TopicPartiti
 
 
 def select_topics(connection: sqlite3.Connection) -> frozenset[str]:
-    """The topics that have a pointer."""
+    """Return the topics that have a pointer."""
     return frozenset(topic for (topic,) in connection.execute("SELECT DISTINCT topic FROM pointer2"))
 
 
 def select_head(connection: sqlite3.Connection, key: JournalKey) -> HeadRow | None:
-    """The head row of a journal."""
+    """Return a journal's head row, or None."""
     found = connection.execute(
         f"SELECT {_HEAD} FROM metajournal WHERE topic = ? AND id = ?",  # noqa: S608
         tuple(key),
@@ -107,7 +107,7 @@ def select_head(connection: sqlite3.Connection, key: JournalKey) -> HeadRow | No
 def select_rows(
     connection: sqlite3.Connection, key: JournalKey, within: SeqRange, *, after: tuple[int, int]
 ) -> tuple[Sequence[EventRow], bool]:
-    """A page of rows behind (number, timestamp), of whichever life; and whether there may be more."""
+    """Return a page of rows of any incarnation after a (seq_nr, timestamp) key, and whether more may follow."""
     page: list[EventRow] = []
     page_bytes = 0
     cursor = connection.execute(
@@ -125,7 +125,7 @@ def select_rows(
 
 
 def select_ids(connection: sqlite3.Connection, topic: str, *, after: str | None) -> Sequence[str]:
-    """A page of the ids of a topic behind one of them."""
+    """Return a page of a topic's journal ids after a given id."""
     found = connection.execute(
         "SELECT id FROM metajournal WHERE topic = ? AND (? IS NULL OR id > ?) ORDER BY id LIMIT ?",
         (topic, after, after, PAGE_ROWS_MAX),
@@ -136,7 +136,7 @@ def select_ids(connection: sqlite3.Connection, topic: str, *, after: str | None)
 def select_due(
     connection: sqlite3.Connection, topic: str, *, through: date, after: tuple[str, str]
 ) -> Sequence[DueJournal]:
-    """A page of the journals that are due, by day and id, behind one of them."""
+    """Return a page of expired journals after an (expiry date, id) key."""
     found = connection.execute(
         "SELECT id, expire_on, seq_nr, record_id FROM metajournal WHERE topic = ? AND expire_on IS NOT NULL "
         "AND expire_on <= ? AND (expire_on, id) > (?, ?) ORDER BY expire_on, id LIMIT ?",
@@ -156,7 +156,7 @@ def select_due(
 def select_snapshot(
     connection: sqlite3.Connection, key: JournalKey, *, record_id: UUID | None, to_seq_nr: int, to_timestamp_ms: int
 ) -> SnapshotRow | None:
-    """The latest snapshot of a life, up to a number and a time."""
+    """Return an incarnation's newest snapshot up to a sequence number and a time, or None."""
     found = connection.execute(
         f"SELECT {_SNAPSHOT} FROM snapshot WHERE topic = ? AND id = ? AND record_id = ? AND seq_nr <= ? "  # noqa: S608
         "AND timestamp <= ? ORDER BY seq_nr DESC LIMIT 1",
@@ -176,7 +176,7 @@ def put_setting(connection: sqlite3.Connection, key: str, value: str, *, replace
 
 
 def raise_pointer(connection: sqlite3.Connection, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
-    """Create the pointer, or move it forth."""
+    """Create the pointer, or move it forward."""
     connection.execute(
         "INSERT INTO pointer2 (topic, partition, offset, created, updated) VALUES (?, ?, ?, ?, ?) "
         "ON CONFLICT (topic, partition) DO UPDATE SET offset = excluded.offset, updated = excluded.updated "
@@ -186,7 +186,7 @@ def raise_pointer(connection: sqlite3.Connection, topic_partition: TopicPartitio
 
 
 def carry_out_step(connection: sqlite3.Connection, key: JournalKey, step: Step) -> None:
-    """One step of a plan."""
+    """Execute one step of a plan."""
     match step:
         case WriteRows(rows=rows, segment_size=segment_size):
             connection.executemany(_PUT_EVENT, (_event_columns(key, row, segment_size) for row in rows))
@@ -206,7 +206,7 @@ def carry_out_step(connection: sqlite3.Connection, key: JournalKey, step: Step) 
 
 
 def put_snapshot(connection: sqlite3.Connection, key: JournalKey, snapshot: SnapshotRow) -> None:
-    """Keep a snapshot, in place of one of its life and number."""
+    """Insert a snapshot, replacing one with the same incarnation and number."""
     payload = payload_columns(snapshot.payload)
     incarnation = str(incarnation_key(snapshot.record_id))
     columns = (incarnation, snapshot.seq_nr, *snapshot.place, snapshot.timestamp_ms, *payload, snapshot.metadata)
@@ -216,7 +216,7 @@ def put_snapshot(connection: sqlite3.Connection, key: JournalKey, snapshot: Snap
 def drop_snapshots(
     connection: sqlite3.Connection, key: JournalKey, *, from_seq_nr: int, to_seq_nr: int, to_timestamp_ms: int
 ) -> None:
-    """Drop the snapshots with these numbers, up to a time."""
+    """Delete the snapshots in a range of numbers that were taken up to a time."""
     connection.execute(
         "DELETE FROM snapshot WHERE topic = ? AND id = ? AND seq_nr BETWEEN ? AND ? AND timestamp <= ?",
         (*key, from_seq_nr, to_seq_nr, to_timestamp_ms),

@@ -1,7 +1,7 @@
-"""A connection of SQLite with a thread of its own: coroutines ask, the thread does one thing after the other.
+"""Runs the work of one SQLite connection in a dedicated thread, on behalf of coroutines.
 
-What several coroutines write at one time becomes one transaction, each in a savepoint of its own: one sync for all, and
-whoever fails takes nothing of the others along. They are answered when it is committed.
+Concurrent writes are combined into a group commit with one sync. Each runs in its own savepoint, so a failing write
+does not affect the others. Callers get their results after the commit.
 """
 
 import asyncio
@@ -19,9 +19,9 @@ from exactlog.journal.stores.sqlite_errors import translate_error
 _T = TypeVar("_T")
 
 WAITING_MAX: Final = 1_000
-"""Coroutines that wait for one thread; more wait before its queue: its memory stays small."""
+"""The limit for queued jobs, which bounds memory. Further callers wait before they enqueue."""
 WRITES_PER_COMMIT_MAX: Final = 256
-"""In one transaction: readers of the file's log see it by and by, and the first in it does not wait long."""
+"""The limit for jobs in one transaction, which bounds how long the first of them waits."""
 
 
 class _Job(NamedTuple, Generic[_T]):
@@ -36,9 +36,10 @@ class SqliteThread:
     """One connection and its thread.
 
     Args:
-        place: what its errors call the file.
-        open_connection: called in the thread.
-        is_writer: whether what is asked is part of a transaction. A reader's each see one state of the file.
+        path: the file's name, for error messages.
+        open_connection: opens the connection, in the thread. It must pass `check_same_thread=False`, because the thread
+            that forks closes the connection.
+        is_writer: run jobs in write transactions. Otherwise each statement reads its own snapshot of the file.
     """
 
     def __init__(self, path: str, open_connection: Callable[[], sqlite3.Connection], *, is_writer: bool) -> None:
@@ -55,12 +56,12 @@ class SqliteThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     async def start(self) -> None:
-        """Open the connection.
+        """Start the thread and open the connection.
 
         Raises:
-            Retriable: it cannot be opened for now.
-            DamageError: the file is no database.
-            ExactlogError: what `open_connection` raises besides.
+            Retriable: the file cannot be opened at the moment.
+            DamageError: the file is not a database.
+            ExactlogError: any error of `open_connection`.
         """
         self._opened.set_running_or_notify_cancel()
         self._thread.start()
@@ -71,11 +72,11 @@ class SqliteThread:
             raise
 
     async def run(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
-        """What `work` gives, done in the thread. A coroutine that is cancelled meanwhile may have had it done.
+        """Run `work` in the thread and return its result. If the caller is cancelled, the work may still run.
 
         Raises:
-            Retriable: it cannot be done for now; nothing of it is.
-            DamageError: the file is broken.
+            Retriable: a temporary failure. The work had no effect.
+            DamageError: the file is corrupt.
         """
         async with self._slots:
             if self._is_closed:
@@ -87,7 +88,7 @@ class SqliteThread:
     ask = run
 
     async def close(self) -> None:
-        """Do what was asked before, then close the connection."""
+        """Finish the queued jobs and close the connection."""
         self._is_closed = True
         if self._thread.is_alive():
             self._queue.put(None)
@@ -150,7 +151,7 @@ class SqliteThread:
                 outcomes = self._in_one_transaction(connection, active)
             else:
                 outcomes = [self._outcome(connection, job) for job in active]
-        except BaseException as error:  # noqa: BLE001  it goes to all who asked
+        except BaseException as error:  # noqa: BLE001  raised in every caller
             outcomes = [_Failed(self._translate(error))] * len(active)
         for job, outcome in zip(active, outcomes, strict=True):
             _complete(job, outcome)
@@ -163,7 +164,7 @@ class SqliteThread:
                 connection.execute("SAVEPOINT job")
                 outcome = self._outcome(connection, job)
                 if isinstance(outcome, _Failed):
-                    if not connection.in_transaction:  # a full disk, say: SQLite has given up all of it
+                    if not connection.in_transaction:  # SQLite rolled back everything, for example on a full disk
                         raise outcome.error
                     connection.execute("ROLLBACK TO job")
                 connection.execute("RELEASE job")
@@ -178,7 +179,7 @@ class SqliteThread:
     def _outcome(self, connection: sqlite3.Connection, job: _Job[Any]) -> object:
         try:
             return job.work(connection)
-        except BaseException as error:  # noqa: BLE001  it goes to the one who asked
+        except BaseException as error:  # noqa: BLE001  raised in the caller
             return _Failed(self._translate(error))
 
     def _translate(self, error: BaseException) -> BaseException:

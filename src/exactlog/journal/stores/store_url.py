@@ -1,12 +1,12 @@
-"""The url of a store: which one, and where.
+"""Parses store URLs.
 
-    memory:                                      in this program, gone with it
-    sqlite:journals.db                           a file, from the working folder
+    memory:                                      in this process only
+    sqlite:journals.db                           a file relative to the working directory
     sqlite:///journals.db                        the same
-    sqlite:////var/lib/journals.db               a file, from the root
+    sqlite:////var/lib/journals.db               an absolute path
     cassandra://host[:port][,host[:port]...]/keyspace[?option=value&...]
 
-Apache Cassandra's options are those of `CassandraLocation`: `local_dc`, `replication_factor`, `user`, `password`.
+The Cassandra options are `local_dc`, `replication_factor`, `user` and `password` (see `CassandraLocation`).
 """
 
 from typing import Final
@@ -25,47 +25,46 @@ _PORT_MAX: Final = 65_535
 
 
 def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> JournalStore:
-    """The store of a url. Entering its context opens it.
+    """Create the store for a URL. Enter its context to open it.
 
     Args:
-        url: as above.
-        segment_size: of journals that begin in it.
+        url: the store's URL.
+        segment_size: the segment size for new journals.
 
     Raises:
-        StoreUrlError: the url names no store that there is.
+        StoreUrlError: the URL is malformed or has an unknown scheme.
         JournalInputError: the segment size is out of range.
-        DriverMissingError: the package for Apache Cassandra is not installed.
+        DriverMissingError: cassandra-driver is not installed.
     """
     scheme, colon, rest = url.partition(":")
     match scheme if colon else "":
         case "memory":
             if rest:
-                raise StoreUrlError(f"memory: has no place, {url!r} names one", hint=_HINT)
+                raise StoreUrlError(f"invalid store URL {url!r}: nothing may follow memory:", hint=_HINT)
             return MemoryJournalStore(segment_size=segment_size)
         case "sqlite":
             return SqliteJournalStore(_sqlite_path(url, rest), segment_size=segment_size)
         case "cassandra":
             place = cassandra_place(url)
-            from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: PLC0415  an extra
+            from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: PLC0415  optional dependency
 
             return CassandraJournalStore(place, segment_size=segment_size)
         case _:
-            raise StoreUrlError(f"{scheme + colon!r} is not the url of a store", hint=_HINT)
+            raise StoreUrlError(f"unknown store URL scheme {scheme + colon!r}", hint=_HINT)
 
 
 def cassandra_place(url: str) -> CassandraLocation:
-    """What a url says of an Apache Cassandra.
-
-    Raises:
-        StoreUrlError: it is not as above.
-    """
-    shown, _, query = url.partition("?")  # options are not for messages: there may be a password
+    """Parse a `cassandra://` URL. Raises `StoreUrlError`."""
+    shown, _, query = url.partition("?")  # the options may hold a password, so messages omit them
     address = shown.removeprefix("cassandra:")
     hosts, slash, keyspace = address.removeprefix("//").partition("/")
     if "@" in hosts:
-        raise StoreUrlError("the url of a store names a user before its host", hint="/keyspace?user=USER&password=WORD")
+        raise StoreUrlError(
+            "a store URL must not have a user before the host",
+            hint="write cassandra://HOST/KEYSPACE?user=USER&password=PASSWORD",
+        )
     if not (address.startswith("//") and hosts and slash and keyspace):
-        raise StoreUrlError(f"{shown!r} names no host, or no keyspace", hint=_HINT)
+        raise StoreUrlError(f"the store URL {shown!r} needs a host and a keyspace", hint=_HINT)
     try:
         options = dict(parse_qsl(query, strict_parsing=True)) if query else {}
         if unknown := options.keys() - {"local_dc", "replication_factor", "user", "password"}:
@@ -88,7 +87,7 @@ def _contact_point(host: str) -> tuple[str, int]:
         name, port = host, str(_CASSANDRA_PORT)
     name = name.removeprefix("[").removesuffix("]")
     if not (name and port.isascii() and port.isdecimal() and 0 < int(port) <= _PORT_MAX):
-        raise ValueError(f"{host!r} is not a host and a port")
+        raise ValueError(f"{host!r} is not a valid HOST or HOST:PORT")
     return name, int(port)
 
 
@@ -97,7 +96,9 @@ def _sqlite_path(url: str, rest: str) -> str:
     if rest.startswith("//"):
         host, slash, path = rest.removeprefix("//").partition("/")
         if host or not slash:
-            raise StoreUrlError(f"{url!r} names a host, and a file is here", hint="sqlite:///journals.db")
+            raise StoreUrlError(
+                f"the store URL {url!r} has a host, but a SQLite file must be local", hint="sqlite:///journals.db"
+            )
     if not path or path == "/":
-        raise StoreUrlError(f"{url!r} names no file", hint="sqlite:///journals.db")
+        raise StoreUrlError(f"the store URL {url!r} has no file name", hint="sqlite:///journals.db")
     return path

@@ -1,14 +1,14 @@
-"""What every store of event journals has to do, as tests that anybody can run against one of their own.
+"""The tests that every event journal store must pass. Run them against your own store.
 
-Subclass `JournalStoreContract` under a name that pytest collects, and say with the fixture `open_store` how a store is
-opened. The tests are coroutines: pytest-asyncio runs them in its mode `auto`.
+Subclass `JournalStoreContract` under a name that pytest collects, and override the `open_store` fixture. The tests are
+coroutines, so pytest-asyncio must be in `auto` mode.
 
     class TestMyStore(JournalStoreContract):
         @pytest.fixture
         def open_store(self):
             return open_my_store  # a `StoreOpener`
 
-The sources are the tables "expected action behaviour" and "how records can be stored" of `store_ports.py`.
+The cases check the behavior that `exactlog.journal.store_ports` specifies.
 """
 
 from exactlog.testing.journal_store_contract.action_cases import ActionCases
@@ -34,4 +34,4 @@ class JournalStoreContract(
     PointerCases,
     SnapshotCases,
 ):
-    """Every case, on several segment sizes."""
+    """All contract tests, each run with several segment sizes."""

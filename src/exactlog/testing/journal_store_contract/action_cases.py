@@ -1,4 +1,4 @@
-"""What becomes of each action (seed table "expected action behaviour")."""
+"""Contract tests for the effect of each action."""
 
 from datetime import date
 
@@ -22,7 +22,7 @@ from exactlog.testing.journal_store_contract.opened_store import Opened, OpenedS
 
 
 class ActionCases(Opened):
-    """Mark, append, delete and purge, where there is no head row and where there is one."""
+    """Mark, append, delete and purge, with and without an existing head row."""
 
     async def test_a_mark_changes_nothing_where_there_is_no_journal(self, opened: OpenedStore, key: JournalKey) -> None:
         (plan,) = await apply(opened.store, ActionScript(key).mark())

@@ -1,4 +1,4 @@
-"""Actions of one journal in the order of a log, and what a replicator makes of them."""
+"""Helpers that build one journal's actions and apply them to a store as a replicator would."""
 
 from collections.abc import Mapping, Sequence
 from uuid import UUID
@@ -17,19 +17,19 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.store_ports import JournalStore
 
 NOON_MS = 1_576_059_010_000
-"""2019-12-11T10:10:10Z, when the actions are written."""
+"""The timestamp of the actions: 2019-12-11T10:10:10Z."""
 NOW_MS = NOON_MS + 500
-"""When they are replicated."""
+"""The time at which they are replicated."""
 WHOLE = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
 
 
 class ActionScript:
-    """Actions of one journal, each at the next offset of its partition.
+    """Builds one journal's actions at consecutive offsets.
 
     Args:
         key: the journal.
-        partition: the one it is in.
-        offset: of the first action.
+        partition: its partition.
+        offset: the offset of the first action.
     """
 
     def __init__(self, key: JournalKey, *, partition: int = 0, offset: int = 0) -> None:
@@ -50,7 +50,7 @@ class ActionScript:
         payload_data: str | None = None,
         event_ids: Sequence[str] = (),
     ) -> ActionRecord:
-        """Events of these numbers, or these events."""
+        """Build an append of the given events, or of generated events with the given numbers."""
         written = tuple(events) or tuple(Event(SeqNr(seq_nr), JsonPayload.of({"n": seq_nr})) for seq_nr in seq_nrs)
         payload_type, payload = encode_payload(AppendPayload(written, payload_data, expire_after))
         append = Append(
@@ -67,15 +67,15 @@ class ActionScript:
         return self._record(append, timestamp_ms)
 
     def delete(self, to: int, *, expect: Expectation = ANY, origin: str | None = "deleter") -> ActionRecord:
-        """The events up to this number are to go."""
+        """Build a delete up to this sequence number."""
         return self._record(Delete(to=to, origin=origin, expect=expect))
 
     def purge(self, *, expect: Expectation = ANY) -> ActionRecord:
-        """All is to go."""
+        """Build a purge."""
         return self._record(Purge(origin="purger", expect=expect))
 
     def mark(self) -> ActionRecord:
-        """Nothing is to be done."""
+        """Build a mark."""
         return self._record(Mark(id=f"mark-{self.offset}"))
 
     def _record(self, action: Action, timestamp_ms: int = NOON_MS) -> ActionRecord:
@@ -87,7 +87,7 @@ class ActionScript:
 async def apply(
     store: JournalStore, *records: ActionRecord, now_ms: int = NOW_MS, at_once: bool = True
 ) -> Sequence[KeyPlan]:
-    """Replicate actions of one journal: all that one poll gave, or each in a poll of its own."""
+    """Apply one journal's actions, as a single poll or with one poll per action."""
     first = records[0]
     journal = store.topic(first.key.topic).partition(first.place.partition).key(first.key.id)
     polls = [records] if at_once else [(record,) for record in records]
@@ -95,23 +95,23 @@ async def apply(
 
 
 async def head_of(store: JournalStore, key: JournalKey) -> HeadRow:
-    """The head row of a journal that there is."""
+    """Return the head row of a journal that must exist."""
     head = await store.head(key)
     assert head is not None, f"no head row of {key}"
     return head
 
 
 async def rows_of(store: JournalStore, key: JournalKey, seq_range: SeqRange = WHOLE) -> Sequence[EventRow]:
-    """The events of a journal that there is, or none."""
+    """Return a journal's events, or none if it does not exist."""
     head = await store.head(key)
     return [] if head is None else [row async for row in store.rows(key, head, seq_range)]
 
 
 async def seq_nrs(store: JournalStore, key: JournalKey, first: int = 1, last: int = SEQ_NR_MAX) -> Sequence[int]:
-    """The numbers of a journal's events within a range."""
+    """Return the sequence numbers of a journal's events within a range."""
     return [row.seq_nr for row in await rows_of(store, key, SeqRange(SeqNr(first), SeqNr(last)))]
 
 
 def life_from(key: JournalKey, *, offset: int, partition: int = 0) -> UUID:
-    """The id of the life that the action at this offset begins."""
+    """Return the record id of the incarnation that starts at this offset."""
     return record_id_of(TopicPartition(key.topic, partition), offset)

@@ -1,4 +1,4 @@
-"""Journals whose time is over: found by day, and purged only as they were found."""
+"""Contract tests for expiry: journals are found by date, and purged only in the state in which they were found."""
 
 from datetime import UTC, date, datetime
 
@@ -13,17 +13,17 @@ DAY = ExpireAfter.of_ms(86_400_000)
 
 
 def at(*utc: int) -> int:
-    """A time in milliseconds since 1970: year, month, day, hour, minute."""
+    """Return the epoch milliseconds of a UTC year, month, day, hour and minute."""
     return int(datetime(*utc, tzinfo=UTC).timestamp() * 1_000)  # type: ignore[arg-type,misc]
 
 
 async def due(opened: OpenedStore, topic: str, through: date) -> list[tuple[str, date]]:
-    """Id and day of each journal that is due, sorted."""
+    """Return the sorted (id, expiry date) pairs of the expired journals."""
     return sorted([(found.key.id, found.expire_on) async for found in opened.store.due(topic, through=through)])
 
 
 class ExpiryCases(Opened):
-    """`due`, and a purge on condition."""
+    """`due` and conditional purges."""
 
     async def test_due_is_what_ends_that_day_or_earlier(self, opened: OpenedStore, topic: str) -> None:
         for number, day in enumerate((9, 10, 11), start=1):

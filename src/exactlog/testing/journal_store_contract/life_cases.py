@@ -1,4 +1,4 @@
-"""Rows of another life of the same journal: whatever left them there, nobody sees them."""
+"""Contract tests for incarnations: rows left by another incarnation of a journal must stay invisible."""
 
 from uuid import UUID
 
@@ -26,7 +26,7 @@ OTHER_LIFE = UUID(int=77)
 
 
 def row(seq_nr: int, *, record_id: UUID | None, timestamp_ms: int = NOON_MS - 1, text: str = "left over") -> EventRow:
-    """A row that no action in the log has."""
+    """Build a stray row that no action in the log produced."""
     return EventRow(
         event=Event(SeqNr(seq_nr), TextPayload(text)),
         timestamp_ms=timestamp_ms,
@@ -36,7 +36,7 @@ def row(seq_nr: int, *, record_id: UUID | None, timestamp_ms: int = NOON_MS - 1,
 
 
 class LifeCases(Opened):
-    """Record ids."""
+    """Record ids and expectations."""
 
     async def test_rows_that_a_purge_left_are_no_part_of_the_next_life(
         self, opened: OpenedStore, key: JournalKey, segment_size: int

@@ -1,4 +1,4 @@
-"""The store that a case works on, and what cases need of it beyond its ports."""
+"""The interface through which the contract tests access a store, and their shared fixtures."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -12,55 +12,55 @@ from exactlog.core.journal.rows import Step
 from exactlog.journal.store_ports import JournalStore
 
 SEGMENT_SIZES = (2, 3, 10_000, 2**31 - 1)
-"""A segment that is full at once, one of an odd number, kafka-journal's own, and the greatest there is."""
+"""The minimum, a small odd size, kafka-journal's default, and the maximum."""
 
 
 class OpenedStore(Protocol):
-    """An open store and a way past its rules: other programs write such tables too, and crash."""
+    """An open store with raw access to its rows, so that tests can simulate crashes and other writers."""
 
     @property
     def store(self) -> JournalStore:
         """The store."""
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
-        """Carry out steps, whatever they are."""
+        """Execute arbitrary steps, without planning them."""
 
     async def stored_events(self, key: JournalKey) -> Sequence[tuple[int, int]]:
-        """(sequence number, segment) of every row of a journal that is there, of whichever life, ascending."""
+        """Return (sequence number, segment) for every row of a journal, of any incarnation, in ascending order."""
 
 
 class StoreOpener(Protocol):
-    """Opens a store in which journals begin with this segment size. It may hold journals of other topics."""
+    """Opens a store that gives new journals this segment size. The store may already hold other topics."""
 
     def __call__(self, segment_size: int) -> AbstractAsyncContextManager[OpenedStore]:
-        """Open it; it is closed with its context."""
+        """Return a context manager that opens and closes the store."""
 
 
 class Opened:
-    """What all cases share."""
+    """The fixtures that all cases share."""
 
     @pytest.fixture
     def open_store(self) -> StoreOpener:
-        """How the store under test is opened: to be overridden."""
+        """Return the `StoreOpener` of the store under test. Subclasses must override this."""
         raise NotImplementedError
 
     @pytest.fixture(params=SEGMENT_SIZES)
     def segment_size(self, request: pytest.FixtureRequest) -> int:
-        """Of journals that begin in the store."""
+        """Return the segment size for new journals."""
         return int(request.param)
 
     @pytest.fixture
     async def opened(self, open_store: StoreOpener, segment_size: int) -> AsyncIterator[OpenedStore]:
-        """The store under test."""
+        """Open the store under test."""
         async with open_store(segment_size) as opened:
             yield opened
 
     @pytest.fixture
     def topic(self) -> str:
-        """A topic that no other case uses."""
+        """Return a topic name that no other test uses."""
         return f"cases-{uuid4()}"
 
     @pytest.fixture
     def key(self, topic: str) -> JournalKey:
-        """A journal that no other case uses."""
+        """Return a journal key that no other test uses."""
         return JournalKey(topic, "entity-1")

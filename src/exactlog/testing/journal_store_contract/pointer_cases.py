@@ -1,4 +1,4 @@
-"""Pointers: how far each partition is replicated."""
+"""Contract tests for pointers, which record each partition's replication progress."""
 
 from exactlog.core.journal.rows import PointerRow
 from exactlog.core.model.ids import TopicPartition
@@ -6,7 +6,7 @@ from exactlog.testing.journal_store_contract.opened_store import Opened, OpenedS
 
 
 class PointerCases(Opened):
-    """Per topic and partition."""
+    """Creating and moving pointers."""
 
     async def test_a_partition_has_no_pointer_before_it_is_replicated(self, opened: OpenedStore, topic: str) -> None:
         assert await opened.store.pointer(TopicPartition(topic, 0)) is None

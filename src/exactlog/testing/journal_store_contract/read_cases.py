@@ -1,4 +1,4 @@
-"""Reading: ranges, gaps and segments, and every field of what was written."""
+"""Contract tests for reads: ranges, gaps, segments, and every field of an event."""
 
 import pytest
 
@@ -10,11 +10,11 @@ from exactlog.testing.journal_store_contract.action_script import WHOLE, ActionS
 from exactlog.testing.journal_store_contract.opened_store import Opened, OpenedStore
 
 MANY = 2_500
-"""More than stores read at a time."""
+"""More rows than fit in one page of a store."""
 
 
 class ReadCases(Opened):
-    """What readers get."""
+    """Reading events and listing ids."""
 
     async def test_any_range_is_what_it_says(self, opened: OpenedStore, key: JournalKey) -> None:
         script = ActionScript(key)

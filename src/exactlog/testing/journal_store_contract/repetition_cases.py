@@ -1,4 +1,4 @@
-"""Actions that come again, in other polls, or after a crash: they leave the same behind."""
+"""Contract tests for replay: actions that are repeated, split differently or interrupted give the same result."""
 
 from collections.abc import Sequence
 
@@ -108,7 +108,7 @@ class RepetitionCases(Opened):
         await apply(opened.store, second)
         rows = await rows_of(opened.store, key)
 
-        await opened.carry_out(key, [PutHead(before)])  # as if the crash had come before the head row
+        await opened.carry_out(key, [PutHead(before)])  # simulates a crash before the head row was written
         assert set(await seq_nrs(opened.store, key)) <= {1, 2, 3}
         await apply(opened.store, first, second)
 
@@ -129,7 +129,7 @@ class RepetitionCases(Opened):
 
 
 def _histories(key: JournalKey) -> Sequence[tuple[JournalKey, Sequence[ActionRecord]]]:
-    """Journals with all that can happen to them."""
+    """Return journals whose actions cover every kind of change."""
     scripts = [ActionScript(JournalKey(key.topic, f"history-{number}"), offset=10) for number in range(6)]
     a, b, c, d, e, f = scripts
     return [

@@ -1,4 +1,4 @@
-"""Snapshots: the greatest of a life, and gone with it."""
+"""Contract tests for snapshots."""
 
 from uuid import UUID
 
@@ -22,7 +22,7 @@ def snapshot(
     metadata: str | None = None,
     timestamp_ms: int = NOON_MS,
 ) -> SnapshotRow:
-    """A snapshot at this number."""
+    """Build a snapshot at this sequence number."""
     return SnapshotRow(
         seq_nr=seq_nr,
         record_id=record_id,
@@ -34,7 +34,7 @@ def snapshot(
 
 
 class SnapshotCases(Opened):
-    """Saving, finding and dropping them."""
+    """Saving, finding and deleting snapshots."""
 
     async def test_there_is_none_before_one_is_saved(self, opened: OpenedStore, key: JournalKey) -> None:
         assert await opened.store.latest_snapshot(key, record_id=LIFE) is None

@@ -1,4 +1,4 @@
-"""How records can be stored (seed table "cases on how records can be stored")."""
+"""Contract tests for the stored states that `store_ports.py` lists."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -14,7 +14,7 @@ from exactlog.testing.journal_store_contract.opened_store import Opened, StoreOp
 
 
 class StorageCase(NamedTuple):
-    """One line of the table: an aggregate, its events as (number, segment), its snapshots."""
+    """One stored state: a head row, events as (sequence number, segment), and snapshots."""
 
     seq_nr: int
     delete_to: int | None
@@ -36,7 +36,7 @@ CASES = (
 
 
 class StorageCases(Opened):
-    """Each line of the table, brought about by actions one by one and by one poll with all of them."""
+    """Each stored state, reached both by one poll per action and by a single poll."""
 
     @pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "at once"])
     @pytest.mark.parametrize("case", CASES, ids=str)
