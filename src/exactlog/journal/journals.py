@@ -98,7 +98,11 @@ class Journals(OpenJournals):
                 writer=writer,
                 settings=settings,
             )
-            yield cls(parts, metrics)
+            journals = cls(parts, metrics)
+            try:
+                yield journals
+            finally:
+                await journals._close()
 
     @classmethod
     def open_sync(

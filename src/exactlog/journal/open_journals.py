@@ -51,6 +51,9 @@ class OpenJournals:
         self.parts = parts
         self._transactor = Transactor(parts.client, parts.views, parts.appender, parts.clock, parts.settings)
 
+    async def _close(self) -> None:
+        await self._transactor.close()
+
     def __getitem__(self, key: tuple[str, str]) -> Journal:
         """Return the journal with this topic and id."""
         return Journal(check_key(key), self.parts)

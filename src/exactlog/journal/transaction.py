@@ -17,6 +17,7 @@ from uuid import uuid4
 from msgspec import Struct
 
 from exactlog.client.ports import LATEST, Client, IsolationLevel
+from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
@@ -37,6 +38,7 @@ _log = logging.getLogger(__name__)
 
 _STABLE_PAUSE_S: Final = 0.005
 _END_ATTEMPTS_MAX: Final = 5
+_FINISH_PAUSE_S: Final = 0.1
 
 
 class PendingAppend:
@@ -114,6 +116,12 @@ class Transactor:
         self._producers: dict[str, TransactionalProducer] = {}
         self._locks: dict[str, asyncio.Lock] = {}
         self._own_id = f"exactlog-journals-{uuid4()}"
+        self._finishing: dict[str, asyncio.Task[None]] = {}
+
+    async def close(self) -> None:
+        """Stop trying to end failed transactions. The broker aborts them when they time out."""
+        while self._finishing:
+            await stop_task(self._finishing.popitem()[1])
 
     async def execute(self, transaction: Transaction, transactional_id: str | None) -> None:
         """Commit a transaction, retrying when other writers are first.
@@ -199,7 +207,9 @@ class Transactor:
         producer = self._producers.get(name)
         if producer is None:
             producer = self._client.transactional_producer(name, timeout_ms=self._settings.transaction_timeout_ms)
-            await producer.init()
+            await producer.init()  # also ends a transaction that the previous producer left open
+            if name in self._finishing:
+                await stop_task(self._finishing.pop(name))
             self._producers[name] = producer
         return producer
 
@@ -220,12 +230,12 @@ class Transactor:
         except ProducerFencedError:
             _log.debug("transactional id %s: the coordinator has already aborted the transaction", name)
         except ExactlogError as error:
-            _log.warning("transactional id %s: the abort failed, and the broker will finish it: %s", name, error)
+            _log.warning("transactional id %s: the abort failed and will be retried: %s", name, error)
 
     async def _end(self, name: str, *, is_committed: bool) -> None:
         """Commit or abort, and repeat the request while its outcome is unknown.
 
-        A producer that fails is discarded, except a fenced one, which `_recover` needs.
+        A producer that fails is handed to `_finish`, except a fenced one, which `_recover` needs.
         """
         producer = self._producers[name]
         for attempt in range(_END_ATTEMPTS_MAX):
@@ -233,13 +243,33 @@ class Transactor:
                 await (producer.commit() if is_committed else producer.abort())
             except ProducerFencedError:
                 raise
-            except OutcomeUnknownError as error:
-                if error.is_final or attempt == _END_ATTEMPTS_MAX - 1:
-                    del self._producers[name]
-                    raise
-            except BaseException:
+            except BaseException as error:
+                if isinstance(error, OutcomeUnknownError) and not error.is_final and attempt < _END_ATTEMPTS_MAX - 1:
+                    continue
                 del self._producers[name]
+                # A commit that is reported as failed must never succeed later. An unknown or cancelled one may.
+                may_commit = is_committed and isinstance(error, OutcomeUnknownError | asyncio.CancelledError)
+                self._finishing[name] = asyncio.create_task(self._finish(producer, is_committed=may_commit))
                 raise
+            else:
+                return
+
+    async def _finish(self, producer: TransactionalProducer, *, is_committed: bool) -> None:
+        """Keep trying to end a transaction in the background, because it blocks its journals while it is open."""
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._settings.transaction_timeout_ms / 1000  # by then the broker has aborted it
+        while now() < deadline:
+            await asyncio.sleep(_FINISH_PAUSE_S)
+            try:
+                await (producer.commit() if is_committed else producer.abort())
+            except ProducerFencedError:
+                return
+            except OutcomeUnknownError as error:
+                if error.is_final:
+                    return
+            except ExactlogError as error:
+                _log.debug("cannot end a failed transaction yet: %s", error)
+                is_committed = False
             else:
                 return
 
@@ -268,7 +298,7 @@ class Transactor:
             offsets = [one.offset for one in produced if one.offset is not None]
             first = offsets[0] if offsets else 0
             if offsets != list(range(first, first + len(records))):
-                # Records of other writers lie between ours, and their outcome cannot be known yet.
+                # Other writers' records are interleaved with ours, and their outcome cannot be known yet.
                 raise _OvertakenError
             await self._wait_until_stable(topic_partition, first)
             for one in in_partition:

@@ -10,6 +10,7 @@ from exactlog.cli.errors import (
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import (
+    EventIdReused,
     Fenced,
     ForkedJournalError,
     HeadLost,
@@ -19,6 +20,8 @@ from exactlog.core.journal.errors import (
     NotYetReplicated,
     Repartitioned,
     Retriable,
+    SnapshotMissing,
+    StoreMismatch,
 )
 from exactlog.core.journal.expectation import NO_STREAM
 from exactlog.core.journal.keys import JournalKey
@@ -43,7 +46,13 @@ from exactlog.core.wal.errors import (
     RegionNotFoundError,
     UnreadableRecordError,
 )
-from exactlog.journal.stores.errors import DriverMissingError, NewerSchemaError, StoreSchemaError, StoreUrlError
+from exactlog.journal.stores.errors import (
+    DriverMissingError,
+    NewerSchemaError,
+    StoreRejectedError,
+    StoreSchemaError,
+    StoreUrlError,
+)
 
 
 @pytest.mark.parametrize(
@@ -89,6 +98,10 @@ from exactlog.journal.stores.errors import DriverMissingError, NewerSchemaError,
         (NotYetReplicated("x"), 6),
         (Retriable("x"), 6),
         (HeadLost("x"), 7),
+        (SnapshotMissing("x"), 7),
+        (StoreMismatch("x"), 4),
+        (EventIdReused("x"), 4),
+        (StoreRejectedError("x"), 1),
         (PartlyDoneError("x", UnavailableError("y")), 8),
         (PartlyDoneError("x", KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)), 8),
         (DirectoryLockedError("d"), 9),

@@ -14,13 +14,14 @@ import pytest
 from exactlog.client.adapters import connect
 from exactlog.client.ports import LATEST
 from exactlog.client.transactions import OutcomeUnknownError
+from exactlog.client.wire.transactional_producer import WireTransactionalProducer
 from exactlog.core.journal import validation
 from exactlog.core.journal.actions import Purge
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.payload import JsonPayload
-from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import (
@@ -383,6 +384,23 @@ async def test_open_transaction_blocks_only_the_journals_it_wrote(log_url, topic
 
         await dead.commit()
         assert (await events(touched), await events(other)) == ([], [1, 2])
+
+
+async def test_transaction_whose_commit_and_abort_fail_is_aborted_in_the_background(journals, journal, monkeypatch):
+    await journal.append([1])
+    send_end, failures = WireTransactionalProducer._send_end, [UnavailableError("down")] * 2
+
+    async def failing(producer, *arguments, **options):
+        if failures:
+            raise failures.pop()
+        return await send_end(producer, *arguments, **options)
+
+    monkeypatch.setattr(WireTransactionalProducer, "_send_end", failing)
+    with pytest.raises(UnavailableError):
+        async with journals.transaction() as transaction:
+            transaction.append(journal, [2])
+
+    assert await events(journal) == [1]
 
 
 # --- topics -----------------------------------------------------------------------------------------------------------
