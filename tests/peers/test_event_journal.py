@@ -194,7 +194,7 @@ async def test_without_expectations_a_fork_is_told_to_its_writer_and_by_the_repl
         Journals.open(log_url, store=store, settings=UNCACHED) as other,
     ):
         await one[topic, "order-7"].append([Envelope("first", seq_nr=1), Envelope("second", seq_nr=2)])
-        with pytest.raises(ForkedJournalError, match="had come to 2"):
+        with pytest.raises(ForkedJournalError, match="event 2"):
             await other[topic, "order-7"].append([Envelope("forked", seq_nr=2)])
         told = await asyncio.gather(*(each[topic, "order-7"].append(["x"]) for each in (one, other) for _ in range(5)))
         assert sorted(answer.seq_nr for answer in told) == list(range(3, 13))

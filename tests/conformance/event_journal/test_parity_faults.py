@@ -79,7 +79,7 @@ async def test_one_journal_that_fails_costs_the_others_nothing(log):
                 return {key_id async for key_id in store.ids(log.topic)} == set(keys)
 
             await until(are_all_there)
-            assert [parked.key_id for parked in replicator.parked] == ["bad"]
+            assert [parked.key_id for parked in replicator.quarantined] == ["bad"]
             assert replicator.metrics.restarts.value == 0
     assert store.carried_out <= len(keys) + 10  # once each; a group that begins may be told something twice
 

@@ -227,7 +227,7 @@ async def test_the_last_number_that_there_is_is_no_end_where_somebody_has_purged
     async with Journals.open(log_url, store=store) as one, Journals.open(log_url, store=store) as other:
         journal = one[topic, "e"]
         await journal.append([Envelope("last", seq_nr=SEQ_NR_MAX)])
-        with pytest.raises(JournalInputError, match="has come to its last number"):
+        with pytest.raises(JournalInputError, match="9223372036854775807"):
             await journal.append(["more"])
         await other[topic, "e"].purge()
         assert (await journal.append(["anew"])).seq_nr == 1

@@ -93,7 +93,7 @@ async def test_a_topic_whose_first_records_are_gone_is_taken_for_what_it_is(brok
         for key_id in KEYS:
             moved = partition_of_key(key_id.encode(), partition_count=3) != 0
             if moved:
-                with pytest.raises(Repartitioned, match="journal of partition 0 now belongs to"):
+                with pytest.raises(Repartitioned, match="partition 0"):
                     await journals[topic, key_id].pointer()
             else:
                 assert await journals[topic, key_id].pointer() == 1

@@ -58,7 +58,7 @@ def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple
 def _check(append: Append, payload: AppendPayload) -> None:
     numbers = [event.seq_nr for event in payload.events]
     if not numbers or (numbers[0], numbers[-1]) != (append.range.first, append.range.last):
-        found = f"from {numbers[0]} to {numbers[-1]}" if numbers else "none"
+        found = f"events {numbers[0]} to {numbers[-1]}" if numbers else "none"
         raise DecodeError(
             f"the header says events {append.range.first} to {append.range.last}, but the value has {found}"
         )

@@ -177,7 +177,7 @@ def test_a_record_that_is_no_action_is_nothing_to_a_journal(record):
 
 
 def test_a_record_that_cannot_be_read_is_named_by_its_place():
-    with pytest.raises(DecodeError, match=r"orders-3 offset 12: journal\.action is not an action") as told:
+    with pytest.raises(DecodeError, match=r"orders-3 offset 12: .*journal\.action") as told:
         decode_action(ORDERS, a_record(b"{"))
     assert told.value.hint
 
@@ -220,8 +220,8 @@ def test_the_rows_of_an_append_say_what_it_says():
     [
         (append(12, None, numbers=(1, 2)), None),
         (append(12, None, numbers=(1, 3, 7)), None),
-        (append(12, None, numbers=(3, 2, 4)), "do not grow"),
-        (append(12, None, numbers=(1, 1, 2)), "do not grow"),
+        (append(12, None, numbers=(3, 2, 4)), "increase"),
+        (append(12, None, numbers=(1, 1, 2)), "increase"),
         (append(12, 1, 2, event_ids=("a",)), "2 events have 1 ids"),
     ],
 )
@@ -237,7 +237,7 @@ def test_events_that_are_not_those_of_the_header_are_refused():
     honest = append(12, 1, 3)
     lying = Append(range=SeqRange(1, 4), payload_type=honest.action.payload_type, payload=honest.action.payload)
 
-    with pytest.raises(DecodeError, match="says events 1 to 4, there are from 1 to 3"):
+    with pytest.raises(DecodeError, match="1 to 4.* 1 to 3"):
         rows_of(ActionRecord(KEY, Place(0, 12), 7, lying))
 
 

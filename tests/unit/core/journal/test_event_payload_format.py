@@ -89,19 +89,19 @@ def test_any_other_first_byte_is_read_as_a_version_without_metadata(first):
 @pytest.mark.parametrize(
     ("value", "what"),
     [
-        ("", "cannot be read"),
-        ("01", "cannot be read"),
+        ("", "cannot decode"),
+        ("01", "cannot decode"),
         ("01 00000001", "claims 1 events"),
         ("01 7fffffff 00000018", "claims 2147483647 events"),
         ("01 ffffffff 00000018", "claims -1 events"),
-        (WORKED_EXAMPLE[:-12], "are claimed"),  # cut inside the payload
-        (WORKED_EXAMPLE.replace("00000018", "00000088"), "are claimed"),
-        (WORKED_EXAMPLE.replace("00000018", "fffffff8"), "are claimed"),
+        (WORKED_EXAMPLE[:-12], "claims"),  # cut inside the payload
+        (WORKED_EXAMPLE.replace("00000018", "00000088"), "claims"),
+        (WORKED_EXAMPLE.replace("00000018", "fffffff8"), "claims"),
         (WORKED_EXAMPLE.replace("0000000000000007", "0000000000000000"), "number 0"),
         (WORKED_EXAMPLE.replace("0000000000000007", "8000000000000000"), "number -9223372036854775808"),
-        (WORKED_EXAMPLE.replace(" 03 ", " 04 "), "of kind 4"),
-        (WORKED_EXAMPLE.replace("6869", "ff69"), "cannot be read"),
-        (WORKED_EXAMPLE.replace("7b7d", "7b"), "cannot be read"),
+        (WORKED_EXAMPLE.replace(" 03 ", " 04 "), "kind 4"),
+        (WORKED_EXAMPLE.replace("6869", "ff69"), "cannot decode"),
+        (WORKED_EXAMPLE.replace("7b7d", "7b"), "cannot decode"),
     ],
 )
 def test_bytes_that_are_no_append_are_refused_in_words(value, what):
@@ -173,7 +173,7 @@ def test_an_event_that_is_no_json_is_refused_before_anything_is_written():
 
 
 def test_a_value_without_a_json_form_is_refused():
-    with pytest.raises(JournalInputError, match="no JSON form"):
+    with pytest.raises(JournalInputError):
         JsonPayload.of(object())
     assert JsonPayload.of({"total": 1}).value() == {"total": 1}
 

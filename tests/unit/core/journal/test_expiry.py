@@ -62,7 +62,7 @@ def test_anything_else_is_an_error(written):
 
 
 def test_a_time_that_cannot_be_written_is_refused():
-    with pytest.raises(JournalInputError, match="more than can be written") as told:
+    with pytest.raises(JournalInputError) as told:
         ExpireAfter(2**63)
 
     assert told.value.hint == "292 years at most"

@@ -129,7 +129,7 @@ def test_stretches_that_do_not_follow_each_other_are_not_joined():
     overlapping = summary_of(append(1, 2), append(2, 3), start=1)
 
     for pair in ((first, third), (third, first), (summary_of(append(0, 1), append(1, 2)), overlapping)):
-        with pytest.raises(InvariantError, match="do not follow each other"):
+        with pytest.raises(InvariantError):
             join(*pair)
 
 

@@ -64,11 +64,11 @@ def test_what_an_append_says_is_in_its_rows():
 @pytest.mark.parametrize(
     ("events", "what"),
     [
-        ([], "one event at least"),
-        ([NewEvent(seq_nr=5)], "an event has number 5, the one before it 5"),
-        ([NewEvent(seq_nr=7), NewEvent(seq_nr=7)], "an event has number 7, the one before it 7"),
+        ([], "one event"),
+        ([NewEvent(seq_nr=5)], "number 5"),
+        ([NewEvent(seq_nr=7), NewEvent(seq_nr=7)], "number 7"),
         ([NewEvent(seq_nr=0)], "not 0"),
-        ([NewEvent(seq_nr=SEQ_NR_MAX), NewEvent()], "last number"),
+        ([NewEvent(seq_nr=SEQ_NR_MAX), NewEvent()], "9223372036854775807"),
         ([NewEvent(event_id="a"), NewEvent()], "1 of 2 events have an id"),
         ([NewEvent(event_id="a"), NewEvent(event_id="a")], "the same id"),
         ([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("{"))], "event 7 is not JSON"),

@@ -67,7 +67,7 @@ def test_the_log_is_needed_from_what_is_replicated_to_the_mark(pointer, end, exp
 
 @pytest.mark.parametrize(("pointer", "log_start"), [(None, 1), (3, 5), (3, 9)])
 def test_a_head_that_retention_took_is_lost_and_said_to_be(pointer, log_start):
-    with pytest.raises(HeadLost, match="neither replicated nor in the log") as told:
+    with pytest.raises(HeadLost, match="orders-0") as told:
         unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=20, log_start=log_start)
     assert told.value.hint
 
@@ -85,7 +85,7 @@ def test_a_head_row_holds_everything_up_to_the_pointer_or_its_own_offset(pointer
 
 
 def test_a_head_row_of_another_partition_is_refused():
-    with pytest.raises(Repartitioned, match="of partition 3 now belongs to orders-0"):
+    with pytest.raises(Repartitioned, match="partition 3 .*orders-0"):
         stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
 
 

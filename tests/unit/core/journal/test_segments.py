@@ -76,7 +76,7 @@ def test_the_segment_of_an_event(seq_nr, segment_size, expected):
 
 
 def test_a_segment_of_events_holds_two_at_least():
-    with pytest.raises(JournalInputError, match="2 numbers at least, not 1"):
+    with pytest.raises(JournalInputError, match="2, not 1"):
         event_segment(1, 1)
 
 

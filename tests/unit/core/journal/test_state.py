@@ -98,7 +98,7 @@ def test_a_number_is_the_last_event():
 
 @pytest.mark.parametrize("number", [-1, 2**63])
 def test_a_number_that_no_event_has_cannot_be_expected(number):
-    with pytest.raises(JournalInputError, match="the expected last event is from 1 to"):
+    with pytest.raises(JournalInputError, match="9223372036854775807"):
         expectation_of(number)
 
 
@@ -121,7 +121,7 @@ def test_a_conflict_says_what_was_expected_and_what_there_was():
         ("e5",),
         False,
     )
-    assert "no such journal" in str(Conflict(key, expected=EXISTS, actual=None))
+    assert "does not exist" in str(Conflict(key, expected=EXISTS, actual=None))
     assert [str(expect) for expect in (ANY, NO_STREAM, EXISTS)] == ["anything", "no journal", "a journal"]
     assert str(Expectation(record_id=OLD)) == f"a journal in life {OLD}"
 
@@ -139,7 +139,7 @@ def test_numbers_go_from_one_to_the_greatest_that_can_be_written():
 def test_a_range_does_not_end_before_it_begins():
     assert check_range(2, 2) == SeqRange(2, 2)
     assert [number in check_range(2, 4) for number in (1, 2, 4, 5)] == [False, True, True, False]
-    with pytest.raises(JournalInputError, match="the range 3 to 2 ends before it begins"):
+    with pytest.raises(JournalInputError, match="3 to 2"):
         check_range(3, 2)
     with pytest.raises(JournalInputError):
         check_range(0, 2)

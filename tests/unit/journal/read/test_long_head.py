@@ -97,6 +97,6 @@ async def test_a_long_head_is_read_in_little_memory_and_then_the_store_catches_u
             # The first replicator ends on the way, the second one goes on where that has come to.
             async with replicating(log_url, store, topic, settings=FEW_AT_A_TIME) as replicator:
                 await pointer_at(store, topic, until)
-                assert (replicator.metrics.forks.value, replicator.parked) == (0, ())
+                assert (replicator.metrics.forks.value, replicator.quarantined) == (0, ())
             await reader.check("log", read)
     assert rows_of(path) == (size, size, size)

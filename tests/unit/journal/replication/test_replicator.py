@@ -88,7 +88,7 @@ async def test_a_record_that_cannot_be_read_parks_its_journal_and_no_other(journ
             await other.append([n])
         await until(lambda: is_stored(store, topic, {"good": 3}))
 
-        (parked,) = replicator.parked
+        (parked,) = replicator.quarantined
         assert (parked.place, parked.offset, parked.key_id) == (TopicPartition(topic, 0), poison, "bad")
         assert replicator.metrics.snapshot()["exactlog_replicator_parked"] == 1
         assert await stored(store, topic, "bad") == (1, [1])
@@ -97,7 +97,7 @@ async def test_a_record_that_cannot_be_read_parks_its_journal_and_no_other(journ
 
         await replicator.skip(TopicPartition(topic, 0), poison)
 
-        assert replicator.parked == ()
+        assert replicator.quarantined == ()
         assert await stored(store, topic, "bad") == (2, [1, 2])
         assert await pointer_at(store, topic, 0) > poison
 
@@ -109,7 +109,7 @@ async def test_a_record_can_be_passed_over_from_the_start(journals, log_url, sto
     skipped = [SkippedRecord(TopicPartition(topic, 0), poison)]
     async with replicating(log_url, store, topic, skipped=skipped) as replicator:
         await pointer_at(store, topic, last.offset)
-        assert replicator.parked == ()
+        assert replicator.quarantined == ()
 
 
 async def test_records_of_others_are_passed_over(journals, log_url, store, topic):
@@ -120,7 +120,7 @@ async def test_records_of_others_are_passed_over(journals, log_url, store, topic
     async with replicating(log_url, store, topic) as replicator:
         told = await journals[topic, "a"].append(["1"])
         await pointer_at(store, topic, told.offset)
-        assert replicator.parked == ()
+        assert replicator.quarantined == ()
     assert await stored(store, topic, "a") == (1, [1])
 
 
@@ -255,7 +255,7 @@ async def test_a_replicator_that_dies_around_a_purge_on_terms_loses_nothing_of_t
     store.steps_left = -1
     async with replicating(log_url, store, topic) as replicator:
         await pointer_at(store, topic, last.offset)
-        assert replicator.parked == ()
+        assert replicator.quarantined == ()
 
     assert await stored(store, topic, "a") == (2, [1, 2])
 
@@ -293,14 +293,14 @@ async def test_a_purge_on_terms_waits_behind_a_parked_record_of_another_journal(
         await journals[topic, "b"].append(["1"])
         await until(lambda: is_stored(store, topic, {"b": 1}))
 
-        assert [parked.key_id for parked in replicator.parked] == ["bad", "a"]
-        assert f"waits for offset {poison}" in replicator.parked[1].reason
+        assert [parked.key_id for parked in replicator.quarantined] == ["bad", "a"]
+        assert f"offset {poison}" in replicator.quarantined[1].reason
         assert await stored(store, topic, "a") == (4, [1, 2, 3, 4])
 
         await replicator.skip(TopicPartition(topic, 0), poison)
 
         await pointer_at(store, topic, last.offset)
-        assert replicator.parked == ()
+        assert replicator.quarantined == ()
         assert await stored(store, topic, "a") == (2, [1, 2])
 
 

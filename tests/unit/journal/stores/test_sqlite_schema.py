@@ -62,7 +62,7 @@ def test_an_older_file_gets_what_it_lacks_and_nothing_twice(path, version):
 def test_a_version_moves_only_after_its_statement(path):
     broken = (*MIGRATIONS[:2], "CREATE TABLE journal (no such thing", *MIGRATIONS[3:])
     with connect(path) as connection:
-        with pytest.raises(StoreSchemaError, match="statement 2 of its schema was refused"):
+        with pytest.raises(StoreSchemaError, match="migration 2"):
             migrate_schema(connection, location="here", migrations=broken)
 
         assert schema_version(connection, location="here") == 1
@@ -135,7 +135,7 @@ async def test_a_folder_that_is_not_there_is_named(tmp_path):
         async with SqliteJournalStore(tmp_path / "missing" / "journals.db"):
             pass
 
-    assert "folder" in refused.value.hint
+    assert "directory" in refused.value.hint
 
 
 def test_programs_that_open_one_file_at_once_migrate_it_once(path):

@@ -105,5 +105,5 @@ def test_a_password_is_in_no_message(url):
 @pytest.mark.parametrize("segment_size", [-1, 0, 1, 2**31])
 def test_a_segment_size_out_of_range_is_refused(segment_size):
     for url in ("memory:", "sqlite:journals.db"):
-        with pytest.raises(JournalInputError, match="a segment holds"):
+        with pytest.raises(JournalInputError, match="2147483647"):
             journal_store(url, segment_size=segment_size)
