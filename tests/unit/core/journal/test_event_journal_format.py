@@ -237,7 +237,7 @@ def test_events_that_are_not_those_of_the_header_are_refused():
     honest = append(12, 1, 3)
     lying = Append(range=SeqRange(1, 4), payload_type=honest.action.payload_type, payload=honest.action.payload)
 
-    with pytest.raises(DecodeError, match="1 to 4.* 1 to 3"):
+    with pytest.raises(DecodeError, match=r"1 to 4.* 1 to 3"):
         rows_of(ActionRecord(KEY, Place(0, 12), 7, lying))
 
 

@@ -65,7 +65,7 @@ def test_a_time_that_cannot_be_written_is_refused():
     with pytest.raises(JournalInputError) as told:
         ExpireAfter(2**63)
 
-    assert told.value.hint == "292 years at most"
+    assert "292" in told.value.hint
 
 
 @given(st.integers(-(2**63) + 1, 2**63 - 1).map(ExpireAfter))

@@ -244,7 +244,7 @@ def test_an_append_that_does_not_count_need_not_be_readable():
 
 
 def test_actions_in_another_partition_are_refused():
-    with pytest.raises(Repartitioned, match="partition 0 .*orders-1"):
+    with pytest.raises(Repartitioned, match=r"partition 0 .*orders-1"):
         plan(HEAD, append(3, 6, partition=1), partition=1)
 
 

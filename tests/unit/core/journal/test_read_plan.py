@@ -85,7 +85,7 @@ def test_a_head_row_holds_everything_up_to_the_pointer_or_its_own_offset(pointer
 
 
 def test_a_head_row_of_another_partition_is_refused():
-    with pytest.raises(Repartitioned, match="partition 3 .*orders-0"):
+    with pytest.raises(Repartitioned, match=r"partition 3 .*orders-0"):
         stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
 
 

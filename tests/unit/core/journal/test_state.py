@@ -123,7 +123,7 @@ def test_a_conflict_says_what_was_expected_and_what_there_was():
     )
     assert "does not exist" in str(Conflict(key, expected=EXISTS, actual=None))
     assert [str(expect) for expect in (ANY, NO_STREAM, EXISTS)] == ["anything", "no journal", "a journal"]
-    assert str(Expectation(record_id=OLD)) == f"a journal in life {OLD}"
+    assert str(Expectation(record_id=OLD)) == f"a journal in incarnation {OLD}"
 
 
 # --- numbers ----------------------------------------------------------------------------------------------------------
