@@ -151,7 +151,7 @@ LIFE = UUID(int=42)
 
 
 @pytest.mark.parametrize("segment", [2656, 56], ids=["of 10,000", "of 100"])
-async def test_a_journal_that_kafka_journal_wrote_is_read_and_gone_on_with(apache_cassandra, segment):
+async def test_journal_written_by_kafka_journal_is_read_and_continued(apache_cassandra, segment):
     key = JournalKey("its", "user-42")
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         names = {"keyspace": store._place.keyspace, "segment": segment, "record_id": LIFE, "expiry": "1d"}
@@ -189,7 +189,7 @@ async def test_a_journal_that_kafka_journal_wrote_is_read_and_gone_on_with(apach
         assert await seq_nrs(store, key) == [2, 3, 4, 5]
 
 
-async def test_a_head_row_that_another_hides_does_not_come_to_light_by_a_purge(apache_cassandra):
+async def test_purge_does_not_reveal_hidden_duplicate_head_row(apache_cassandra):
     key = JournalKey("topic", "user-42")
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         script = ActionScript(key)
@@ -204,7 +204,7 @@ async def test_a_head_row_that_another_hides_does_not_come_to_light_by_a_purge(a
         assert [key_id async for key_id in store.ids("topic")] == []
 
 
-async def test_what_kafka_journal_asks_for_is_in_its_columns(apache_cassandra):
+async def test_columns_queried_by_kafka_journal_are_filled(apache_cassandra):
     key = JournalKey("topic", "user-42")
     async with CassandraJournalStore(place_of(apache_cassandra), segment_size=2) as store:
         await apply(store, ActionScript(key, partition=1).append(1, 2, 3, expire_after=ExpireAfter.of_ms(86_400_000)))
@@ -236,7 +236,7 @@ async def test_a_fresh_keyspace_has_the_newest_version_and_a_free_lock(apache_ca
         assert await store._session.execute_once(f"SELECT id FROM {store._place.keyspace}.locks") == []
 
 
-async def test_stores_that_are_opened_at_once_set_up_one_schema(apache_cassandra):
+async def test_concurrent_opens_create_one_schema(apache_cassandra):
     place = place_of(apache_cassandra)
     stores = [CassandraJournalStore(place) for _ in range(3)]
     await asyncio.gather(*(store.__aenter__() for store in stores))
@@ -263,7 +263,7 @@ OLD_TABLES = {
 }
 
 
-async def test_the_tables_of_an_old_kafka_journal_are_brought_up_to_date(apache_cassandra, session):
+async def test_old_kafka_journal_tables_are_migrated(apache_cassandra, session):
     place = place_of(apache_cassandra)
     create = (
         f"CREATE KEYSPACE {place.keyspace} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': 1}}"
@@ -288,9 +288,7 @@ async def test_the_tables_of_an_old_kafka_journal_are_brought_up_to_date(apache_
 
 
 @pytest.mark.parametrize("version", ["6", "0", "no number", None])
-async def test_steps_that_are_missing_are_carried_out_and_those_that_were_done_are_seen_to_be(
-    apache_cassandra, version
-):
+async def test_missing_migrations_run_and_completed_ones_are_detected(apache_cassandra, version):
     place = place_of(apache_cassandra)
     async with CassandraJournalStore(place) as store:
         settings, session = f"{place.keyspace}.setting", store._session
@@ -308,7 +306,7 @@ async def test_steps_that_are_missing_are_carried_out_and_those_that_were_done_a
         assert await seq_nrs(store, JournalKey("topic", "a")) == [1]
 
 
-async def test_where_all_is_up_to_date_it_is_a_look_and_no_more(apache_cassandra):
+async def test_up_to_date_schema_is_only_read(apache_cassandra):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         watched = Watched(store._session)
 
@@ -330,7 +328,7 @@ class Watched(SharedSession):
         return await self.session.execute_once(cql, parameters)
 
 
-async def test_keyspaces_know_nothing_of_each_other(apache_cassandra):
+async def test_keyspaces_are_independent(apache_cassandra):
     async with (
         CassandraJournalStore(place_of(apache_cassandra)) as one,
         CassandraJournalStore(place_of(apache_cassandra)) as other,
@@ -344,7 +342,7 @@ async def test_keyspaces_know_nothing_of_each_other(apache_cassandra):
 
 
 @pytest.mark.parametrize("key", ["schema-version", "exactlog-schema-version"])
-async def test_a_newer_schema_is_refused_and_left_as_it_is(apache_cassandra, key):
+async def test_newer_schema_is_rejected_and_unchanged(apache_cassandra, key):
     place = place_of(apache_cassandra)
     async with CassandraJournalStore(place) as store:
         await store._session.execute_once(
@@ -358,7 +356,7 @@ async def test_a_newer_schema_is_refused_and_left_as_it_is(apache_cassandra, key
         assert (await versions(store))[key] == "987654321"
 
 
-async def test_a_step_that_fails_is_not_counted(apache_cassandra, session):
+async def test_failed_migration_does_not_advance_version(apache_cassandra, session):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         broken = replace(OURS, steps=(*OURS.steps, AddColumn("journal", "more", "NO_SUCH_TYPE"), *OURS.steps))
         with pytest.raises(StoreRejectedError):
@@ -373,7 +371,7 @@ async def test_a_step_that_fails_is_not_counted(apache_cassandra, session):
 
 @settings(max_examples=15)
 @given(log=LOGS, polls=POLLS, segment_size=st.sampled_from([2, 5, 10_000]))
-def test_the_store_is_as_the_log_whatever_crashes_between_two_steps_or_within_one(session, log, polls, segment_size):
+def test_store_matches_log_after_crash_at_any_step(session, log, polls, segment_size):
     async def in_the_keyspace():
         async with CassandraJournalStore(session.place, segment_size=segment_size, connect=connect) as store:
             crashing = store.carry_out_step = CrashingCoroutine(store.carry_out_step)
@@ -402,7 +400,7 @@ async def test_a_journal_with_a_huge_gap_is_read_and_deleted_without_a_walk(open
         assert await opened.stored_events(script.key) == []
 
 
-async def test_segments_without_rows_are_passed_over(open_store):
+async def test_empty_segments_are_skipped(open_store):
     async with open_store(2) as opened:
         script = ActionScript(JournalKey("gaps", "a"))
         await apply(opened.store, script.append(1), script.append(400, 401), script.append(403))
@@ -410,7 +408,7 @@ async def test_segments_without_rows_are_passed_over(open_store):
         assert await seq_nrs(opened.store, script.key) == [1, 400, 401, 403]
 
 
-async def test_a_range_is_deleted_to_the_row(open_store):
+async def test_range_delete_is_exact(open_store):
     for first, last in itertools.combinations(range(1, 12), 2):
         async with open_store(3) as opened:
             script = ActionScript(JournalKey(f"ranges-{first}-{last}", "a"))
@@ -475,7 +473,7 @@ async def test_store_id_and_settings_are_shared_and_single_replica_is_logged(ope
     assert "replication factor 1" in caplog.text
 
 
-async def test_a_written_journal_remembers_its_head_row_until_something_fails(open_store):
+async def test_key_journal_caches_head_row_until_purge(open_store):
     async with open_store(10_000) as opened:
         script = ActionScript(JournalKey("remembered", "a"))
         journal = opened.store.topic("remembered").partition(0).key("a")
@@ -492,12 +490,12 @@ async def test_a_written_journal_remembers_its_head_row_until_something_fails(op
         assert (await head_of(opened.store, script.key)).created_ms == 8
 
 
-async def test_a_node_that_is_not_there_is_told():
+async def test_unreachable_node_raises_retriable():
     with pytest.raises(Retriable, match=r"cassandra://127\.0\.0\.1:1/journal"):
         await CassandraJournalStore(NOBODY).__aenter__()
 
 
-async def test_a_store_that_was_left_says_so(apache_cassandra):
+async def test_closed_store_raises_retriable(apache_cassandra):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         head = replace(await _some_head(store), seq_nr=9)
     with pytest.raises(Retriable, match="is not open"):

@@ -84,7 +84,7 @@ async def test_events_are_read_by_every_path(log_url, store, topic, settings):
 
 
 @pytest.mark.parametrize("is_replicated", [False, True], ids=["replication off", "replication on"])
-async def test_deletes_and_purges_count_at_once(log_url, store, topic, is_replicated):
+async def test_deletes_and_purges_take_effect_immediately(log_url, store, topic, is_replicated):
     async with Journals.open(log_url, store=store, settings=CACHED) as journals:
         journal = journals[topic, "order-7"]
 
@@ -114,7 +114,7 @@ async def test_deletes_and_purges_count_at_once(log_url, store, topic, is_replic
         await answers([1], 1)
 
 
-async def test_of_two_writers_that_expect_the_same_exactly_one_wins(log_url, store, topic):
+async def test_two_writers_with_same_expectation_have_one_winner(log_url, store, topic):
     rounds = 20
     async with (
         Journals.open(log_url, store=store, settings=CACHED) as one,
@@ -145,7 +145,7 @@ async def test_of_two_writers_that_expect_the_same_exactly_one_wins(log_url, sto
         assert (replicator.metrics.refused.value, replicator.metrics.forks.value) == (rounds, 0)
 
 
-async def test_replication_goes_off_and_on_and_nothing_is_missing_or_doubled(log_url, store, topic):
+async def test_interrupted_replication_loses_and_duplicates_nothing(log_url, store, topic):
     keys = [f"order-{n}" for n in range(8)]
     async with Journals.open(log_url, store=store, settings=CACHED) as journals:
 
@@ -173,7 +173,7 @@ async def test_replication_goes_off_and_on_and_nothing_is_missing_or_doubled(log
         await check(9)
 
 
-async def test_a_transaction_of_two_journals_counts_whole_or_not_at_all(log_url, store, topic):
+async def test_transaction_over_two_journals_is_atomic(log_url, store, topic):
     async with Journals.open(log_url, store=store, settings=CACHED) as journals:
         one, other = journals[topic, "a"], journals[topic, "b"]
         async with journals.transaction() as transaction:
@@ -188,7 +188,7 @@ async def test_a_transaction_of_two_journals_counts_whole_or_not_at_all(log_url,
             assert await numbers(journal) == [1]
 
 
-async def test_without_expectations_a_fork_is_told_to_its_writer_and_by_the_replicator(log_url, store, topic):
+async def test_fork_is_reported_to_writer_and_by_replicator(log_url, store, topic):
     async with (
         Journals.open(log_url, store=store, settings=CACHED) as one,
         Journals.open(log_url, store=store, settings=UNCACHED) as other,
@@ -258,7 +258,7 @@ async def test_a_replicator_that_lost_its_partition_cannot_move_the_pointer_back
 
 
 @pytest.mark.parametrize("store", ["cassandra"], indirect=True)
-async def test_the_pointer_ends_where_the_furthest_of_many_replicators_has_come(store):
+async def test_pointer_ends_at_furthest_replicator(store):
     partition = store.topic("all-at-once").partition(0)
     offsets = [3, 17, 1, 12, 16, 9, 17, 2]
     await asyncio.gather(*(partition.move_pointer(offset, now_ms=offset) for offset in offsets))
@@ -268,9 +268,7 @@ async def test_the_pointer_ends_where_the_furthest_of_many_replicators_has_come(
 
 @pytest.mark.parametrize("store", ["cassandra"], indirect=True)
 @pytest.mark.parametrize("late", ["append", "delete", "purge"])
-async def test_a_replicator_that_lost_its_partition_changes_nothing_of_what_the_next_one_wrote(
-    store, monkeypatch, late
-):
+async def test_stale_replicator_does_not_overwrite_its_successor(store, monkeypatch, late):
     """It stands still between reading the head row and what it makes of it, while the next one goes on and on."""
     key, script = JournalKey(f"taken-over-{late}", "a"), ActionScript(JournalKey(f"taken-over-{late}", "a"))
     await apply(store, script.append(1, 2, 3))

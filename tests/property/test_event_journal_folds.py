@@ -1,4 +1,4 @@
-"""Every fold of a journal's actions comes to what a plain dict of events comes to, however the log is cut."""
+"""Every fold of a journal's actions agrees with a plain dict of events, however the log is split."""
 
 from itertools import pairwise
 
@@ -73,7 +73,7 @@ def assert_is(store, journal):
 
 
 @given(any_history)
-def test_the_plainest_fold_agrees_with_a_dict_of_events(history):
+def test_reference_fold_agrees_with_dict_model(history):
     state, journal = apply_actions(None, history), naive(history)
 
     assert (state is not None) == journal.exists
@@ -90,7 +90,7 @@ def test_the_plainest_fold_agrees_with_a_dict_of_events(history):
 
 
 @given(any_history, states)
-def test_a_summary_makes_of_any_state_what_its_actions_make(history, before):
+def test_summary_equals_applying_its_actions_to_any_state(history, before):
     summary = summarize(TOPIC_PARTITION, history, start=0, end=end_of(history))
 
     after = apply_actions(before, history)
@@ -115,7 +115,7 @@ def test_a_summary_is_the_same_however_the_log_is_cut_and_joined(data):
 
 
 @given(st.data())
-def test_a_summary_takes_nothing_twice(data):
+def test_summary_ignores_repeated_actions(data):
     history = data.draw(any_history)
     whole = summarize(TOPIC_PARTITION, history, start=0, end=end_of(history))
     pieces = [
@@ -129,7 +129,7 @@ def test_a_summary_takes_nothing_twice(data):
 
 
 @given(st.data())
-def test_what_was_settled_on_the_way_comes_to_the_same(data):
+def test_settling_midway_gives_same_state(data):
     history, before = data.draw(any_history), data.draw(states)
     after = apply_actions(before, history)
     summary, settled_at = empty_summary(TOPIC_PARTITION, 0), data.draw(st.integers(0, max(len(history), 1)))
@@ -147,7 +147,7 @@ def test_what_was_settled_on_the_way_comes_to_the_same(data):
 
 
 @given(st.data())
-def test_a_summary_can_be_applied_to_a_state_from_its_middle_or_says_that_it_cannot(data):
+def test_summary_since_offset_is_correct_or_unavailable(data):
     history = data.draw(any_history)
     whole = summarize(TOPIC_PARTITION, history, start=0, end=end_of(history))
     offset = data.draw(st.integers(-1, end_of(history) + 2))
@@ -178,7 +178,7 @@ def test_a_store_holds_the_journal_however_polls_were_cut(data):
 
 
 @given(st.data())
-def test_drawing_actions_together_changes_nothing(data):
+def test_merging_actions_preserves_result(data):
     history = data.draw(any_history)
     pieces = cut(data.draw, history)
     one_by_one, together = StepStore(), StepStore()
@@ -193,7 +193,7 @@ def test_drawing_actions_together_changes_nothing(data):
 
 @settings(max_examples=150)
 @given(st.data())
-def test_a_replicator_that_dies_anywhere_leaves_nothing_wrong_behind(data):
+def test_replicator_crash_at_any_step_is_recovered(data):
     """It begins anew at the pointer, with a poll of another length: shorter, or as long as the log is by now."""
     history = data.draw(any_history)
     store, pointer = StepStore(), -1
@@ -216,7 +216,7 @@ def test_a_replicator_that_dies_anywhere_leaves_nothing_wrong_behind(data):
 
 
 @given(any_history)
-def test_what_was_applied_once_is_applied_no_second_time(history):
+def test_replayed_actions_change_nothing(history):
     store = StepStore()
     apply_to(store, history)
     head, rows = store.head, dict(store.rows)

@@ -1,8 +1,8 @@
-"""Reading journals from a store that lags, a cache and a log, beside plain dicts of events.
+"""Reads from a lagging store, a cache and a log, compared with plain dicts of events.
 
-A replicator polls, writes a few steps, dies, and begins anew at its pointer. A cache reads the log at its own pace and
-hears of the pointer late. Whenever somebody reads, by whichever path, and whatever the replicator does between the
-steps of the read: they see each event that was in the log by then, and none that was deleted.
+The replicator polls, executes some steps, crashes, and restarts from its pointer. The cache follows the log at its own
+pace and learns the pointer late. On every read path, and whatever the replicator does during the read, a reader sees
+each event that was in the log when it started and no deleted event.
 """
 
 from hypothesis import settings

@@ -1,4 +1,4 @@
-"""The tables of seed 003, for a replicator: how records can be stored, and what each action makes of a store.
+"""Journals that cover every stored state and the effect of every action, for testing a replicator.
 
 Each line is a journal. It is replicated in two runs, so that the later actions meet what the earlier ones have left,
 and once more, under another id, in one.

@@ -142,7 +142,7 @@ SCRIPTS = (*HEAD_INFO.strip().splitlines(), *batch_scripts(), *EVENTUAL_JOURNAL)
 
 
 @pytest.mark.parametrize("script", dict.fromkeys(" ".join(script.split()) for script in SCRIPTS))
-async def test_the_answer_is_the_same_however_a_reader_comes_to_it(log, script):
+async def test_script_gives_same_result_on_every_read_path(log, script):
     actions, _, expected = script.partition(" -> ")
     await check_in_all_ways(log, actions, expected)
 
@@ -160,7 +160,7 @@ async def test_the_answer_is_the_same_however_a_reader_comes_to_it(log, script):
         ("mark", [Mark], [Mark]),
     ],
 )
-async def test_the_records_that_each_call_writes_are_those_of_kafka_journal(log, do, on_nothing, on_events):
+async def test_each_call_writes_same_records_as_kafka_journal(log, do, on_nothing, on_events):
     async with log.journals(MemoryJournalStore(), CACHED) as journals:
         await journals[log.topic, KEY_ID].mark("first")  # reads write no mark to a topic that has no action yet
     for script, expected in (("", on_nothing), ("a1-2", on_events)):
@@ -184,7 +184,7 @@ async def test_the_records_that_each_call_writes_are_those_of_kafka_journal(log,
 
 
 @pytest.mark.parametrize("replicated", range(4))
-async def test_the_log_is_read_from_behind_what_is_replicated_to_the_mark(log, replicated):
+async def test_log_is_read_from_pointer_to_mark(log, replicated):
     """Events 11 to 13 of which so many are replicated; what is behind the mark is nobody's business."""
     await log.write("a11 a12 a13")
     way = Way("some", replicated / 3 + 0.01)
@@ -202,7 +202,7 @@ async def test_the_log_is_read_from_behind_what_is_replicated_to_the_mark(log, r
 
 
 @pytest.mark.parametrize("has_other_life", [False, True])
-async def test_two_rows_of_one_number_are_an_error_unless_one_is_of_another_life(log, has_other_life):
+async def test_duplicate_seq_nr_is_error_only_within_one_incarnation(log, has_other_life):
     await log.write("a1-3")
     way = Way("all", 1)
     store, key = await log.store_after(way), JournalKey(log.topic, KEY_ID)
@@ -225,7 +225,7 @@ async def test_two_rows_of_one_number_are_an_error_unless_one_is_of_another_life
                 await answer(journal)
 
 
-async def test_ids_that_differ_in_case_alone_are_two(log):
+async def test_ids_are_case_sensitive(log):
     """Their head rows are in one segment."""
     for way in (WAYS[0], Way("all", 1)):
         store = MemoryJournalStore()
@@ -259,7 +259,7 @@ TODAY, TOMORROW = date(2019, 12, 11), date(2019, 12, 12)
     ],
 )
 @pytest.mark.parametrize("is_one_poll", [True, False])
-async def test_the_last_append_says_when_the_journal_expires(log, given, due, is_one_poll):
+async def test_last_append_sets_expiry(log, given, due, is_one_poll):
     """Each is written on 2019-12-11 at 10:10:10 UTC."""
     key = JournalKey(log.topic, KEY_ID)
     async with connect(log.log_url) as client:
@@ -324,7 +324,7 @@ async def test_marks_alone_move_the_pointer(log):
 
 
 @pytest.mark.parametrize("replication", ["off", "on", "late", "then off"])
-async def test_the_whole_life_of_a_journal_whenever_it_is_replicated(log, replication):
+async def test_journal_lifecycle_is_independent_of_replication_timing(log, replication):
     async with AsyncExitStack() as stack:
         store = MemoryJournalStore(segment_size=2)
         journals = await stack.enter_async_context(log.journals(store, CACHED))

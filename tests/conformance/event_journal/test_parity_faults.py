@@ -32,7 +32,7 @@ async def test_script_gives_the_same_result_on_every_read_path(log, script):
     await check_in_all_ways(log, actions, expected, has_places=True)
 
 
-async def test_a_record_that_cannot_be_read_fails_its_journal_and_blinds_no_cache(log):
+async def test_malformed_record_fails_only_its_journal_and_cache_keeps_working(log):
     await log.write("a1 o1")
     async with log.journals(MemoryJournalStore(), CACHED) as journals, connect(log.log_url) as client:
         bad, other = journals[log.topic, KEY_ID], journals[log.topic, OTHER_ID]
@@ -66,7 +66,7 @@ class CountingStore(MemoryJournalStore):
         await super().carry_out(key, steps)
 
 
-async def test_one_journal_that_fails_costs_the_others_nothing(log):
+async def test_failing_journal_does_not_delay_others(log):
     """All of them in one poll."""
     store, keys = CountingStore(), [f"e{n}" for n in range(300)]
     async with log.journals(store, CACHED) as journals, connect(log.log_url) as client:
@@ -84,7 +84,7 @@ async def test_one_journal_that_fails_costs_the_others_nothing(log):
     assert store.carried_out <= len(keys) + 10  # once each; a group that begins may be told something twice
 
 
-async def test_a_journal_that_the_store_refuses_holds_up_no_other_in_any_partition(broker, log_url):
+async def test_journal_rejected_by_store_blocks_no_other_journal(broker, log_url):
     topic, store = "refused", CountingStore("e0")
     broker.create_topic(topic, partitions=3)
     keys = [f"e{n}" for n in range(12)]
@@ -109,7 +109,7 @@ async def due_on(store, log):
     return (await store.head(JournalKey(log.topic, KEY_ID))).expiry.on
 
 
-async def test_an_append_that_is_not_replicated_yet_is_not_purged_for_time(log):
+async def test_unreplicated_append_prevents_expiry_purge(log):
     async with log.journals(store := MemoryJournalStore(), CACHED) as journals:
         journal = journals[log.topic, KEY_ID]
         told = await journal.append(["1@"], expire_after="1 ms")
@@ -125,7 +125,7 @@ async def test_an_append_that_is_not_replicated_yet_is_not_purged_for_time(log):
         assert await journals.purge_expired([log.topic], today=date.max) == 0  # the second append took the time away
 
 
-async def test_a_job_that_was_away_for_days_purges_what_was_due_meanwhile(log):
+async def test_expiry_job_catches_up_after_missed_days(log):
     async with log.journals(store := MemoryJournalStore(), CACHED) as journals:
         journal = journals[log.topic, KEY_ID]
         told = await journal.append(["1@"], expire_after="1 day")

@@ -1,7 +1,6 @@
-"""What Pekko's compatibility kit asks of every journal and every snapshot store, in our words.
+"""Cases modeled on Pekko's persistence test kit, run with no, half and full replication.
 
-`JOURNAL_CASES` and `SNAPSHOT_CASES` say where each of its cases is. Each is asked of a journal that is in the log only,
-half replicated, and replicated.
+`JOURNAL_CASES` and `SNAPSHOT_CASES` map the kit's cases to these tests.
 """
 
 import re
@@ -30,39 +29,39 @@ JOURNAL_CASES = {
     "both numbers the same": "test_replays[replays one where both numbers are the same]",
     "a count of one": "test_replays[replays one where the count is one]",
     "a count of none": "test_replays[replays none where the count is none]",
-    "the lower number above the upper one": "test_a_lower_number_above_the_upper_one_is_refused",
-    "never written to": "test_replays_none_of_a_journal_that_was_never_written_to",
-    "a range deleted": "test_does_not_replay_what_was_deleted",
-    "highest number after a delete": "test_tells_the_highest_number_after_some_was_deleted",
-    "highest number after all is deleted": "test_tells_the_highest_number_after_more_was_deleted_than_there_was",
-    "from the last one deleted": "test_replays_around_what_was_deleted[from the last one that is deleted]",
-    "to within what is deleted": "test_replays_around_what_was_deleted[within what is deleted]",
-    "to the last one deleted": "test_replays_around_what_was_deleted[up to the last one that is deleted]",
-    "from the first one left": "test_replays_around_what_was_deleted[from the first one that is left]",
-    "over the border of what is deleted": "test_replays_around_what_was_deleted[over the border]",
-    "an event that cannot be written": "test_one_event_that_cannot_be_written_refuses_all_of_its_append",
-    "events of one's own types": "test_an_event_comes_back_as_the_object_that_it_was",
-    "metadata": "test_events_carry_what_was_said_of_them",
+    "the lower number above the upper one": "test_inverted_range_is_rejected",
+    "never written to": "test_unknown_journal_replays_nothing",
+    "a range deleted": "test_deleted_events_are_not_replayed",
+    "highest number after a delete": "test_pointer_survives_partial_delete",
+    "highest number after all is deleted": "test_pointer_survives_delete_past_last_event",
+    "from the last one deleted": "test_replay_skips_deleted_range[from the last one that is deleted]",
+    "to within what is deleted": "test_replay_skips_deleted_range[within what is deleted]",
+    "to the last one deleted": "test_replay_skips_deleted_range[up to the last one that is deleted]",
+    "from the first one left": "test_replay_skips_deleted_range[from the first one that is left]",
+    "over the border of what is deleted": "test_replay_skips_deleted_range[over the border]",
+    "an event that cannot be written": "test_unencodable_event_rejects_whole_append",
+    "events of one's own types": "test_event_round_trips",
+    "metadata": "test_events_keep_their_attributes",
 }
 SNAPSHOT_CASES = {
-    "another id": "test_there_is_no_snapshot_of_another_id",
-    "times that do not match": "test_there_is_no_snapshot_from_before_the_first_one_was_taken",
-    "numbers that do not match": "test_there_is_no_snapshot_below_the_first",
-    "the newest": "test_the_newest_snapshot_is_told",
-    "the newest up to a number": "test_the_newest_snapshot_up_to_a_number_is_told",
-    "the newest up to a number and a time": "test_the_newest_snapshot_up_to_a_number_and_a_time_is_told",
+    "another id": "test_snapshot_of_other_id_is_not_found",
+    "times that do not match": "test_no_snapshot_is_found_before_first_timestamp",
+    "numbers that do not match": "test_no_snapshot_is_found_below_first_seq_nr",
+    "the newest": "test_newest_snapshot_is_returned",
+    "the newest up to a number": "test_snapshot_is_selected_by_seq_nr",
+    "the newest up to a number and a time": "test_snapshot_is_selected_by_seq_nr_and_time",
     "delete one": "test_one_snapshot_is_deleted_and_no_other",
     "delete up to a number and a time": "test_snapshots_are_deleted_up_to_a_number_and_a_time",
     "delete none of another time": "test_snapshots_that_were_taken_later_are_not_deleted",
-    "overwrite": "test_a_snapshot_of_the_same_number_takes_the_place_of_the_one_before",
+    "overwrite": "test_snapshot_with_same_seq_nr_replaces_previous",
     "a large one": "test_a_snapshot_may_be_large",
-    "states of one's own types": "test_a_state_comes_back_as_the_object_that_it_was",
-    "metadata": "test_a_snapshot_carries_what_was_said_of_it",
+    "states of one's own types": "test_snapshot_state_round_trips",
+    "metadata": "test_snapshot_keeps_its_metadata",
 }
 
 
 @pytest.mark.parametrize(("cases", "count"), [(JOURNAL_CASES, 22), (SNAPSHOT_CASES, 13)], ids=["journal", "snapshots"])
-def test_every_case_of_the_kit_is_asked_here(cases, count):
+def test_every_kit_case_has_a_test(cases, count):
     source = Path(__file__).read_text()
     assert len(set(cases.values())) == len(cases) == count
     for where in cases.values():
@@ -137,51 +136,51 @@ async def test_replays(kit, bounds, count, expected):
     assert await kit.read(*bounds, count=count) == expected
 
 
-async def test_a_lower_number_above_the_upper_one_is_refused(kit):
+async def test_inverted_range_is_rejected(kit):
     with pytest.raises(JournalInputError):
         await kit.read(3, 2)
 
 
-async def test_replays_none_of_a_journal_that_was_never_written_to(kit):
+async def test_unknown_journal_replays_nothing(kit):
     kit.journal = kit.journals[kit.topic.name, "persistence-3"]
     assert await kit.read() == []
     assert await kit.journal.pointer() is None
 
 
-async def test_events_carry_what_was_said_of_them(kit):
+async def test_events_keep_their_attributes(kit):
     (record,) = [record async for record in kit.journal.read(3, 3)]
     assert (record.event, record.metadata) == ("a-3", {"writer": "w"})
 
 
-async def test_an_event_comes_back_as_the_object_that_it_was(kit):
+async def test_event_round_trips(kit):
     await kit.journal.append([Moved(3)])
     await kit.replicate()
     (record,) = [record async for record in kit.journal.read(6)]
     assert record.event == Moved(3)
 
 
-async def test_does_not_replay_what_was_deleted(kit):
+async def test_deleted_events_are_not_replayed(kit):
     await kit.delete(3)
     assert await kit.read() == [4, 5]
 
 
-async def test_tells_the_highest_number(kit):
+async def test_pointer_returns_highest_seq_nr(kit):
     assert await kit.journal.pointer() == SIZE
 
 
-async def test_tells_the_highest_number_after_some_was_deleted(kit):
+async def test_pointer_survives_partial_delete(kit):
     await kit.delete(3)
     assert await kit.journal.pointer() == SIZE
 
 
-async def test_tells_the_highest_number_after_all_was_deleted(kit):
+async def test_pointer_survives_full_delete(kit):
     await kit.delete(SIZE)
     assert await kit.read() == []
     assert await kit.journal.pointer() == SIZE
     assert (await kit.journal.append(["next"])).seq_nr == SIZE + 1
 
 
-async def test_tells_the_highest_number_after_more_was_deleted_than_there_was(kit):
+async def test_pointer_survives_delete_past_last_event(kit):
     await kit.delete(2**63 - 1)
     assert await kit.read() == []
     assert await kit.journal.pointer() == SIZE
@@ -198,19 +197,19 @@ async def test_tells_the_highest_number_after_more_was_deleted_than_there_was(ki
         pytest.param((1, 5), [4, 5], id="over all"),
     ],
 )
-async def test_replays_around_what_was_deleted(kit, bounds, expected):
+async def test_replay_skips_deleted_range(kit, bounds, expected):
     await kit.delete(3)
     assert await kit.read(*bounds) == expected
 
 
-async def test_one_event_that_cannot_be_written_refuses_all_of_its_append(kit):
+async def test_unencodable_event_rejects_whole_append(kit):
     with pytest.raises(JournalInputError):
         await kit.journal.append(["fine", object(), "fine"])
     assert await kit.read() == ALL
     assert (await kit.journal.append(["next"])).seq_nr == SIZE + 1
 
 
-async def test_several_events_are_written_at_once_or_not_at_all(kit):
+async def test_append_is_atomic(kit):
     with pytest.raises(JournalInputError):
         await kit.journal.append(["fine", Envelope("numbered wrong", seq_nr=1)])
     await kit.journal.append(["6", "7"])
@@ -237,32 +236,32 @@ async def taken_at(kit, seq_nr):
     return (await kit.journal.latest_snapshot(to_seq=seq_nr)).timestamp
 
 
-async def test_there_is_no_snapshot_of_another_id(snapshots):
+async def test_snapshot_of_other_id_is_not_found(snapshots):
     assert await snapshots.journals[snapshots.topic.name, "persistence-2"].latest_snapshot() is None
     assert await snapshots.journals[snapshots.topic.name, "nobody"].latest_snapshot() is None
 
 
-async def test_there_is_no_snapshot_below_the_first(snapshots):
+async def test_no_snapshot_is_found_below_first_seq_nr(snapshots):
     await snapshots.journal.delete_snapshots(2)
     assert await state(snapshots, 2) is None
 
 
-async def test_there_is_no_snapshot_from_before_the_first_one_was_taken(snapshots):
+async def test_no_snapshot_is_found_before_first_timestamp(snapshots):
     first = await taken_at(snapshots, 1)
     assert await state(snapshots, to_timestamp=first - 1) is None
     assert await state(snapshots, to_timestamp=first) == "s-1"
 
 
-async def test_the_newest_snapshot_is_told(snapshots):
+async def test_newest_snapshot_is_returned(snapshots):
     assert await state(snapshots) == "s-5"
 
 
 @pytest.mark.parametrize(("to_seq", "expected"), [(5, "s-5"), (3, "s-3"), (1, "s-1"), (100, "s-5")])
-async def test_the_newest_snapshot_up_to_a_number_is_told(snapshots, to_seq, expected):
+async def test_snapshot_is_selected_by_seq_nr(snapshots, to_seq, expected):
     assert await state(snapshots, to_seq) == expected
 
 
-async def test_the_newest_snapshot_up_to_a_number_and_a_time_is_told(snapshots):
+async def test_snapshot_is_selected_by_seq_nr_and_time(snapshots):
     third = await taken_at(snapshots, 3)
     assert await state(snapshots, 4, to_timestamp=third) == "s-3"
     assert await state(snapshots, 2, to_timestamp=third) == "s-2"
@@ -285,7 +284,7 @@ async def test_snapshots_that_were_taken_later_are_not_deleted(snapshots):
     assert [await state(snapshots, to_seq) for to_seq in (3, 4)] == ["s-3", "s-4"]
 
 
-async def test_a_range_of_snapshots_that_is_none_is_refused(snapshots):
+async def test_invalid_snapshot_range_is_rejected(snapshots):
     for first, last in ((0, 1), (3, 2), (1, 2**63)):
         with pytest.raises(JournalInputError):
             await snapshots.journal.delete_snapshots(last, first=first)
@@ -301,7 +300,7 @@ async def test_snapshots_are_deleted_up_to_a_number_and_no_others(snapshots):
     assert await snapshots.read() == ALL
 
 
-async def test_a_snapshot_of_the_same_number_takes_the_place_of_the_one_before(snapshots):
+async def test_snapshot_with_same_seq_nr_replaces_previous(snapshots):
     await snapshots.journal.snapshot("again", seq_nr=5)
     assert await state(snapshots) == "again"
 
@@ -312,17 +311,17 @@ async def test_a_snapshot_may_be_large(kit):
     assert await state(kit) == large
 
 
-async def test_a_state_comes_back_as_the_object_that_it_was(kit):
+async def test_snapshot_state_round_trips(kit):
     await kit.journal.snapshot(Moved(4))
     assert await state(kit) == Moved(4)
 
 
-async def test_a_snapshot_carries_what_was_said_of_it(snapshots):
+async def test_snapshot_keeps_its_metadata(snapshots):
     found = await snapshots.journal.latest_snapshot(to_seq=2)
     assert (found.seq_nr, found.metadata, found.timestamp > 0) == (2, {"n": 2}, True)
 
 
-async def test_what_has_no_form_is_no_snapshot(kit):
+async def test_unencodable_snapshot_is_rejected(kit):
     with pytest.raises(JournalInputError):
         await kit.journal.snapshot(object())
 

@@ -1,4 +1,4 @@
-"""What recorders on journals promise beyond the library's own tests."""
+"""Guarantees of the recorders that the library's own test suite does not cover."""
 
 import asyncio
 import gc
@@ -108,7 +108,7 @@ def outcomes_of_a_race(*recorders):
     return outcomes, recorded.state.decode()
 
 
-def test_of_two_threads_that_record_one_version_one_is_refused(env):
+def test_two_threads_with_same_version_get_one_rejection(env):
     recorder = factory_of(env).application_recorder()
     for _ in range(10):
         outcomes, recorded = outcomes_of_a_race(recorder, recorder)
@@ -117,7 +117,7 @@ def test_of_two_threads_that_record_one_version_one_is_refused(env):
     assert recorder.max_notification_id() == 10
 
 
-def test_of_two_programs_that_record_one_version_one_is_refused(programs):
+def test_two_processes_with_same_version_get_one_rejection(programs):
     one, other = (factory_of(env).application_recorder() for env in programs)
     for _ in range(10):
         outcomes, recorded = outcomes_of_a_race(one, other)
@@ -126,7 +126,7 @@ def test_of_two_programs_that_record_one_version_one_is_refused(programs):
     assert one.max_notification_id() == other.max_notification_id() == 10
 
 
-def test_programs_that_record_at_once_give_every_notification_id_once(programs):
+def test_concurrent_processes_get_unique_notification_ids(programs):
     def insert(recorder):
         return [recorder.insert_events([event(uuid4(), 1), event(uuid4(), 1)]) for _ in range(15)]
 
@@ -170,7 +170,7 @@ def test_a_reader_sees_notifications_without_gaps_while_they_are_written(env):
 # --- all or nothing ---------------------------------------------------------------------------------------------------
 
 
-def test_an_insert_of_several_aggregates_of_which_one_is_late_records_nothing(env):
+def test_insert_with_one_stale_aggregate_records_nothing(env):
     recorder = factory_of(env).process_recorder()
     recorder.insert_events([event("a", 1)], tracking=Tracking("upstream", 1))
 
@@ -194,7 +194,7 @@ def test_an_insert_may_be_larger_than_a_record_of_the_log(env):
     assert [n.state for n in recorder.select_notifications(1, 20)] == [one.state for one in events]
 
 
-def test_an_event_that_no_record_can_hold_is_refused_and_nothing_of_its_insert_recorded(env):
+def test_oversized_event_rejects_whole_insert(env):
     recorder = factory_of(env).application_recorder()
 
     with pytest.raises(DataError, match="too large"):
@@ -207,7 +207,7 @@ def test_an_event_that_no_record_can_hold_is_refused_and_nothing_of_its_insert_r
 @pytest.mark.parametrize(
     "refused", [event("$notifications", 1), event("a", -1), event("a", 2**63)], ids=["id", "negative", "too great"]
 )
-def test_an_event_that_cannot_be_recorded_is_refused(env, refused):
+def test_invalid_event_is_rejected(env, refused):
     recorder = factory_of(env).application_recorder()
 
     with pytest.raises(DataError):
@@ -216,7 +216,7 @@ def test_an_event_that_cannot_be_recorded_is_refused(env, refused):
     assert recorder.max_notification_id() is None
 
 
-def test_ids_come_back_as_what_they_were(env):
+def test_originator_ids_keep_their_type(env):
     recorder = factory_of(env).application_recorder()
     ids = [uuid4(), "order-7", str(uuid4()), UUID(int=0), "Ω/ ü"]
     recorder.insert_events([event(originator_id, 1) for originator_id in ids])
@@ -302,7 +302,7 @@ class TestAlike:
 
 @pytest.mark.parametrize("replicated", ["y", "n"])
 @pytest.mark.parametrize("store", ["memory:", "sqlite"])
-def test_what_was_recorded_is_there_when_the_log_is_opened_again(tmp_path, store, replicated):
+def test_events_survive_reopening(tmp_path, store, replicated):
     store_url = store if store == "memory:" else f"sqlite:{tmp_path / 'journals.db'}"
     env = env_of(f"embedded:{tmp_path / 'log'}", EXACTLOG_STORE_URL=store_url, EXACTLOG_REPLICATE=replicated)
     for version in (1, 2):
@@ -346,7 +346,7 @@ subscription.stop()
 """
 
 
-def test_a_program_that_closes_nothing_ends_in_order(tmp_path):
+def test_process_exits_cleanly_without_closing(tmp_path):
     env = env_of(f"embedded:{tmp_path / 'log'}")
     for number in (1, 2):
         ended = subprocess.run(
@@ -362,7 +362,7 @@ def test_a_program_that_closes_nothing_ends_in_order(tmp_path):
         close_open_logs()
 
 
-def test_a_log_whose_recorders_are_forgotten_is_closed(tmp_path):
+def test_log_closes_when_recorders_are_garbage_collected(tmp_path):
     recorder = factory_of(env_of(f"embedded:{tmp_path / 'log'}")).application_recorder()
     gc.collect()
     assert recorder.insert_events([event("a", 1)]) == [1]  # the factory is forgotten, the recorder is not
@@ -376,17 +376,17 @@ def test_a_log_whose_recorders_are_forgotten_is_closed(tmp_path):
         pass
 
 
-def test_a_directory_that_another_has_open_is_told(tmp_path):
+def test_locked_directory_is_reported(tmp_path):
     with Broker(tmp_path / "log"), pytest.raises(InterfaceError, match="in use"):
         factory_of(env_of(f"embedded:{tmp_path / 'log'}")).application_recorder()
 
 
-def test_an_environment_without_a_log_is_told_with_the_names_of_its_keys():
+def test_missing_url_error_names_the_variables():
     with pytest.raises(OSError, match="ORDERS_EXACTLOG_URL, EXACTLOG_URL"):
         Factory(Environment("Orders", {}))
 
 
-def test_a_log_that_is_none_is_told():
+def test_malformed_log_url_is_rejected():
     with pytest.raises(DatabaseError, match="nowhere:"):
         factory_of(env_of("nowhere:")).application_recorder()
 
@@ -408,7 +408,7 @@ def test_a_log_that_is_none_is_told():
     ],
     ids=lambda one: type(one).__name__ if isinstance(one, Exception) else one.__name__,
 )
-def test_refusals_are_told_as_the_library_tells_them(refusal, told):
+def test_errors_are_translated_to_library_errors(refusal, told):
     with pytest.raises(told) as raised, persistence_errors():
         raise refusal
 
@@ -421,7 +421,7 @@ async def described(url, topic):
         return await client.describe_topic(topic)
 
 
-def test_applications_have_topics_of_their_own_that_are_kept_for_ever(broker):
+def test_each_application_has_its_own_topic_without_expiry(broker):
     url = f"kafka://{broker.bootstrap_servers}"
     for name in ("Orders", "Payments"):
         Factory(Environment(name, env_of(url))).application_recorder().insert_events([event("a", 1)])
@@ -438,7 +438,7 @@ def test_applications_have_topics_of_their_own_that_are_kept_for_ever(broker):
 # --- following --------------------------------------------------------------------------------------------------------
 
 
-def test_a_subscription_sees_what_other_programs_record(programs):
+def test_subscription_sees_events_of_other_processes(programs):
     one, other = (factory_of(env).application_recorder() for env in programs)
     one.insert_events([event("a", 1)])
     with one.subscribe(gt=0) as subscription:
@@ -468,7 +468,7 @@ def test_a_subscription_to_a_rare_topic_reads_each_notification_once(env, monkey
     assert starts.count(0) == starts.count(500) == 1
 
 
-def test_older_positions_are_deleted_now_and_then_and_the_last_one_stands(env, monkeypatch):
+def test_old_tracking_records_are_pruned_and_last_is_kept(env, monkeypatch):
     monkeypatch.setattr(recorders, "_TRACKINGS_KEPT_MAX", 5)
     recorder = factory_of(env).tracking_recorder()
     for position in range(0, 26, 2):
@@ -493,13 +493,13 @@ def test_the_environment_of_an_application_does_not_disturb_a_broker():
 
 
 @given(st.uuids() | st.text(), st.integers(0, 2**63 - 1), st.binary())
-def test_a_notification_comes_back_as_it_was_written(originator_id, version, state):
+def test_notification_round_trips(originator_id, version, state):
     found = decode_notification(encode_notification(originator_id, version, state))
 
     assert (found.originator, found.originator_version, found.state) == (originator_id, version, state)
 
 
 @pytest.mark.parametrize("payload", [None, "text", b"", b"\xc1", b"\x90", msgpack(["x", True, 1, b""]), msgpack({})])
-def test_what_is_no_notification_is_told(payload):
+def test_malformed_notification_is_rejected(payload):
     with pytest.raises(DecodeError):
         decode_notification(payload)

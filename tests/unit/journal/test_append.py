@@ -1,4 +1,4 @@
-"""Appending: numbers, expectations, ids, and what a writer is told."""
+"""Appends: numbering, expectations, event ids and results."""
 
 import asyncio
 import gc
@@ -31,7 +31,7 @@ async def events(journal):
     return [record.event async for record in journal.read()]
 
 
-async def test_events_come_back_in_order_with_what_was_said_of_them(journal):
+async def test_events_round_trip_in_order_with_attributes(journal):
     told = await journal.append([{"n": 1}, "two", b"3", None], metadata={"by": "a"}, headers={"trace": "x"})
 
     records = [record async for record in journal.read()]
@@ -44,7 +44,7 @@ async def test_events_come_back_in_order_with_what_was_said_of_them(journal):
     assert all((records[0].origin, records[0].version, records[0].timestamp))
 
 
-async def test_an_append_goes_behind_the_last_event(journal):
+async def test_append_follows_last_event(journal):
     await journal.append(["a", "b"])
 
     assert (await journal.append(["c"])).seq_nr == 3
@@ -70,7 +70,7 @@ async def test_no_stream_is_for_a_new_journal_only(journal):
     assert await events(journal) == ["a"]
 
 
-async def test_exists_is_for_a_journal_that_is_there(journal):
+async def test_exists_requires_existing_journal(journal):
     with pytest.raises(Conflict) as refused:
         await journal.append(["a"], EXISTS)
     assert refused.value.actual is None
@@ -90,7 +90,7 @@ async def test_an_expected_number_has_to_be_the_last_one(journal):
     assert (await journal.append(["d"], 3)).seq_nr == 4
 
 
-async def test_of_many_writers_that_expect_the_same_one_wins(log_url, store, topic):
+async def test_many_writers_with_same_expectation_have_one_winner(log_url, store, topic):
     async def write(name):
         async with Journals.open(log_url, store=store) as journals:
             try:
@@ -121,7 +121,7 @@ async def test_writers_that_expect_nothing_lose_nothing(log_url, store, topic):
     assert sorted(answer.seq_nr for answer in told) == list(range(1, 11))
 
 
-async def test_the_same_ids_with_the_same_expectation_get_the_same_answer(journal):
+async def test_retry_with_same_ids_returns_original_result(journal):
     first = await journal.append(["a", "b"], NO_STREAM, event_ids=["1", "2"])
     await journal.append(["c"])
     second = await journal.append(["d", "e"], 3, event_ids=["4", "5"])
@@ -133,7 +133,7 @@ async def test_the_same_ids_with_the_same_expectation_get_the_same_answer(journa
     assert await numbers(journal) == [1, 2, 3, 4, 5]
 
 
-async def test_a_fork_is_told_and_changes_nothing(journal):
+async def test_fork_raises_and_changes_nothing(journal):
     await journal.append(["a", "b"])
 
     with pytest.raises(ForkedJournalError):
@@ -155,7 +155,7 @@ async def test_a_fork_is_told_and_changes_nothing(journal):
         (["a"], {"metadata": object()}),
     ],
 )
-async def test_what_cannot_be_written_is_refused_and_others_go_on(journal, given, options):
+async def test_invalid_append_is_rejected_and_later_appends_work(journal, given, options):
     with pytest.raises(JournalInputError):
         await journal.append(given, **options)
 
@@ -176,7 +176,7 @@ class Sent:
     to: str
 
 
-async def test_events_of_known_types_come_back_as_they_went_in(log_url, store, topic):
+async def test_registered_event_types_round_trip(log_url, store, topic):
     given = [Placed(3), Paid("card"), Sent("home"), {"type": "Unheard"}]
     async with Journals.open(log_url, store=store, events=[Placed, Paid, Sent]) as journals:
         await journals[topic, "e"].append(given, expire_after=timedelta(days=1))
@@ -197,7 +197,7 @@ async def test_tags_are_kept(journal):
     assert [record.tags async for record in journal.read()] == [{"x", "y"}]
 
 
-async def test_what_is_written_and_cannot_be_judged_is_not_called_undone(journals, journal, monkeypatch):
+async def test_unvalidated_write_is_reported_as_unknown(journals, journal, monkeypatch):
     await journal.append(["a"])
 
     async def away(*arguments, **options):
@@ -213,7 +213,7 @@ async def test_what_is_written_and_cannot_be_judged_is_not_called_undone(journal
     assert await events(journal) == ["a", "b"]
 
 
-async def test_journals_that_were_written_to_once_leave_nothing_behind(journals, topic):
+async def test_journal_locks_are_released_after_use(journals, topic):
     memory = journals.parts.appender.states
     await asyncio.gather(*(journals[topic, f"e-{number}"].purge() for number in range(20)))
     gc.collect()
@@ -223,7 +223,7 @@ async def test_journals_that_were_written_to_once_leave_nothing_behind(journals,
         assert memory.lock(("t", "e")).locked()
 
 
-async def test_the_last_number_that_there_is_is_no_end_where_somebody_has_purged_the_journal(log_url, store, topic):
+async def test_cached_maximum_seq_nr_does_not_block_append_after_purge(log_url, store, topic):
     async with Journals.open(log_url, store=store) as one, Journals.open(log_url, store=store) as other:
         journal = one[topic, "e"]
         await journal.append([Envelope("last", seq_nr=SEQ_NR_MAX)])
@@ -234,7 +234,7 @@ async def test_the_last_number_that_there_is_is_no_end_where_somebody_has_purged
         assert await events(journal) == ["anew"]
 
 
-async def test_who_has_purged_a_journal_begins_the_next_one_at_once(journals, journal):
+async def test_append_after_own_purge_starts_at_one(journals, journal):
     await journal.append(["a", "b"])
     await journal.purge()
     assert (await journal.append(["anew"])).seq_nr == 1

@@ -1,4 +1,4 @@
-"""A topic that has got more partitions while nobody was there: journals are not looked for where they are not."""
+"""A topic whose partition count has changed is rejected, because journal ids now hash to other partitions."""
 
 import itertools
 
@@ -44,7 +44,7 @@ async def ends(log_url, topic, partition_count):
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 2), (1, 3), (2, 3), (2, 4), (3, 7), (1, 20)])
-async def test_a_program_that_begins_notices_that_the_topic_has_grown(broker, log_url, before, after):
+async def test_new_process_detects_added_partitions(broker, log_url, before, after):
     """Nothing of it is replicated, so that no head row could tell."""
     topic = new_topic(broker, before)
     await written(log_url, topic)
@@ -68,7 +68,7 @@ async def test_a_program_that_begins_notices_that_the_topic_has_grown(broker, lo
     assert await ends(log_url, topic, after) == was  # nothing was written where it does not belong
 
 
-async def test_a_program_that_was_there_notices_it_when_it_hears_of_the_topic_again(broker, log_url):
+async def test_running_process_detects_added_partitions_after_metadata_refresh(broker, log_url):
     topic = new_topic(broker, 1)
     async with Journals.open(log_url) as journals:
         await journals[topic, "a"].append(["a"])
@@ -78,7 +78,7 @@ async def test_a_program_that_was_there_notices_it_when_it_hears_of_the_topic_ag
             await journals[topic, "a"].pointer()
 
 
-async def test_a_topic_whose_first_records_are_gone_is_taken_for_what_it_is(broker, log_url):
+async def test_trimmed_topic_is_checked_by_head_rows(broker, log_url):
     """What is left of its journals is in the store, and each head row says where it was."""
     topic, store = new_topic(broker, 1), MemoryJournalStore()
     await written(log_url, topic)
@@ -101,7 +101,7 @@ async def test_a_topic_whose_first_records_are_gone_is_taken_for_what_it_is(brok
 
 @settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(partition_count=st.integers(1, 12), keys=st.lists(st.text(min_size=1, max_size=5), max_size=12, unique=True))
-async def test_a_topic_that_has_not_grown_is_never_refused(broker, log_url, partition_count, keys):
+async def test_unchanged_topic_is_never_rejected(broker, log_url, partition_count, keys):
     topic = new_topic(broker, partition_count)
     await written(log_url, topic, keys)
     async with Journals.open(log_url, settings=JournalSettings(head_cache=False)) as journals:
@@ -109,7 +109,7 @@ async def test_a_topic_that_has_not_grown_is_never_refused(broker, log_url, part
             assert await journals[topic, key_id].pointer() == 1
 
 
-async def test_records_that_are_no_actions_say_nothing(broker, log_url):
+async def test_foreign_records_are_not_sampled(broker, log_url):
     topic = new_topic(broker, 4)
     async with connect(log_url) as client:
         for partition in range(4):
@@ -117,7 +117,7 @@ async def test_records_that_are_no_actions_say_nothing(broker, log_url):
     await written(log_url, topic)
 
 
-async def test_a_transaction_that_stays_open_does_not_hold_the_look_up(broker, log_url):
+async def test_open_transaction_does_not_block_partition_check(broker, log_url):
     topic = new_topic(broker, 2)
     await written(log_url, topic)
     async with connect(log_url) as client:

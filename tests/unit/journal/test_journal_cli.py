@@ -42,7 +42,7 @@ def rows(ran):
     return [json.loads(line) for line in out.splitlines()]
 
 
-def test_what_is_appended_is_read(run, topic):
+def test_appended_events_are_read(run, topic):
     told = value(run("append", topic, "order-7", "--tag", "x", "--metadata", "[1]", stdin=b'{"placed":3}\n"text"\n'))
     assert told["seq_nr"] == 2
     value(run("append", topic, "order-7", "--text", "--expect", 2, "-H", "k=v", stdin=b"plain\n"))
@@ -75,13 +75,13 @@ def test_a_conflict_ends_with_its_exit_code(run, topic):
         ("purge", "a"),
     ],
 )
-def test_wrong_usage_is_told(run, topic, arguments):
+def test_invalid_usage_is_reported(run, topic, arguments):
     code, _, err = run(arguments[0], topic, *arguments[1:])
     assert code == 2
     assert json.loads(err)["error"]["hint"] is not None
 
 
-def test_lines_that_are_no_json_are_refused_all_together(run, topic):
+def test_invalid_json_line_rejects_whole_append(run, topic):
     code, _, _ = run("append", topic, "a", stdin=b"1\nno json\n")
     assert code == 2
     assert value(run("pointer", topic, "a"))["seq_nr"] is None
@@ -99,7 +99,7 @@ def test_deleting_purging_and_snapshots(run, topic):
     assert value(run("snapshot", topic, "a")) == {"seq_nr": None}
 
 
-def test_a_replicator_runs_until_it_is_ended(run, topic, tmp_path):
+def test_replicate_runs_until_interrupted(run, topic, tmp_path):
     value(run("append", topic, "a", "--text", "--expire-after", "1 ms", stdin=b"1\n2\n"))
     assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [2]
     command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
@@ -117,7 +117,7 @@ def test_a_replicator_runs_until_it_is_ended(run, topic, tmp_path):
     assert value(run("pointer", topic, "a"))["seq_nr"] is None
 
 
-def test_what_cannot_be_skipped_is_refused(run):
+def test_malformed_skip_is_rejected(run):
     assert run("replicate", "--skip", "topic")[0] == 2
 
 

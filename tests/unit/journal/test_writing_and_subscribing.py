@@ -1,4 +1,4 @@
-"""Loading to write, following a topic, purging what is expired, the synchronous twin."""
+"""`for_writing`, subscriptions and expiry."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -32,7 +32,7 @@ async def journals(log_url, store):
         yield journals
 
 
-async def test_what_is_decided_from_a_state_counts_if_it_is_still_the_state(journals, topic):
+async def test_for_writing_appends_only_if_journal_is_unchanged(journals, topic):
     journal = journals[topic, "account"]
     for _ in range(3):
         async with journal.for_writing(Account, evolve) as account:
@@ -48,7 +48,7 @@ async def test_what_is_decided_from_a_state_counts_if_it_is_still_the_state(jour
     assert [record.event.amount for record in refused.value.events] == [10]
 
 
-async def test_a_snapshot_spares_the_events_before_it(journals, topic):
+async def test_load_starts_from_snapshot(journals, topic):
     journal = journals[topic, "account"]
     await journal.append([Added(1), Added(2), Added(3)])
     await journal.snapshot(Account(3, 100), seq_nr=2)
@@ -74,7 +74,7 @@ async def taken(journals, topic, *arguments, **options):
     ]
 
 
-async def test_a_subscription_tells_all_events_that_count_in_their_order(journals, topic):
+async def test_subscription_delivers_effective_events_in_order(journals, topic):
     await journals[topic, "a"].append([Added(1), "text"])
     second = await journals[topic, "b"].append([Envelope(Added(2), frozenset({"big"}))])
     with pytest.raises(Conflict):
@@ -99,7 +99,7 @@ async def test_a_subscription_follows(journals, topic):
     await subscription.aclose()
 
 
-async def test_a_topic_of_many_partitions_has_no_one_order(journals, broker):
+async def test_subscription_rejects_multi_partition_topic(journals, broker):
     broker.create_topic("many-partitions", partitions=2)
     with pytest.raises(JournalInputError, match="2 partitions"):
         await taken(journals, "many-partitions")
@@ -107,7 +107,7 @@ async def test_a_topic_of_many_partitions_has_no_one_order(journals, broker):
         await taken(journals, "many-partitions", -1)
 
 
-async def test_a_subscription_to_a_topic_without_its_beginning_is_refused(journals, topic, log_url):
+async def test_subscription_rejects_trimmed_topic(journals, topic, log_url):
     told = await journals[topic, "a"].append([Added(1)])
     await journals[topic, "a"].append([Added(2)])
     async with connect(log_url) as client:
@@ -116,7 +116,7 @@ async def test_a_subscription_to_a_topic_without_its_beginning_is_refused(journa
         await taken(journals, topic)
 
 
-async def test_journals_whose_time_is_over_are_purged_and_no_others(journals, topic, log_url, store):
+async def test_only_expired_journals_are_purged(journals, topic, log_url, store):
     today = datetime.now(UTC).date()
     await journals[topic, "over"].append(["x"], expire_after="1 minute")
     await journals[topic, "extended"].append(["x"], expire_after=timedelta(minutes=1))

@@ -1,4 +1,4 @@
-"""Actions as records: the rules by which kafka-journal's readers know them, and what ours add."""
+"""The record format of actions: kafka-journal's rules and exactlog's added fields."""
 
 import re
 from contextlib import suppress
@@ -76,12 +76,12 @@ def a_record(header, *, key=b"order-7", value=b"{}", timestamp_ms=7, more=(), be
 
 
 @pytest.mark.parametrize(("action", "header"), HEADERS)
-def test_the_header_of_an_action_is_this_json(action, header):
+def test_action_header_has_expected_json(action, header):
     assert encode_action_header(action).decode() == header
     assert decode_action_header(header.encode(), payload=b"{}") == action
 
 
-def test_older_appends_have_no_metadata_and_null_is_nothing():
+def test_missing_or_null_metadata_is_absent():
     older = b'{"append":{"range":{"from":1,"to":3},"payloadType":"json"}}'
     nulls = b'{"append":{"range":{"from":1,"to":3},"payloadType":"json","metadata":{"data":null},"origin":null}}'
 
@@ -89,11 +89,11 @@ def test_older_appends_have_no_metadata_and_null_is_nothing():
     assert decode_action_header(nulls, payload=b"{}") == APPEND
 
 
-def test_what_a_header_has_besides_is_passed_over():
+def test_unknown_header_fields_are_ignored():
     assert decode_action_header(b'{"mark":{"id":"m","new":[1]},"more":{}}', payload=None) == Mark(id="m")
 
 
-def test_of_several_actions_the_first_of_append_mark_delete_purge_counts():
+def test_first_known_action_in_header_is_used():
     names = {
         "append": '{"range":{"from":1,"to":3},"payloadType":"json"}',
         "mark": '{"id":"m"}',
@@ -108,7 +108,7 @@ def test_of_several_actions_the_first_of_append_mark_delete_purge_counts():
 
 
 @pytest.mark.parametrize("header", [b"{}", b'{"tick":{"id":"m"}}', b'{"append":null}'])
-def test_an_action_of_a_kind_that_is_not_known_is_none(header):
+def test_unknown_action_is_ignored(header):
     assert decode_action_header(header, payload=b"{}") is None
 
 
@@ -133,7 +133,7 @@ def test_an_action_of_a_kind_that_is_not_known_is_none(header):
         b'{"purge":{"expect":{"recordId":"x"}}}',
     ],
 )
-def test_a_header_that_is_there_and_makes_no_sense_is_an_error(header):
+def test_malformed_header_is_error(header):
     with pytest.raises(DecodeError):
         decode_action_header(header, payload=b"{}")
 
@@ -172,11 +172,11 @@ def test_only_an_append_has_a_value(action):
     ],
     ids=["no key", "no timestamp", "no action header", "unknown action", "append without a value"],
 )
-def test_a_record_that_is_no_action_is_nothing_to_a_journal(record):
+def test_record_without_action_is_ignored(record):
     assert decode_action(ORDERS, record) is None
 
 
-def test_a_record_that_cannot_be_read_is_named_by_its_place():
+def test_decode_error_names_partition_and_offset():
     with pytest.raises(DecodeError, match=r"orders-3 offset 12: .*journal\.action") as told:
         decode_action(ORDERS, a_record(b"{"))
     assert told.value.hint
@@ -185,13 +185,13 @@ def test_a_record_that_cannot_be_read_is_named_by_its_place():
         decode_action(ORDERS, a_record(HEADERS[2][1].encode(), key=b"\xff"))
 
 
-def test_the_headers_of_a_writer_are_text_whatever_bytes_they_are():
+def test_invalid_utf8_in_headers_is_replaced():
     record = a_record(HEADERS[0][1].encode(), before=(("first", b"1"),), more=(("blob", b"\xff"), ("null", None)))
 
     assert decode_action(ORDERS, record).action.headers == {"first": "1", "blob": "�", "null": ""}
 
 
-def test_metadata_that_is_no_json_is_refused_before_anything_is_written():
+def test_invalid_json_metadata_is_rejected():
     action = Append(range=SeqRange(1, 1), payload_type=PayloadType.JSON, payload=b"", header_data="{")
 
     with pytest.raises(JournalInputError):
@@ -201,7 +201,7 @@ def test_metadata_that_is_no_json_is_refused_before_anything_is_written():
 # --- rows -------------------------------------------------------------------------------------------------------------
 
 
-def test_the_rows_of_an_append_say_what_it_says():
+def test_rows_carry_the_attributes_of_their_append():
     record = append(12, 4, 5, event_ids=("e4", "e5"), origin="host", expire_after=ExpireAfter.of_ms(1))
 
     rows = rows_of(record)
@@ -225,7 +225,7 @@ def test_the_rows_of_an_append_say_what_it_says():
         (append(12, 1, 2, event_ids=("a",)), "2 events have 1 ids"),
     ],
 )
-def test_the_events_of_an_append_have_growing_numbers(record, what):
+def test_seq_nrs_must_increase(record, what):
     if what is None:
         assert len(payload_of(record).events) == len(rows_of(record))
     else:
@@ -233,7 +233,7 @@ def test_the_events_of_an_append_have_growing_numbers(record, what):
             rows_of(record)
 
 
-def test_events_that_are_not_those_of_the_header_are_refused():
+def test_events_that_contradict_header_are_rejected():
     honest = append(12, 1, 3)
     lying = Append(range=SeqRange(1, 4), payload_type=honest.action.payload_type, payload=honest.action.payload)
 
@@ -265,7 +265,7 @@ def test_older_rows_hold_the_metadata_of_the_header_alone():
     assert decode_row_metadata("{}") == decode_row_metadata("") == decode_row_metadata(None) == RecordMetadata()
 
 
-def test_a_metadata_column_that_makes_no_sense_is_an_error():
+def test_malformed_metadata_column_is_error():
     for column in ("{", '{"payload":{"expireAfter":"soon"}}', '{"header":3}'):
         with pytest.raises(DecodeError):
             decode_row_metadata(column)
@@ -300,7 +300,7 @@ any_action = st.one_of(
 
 
 @given(any_action, texts)
-def test_what_is_written_is_what_is_read(action, key_id):
+def test_action_round_trips(action, key_id):
     key = JournalKey("orders", key_id)
     written = encode_action(key, action, timestamp_ms=7)
 
@@ -311,12 +311,12 @@ def test_what_is_written_is_what_is_read(action, key_id):
 
 
 @given(st.binary(max_size=40))
-def test_no_header_does_anything_but_be_read_or_be_refused(header):
+def test_arbitrary_header_decodes_or_raises_decode_error(header):
     with suppress(DecodeError):
         decode_action_header(header, payload=b"{}")
 
 
-def test_the_examples_of_the_page_are_read_and_written_as_they_stand():
+def test_documented_examples_round_trip():
     examples = re.findall(r"^journal\.action  (\{.*\})$", PAGE.read_text(), re.MULTILINE)
 
     assert len(examples) == 5

@@ -1,4 +1,4 @@
-"""The value of an append, in both forms: bytes and JSON as the page of the format has them."""
+"""The binary and JSON forms of an append's value."""
 
 import json
 import re
@@ -104,13 +104,13 @@ def test_any_other_first_byte_is_read_as_a_version_without_metadata(first):
         (WORKED_EXAMPLE.replace("7b7d", "7b"), "cannot decode"),
     ],
 )
-def test_bytes_that_are_no_append_are_refused_in_words(value, what):
+def test_malformed_binary_value_is_rejected(value, what):
     with pytest.raises(DecodeError, match=what):
         decode_payload(BINARY, hexadecimal(value))
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_do_anything_but_be_read_or_be_refused(value):
+def test_arbitrary_bytes_decode_or_raise_decode_error(value):
     for payload_type in PayloadType:
         with suppress(DecodeError):
             decode_payload(payload_type, value)
@@ -142,7 +142,7 @@ def test_a_payload_without_a_type_is_json_and_older_records_have_no_metadata():
     assert payload == AppendPayload((Event(5, JsonPayload('{"a":1.0}')),))
 
 
-def test_a_payload_of_null_without_a_type_is_none_at_all():
+def test_untyped_null_payload_is_absent():
     assert decode_payload(JSON, b'{"events":[{"seqNr":5,"tags":[],"payload":null}]}').events == (Event(5),)
 
 
@@ -161,18 +161,18 @@ def test_a_payload_of_null_without_a_type_is_none_at_all():
         b'{"events":[{"seqNr":1,"tags":["\xff"]}]}',
     ],
 )
-def test_json_that_is_no_append_is_refused(value):
+def test_malformed_json_value_is_rejected(value):
     with pytest.raises(DecodeError):
         decode_payload(JSON, value)
 
 
-def test_an_event_that_is_no_json_is_refused_before_anything_is_written():
+def test_invalid_json_event_is_rejected():
     for payload in (JsonPayload("{"), JsonPayload(""), JsonPayload("1 2"), JsonPayload("\ud800")):
         with pytest.raises(JournalInputError, match="event 1 is not JSON"):
             encode_payload(AppendPayload((Event(1, payload),)))
 
 
-def test_a_value_without_a_json_form_is_refused():
+def test_value_without_json_form_is_rejected():
     with pytest.raises(JournalInputError):
         JsonPayload.of(object())
     assert JsonPayload.of({"total": 1}).value() == {"total": 1}
@@ -182,7 +182,7 @@ def test_a_value_without_a_json_form_is_refused():
 
 
 @given(append_payloads)
-def test_what_is_written_is_what_is_read(payload):
+def test_payload_round_trips(payload):
     assert decode_payload(*encode_payload(payload)) == payload
 
 
@@ -196,7 +196,7 @@ def test_the_json_form_is_json(payload):
         ]
 
 
-def test_the_examples_of_the_page_are_read_and_written_as_they_stand():
+def test_documented_examples_round_trip():
     page = PAGE.read_text()
     (json_example,) = re.findall(r"^json    (.*)$", page, re.MULTILINE)
     (binary_example,) = re.findall(r"^binary  (.*)$", page, re.MULTILINE)

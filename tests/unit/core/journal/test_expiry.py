@@ -1,4 +1,4 @@
-"""How long a journal lives: as text, and the day it ends on."""
+"""Time to live: its text form and the expiry date."""
 
 from datetime import UTC, date, datetime
 
@@ -30,7 +30,7 @@ def ms(text):
         (ExpireAfter(0), "0 days"),
     ],
 )
-def test_a_time_is_written_in_the_greatest_unit_that_fits(expire_after, text):
+def test_duration_is_printed_in_largest_unit(expire_after, text):
     assert print_expire_after(expire_after) == text
     assert parse_expire_after(text) == expire_after
 
@@ -48,7 +48,7 @@ def test_a_time_is_written_in_the_greatest_unit_that_fits(expire_after, text):
         (0, 0),
     ],
 )
-def test_a_time_is_read_as_scala_reads_it_and_a_number_is_milliseconds(written, expected_ms):
+def test_duration_is_parsed_like_scala(written, expected_ms):
     assert parse_expire_after(written) == ExpireAfter.of_ms(expected_ms)
 
 
@@ -56,12 +56,12 @@ def test_a_time_is_read_as_scala_reads_it_and_a_number_is_milliseconds(written, 
     "written",
     ["", "soon", "1", "day", "1 fortnight", "1 dayss", "Inf", "1e3 s", True, None, [], 1.5, "300000 days", 2**63],
 )
-def test_anything_else_is_an_error(written):
+def test_invalid_duration_is_error(written):
     with pytest.raises(DecodeError, match="expireAfter"):
         parse_expire_after(written)
 
 
-def test_a_time_that_cannot_be_written_is_refused():
+def test_too_long_duration_is_rejected():
     with pytest.raises(JournalInputError) as told:
         ExpireAfter(2**63)
 
@@ -69,7 +69,7 @@ def test_a_time_that_cannot_be_written_is_refused():
 
 
 @given(st.integers(-(2**63) + 1, 2**63 - 1).map(ExpireAfter))
-def test_every_time_is_read_as_it_was_written(expire_after):
+def test_duration_round_trips(expire_after):
     assert parse_expire_after(print_expire_after(expire_after)) == expire_after
 
 
@@ -89,5 +89,5 @@ def test_a_journal_expires_on_the_utc_day_on_which_its_time_ends(expire_after, a
     assert expiry_of(expire_after, timestamp_ms=ms(at)) == Expiry(expire_after, day)
 
 
-def test_without_a_time_it_never_does():
+def test_journal_without_time_to_live_never_expires():
     assert expiry_of(None, timestamp_ms=0) is None

@@ -1,4 +1,4 @@
-"""What a stretch of the log makes of a journal; the cases of kafka-journal's head, and what it gets wrong."""
+"""Summaries of an offset range's effect on a journal."""
 
 import pytest
 
@@ -41,11 +41,11 @@ def after(*records, before=None):
         ([purge(0), append(1, 1)], (1, 0)),
     ],
 )
-def test_a_head_without_a_store_behind_it(records, expected):
+def test_summary_applies_to_missing_journal(records, expected):
     assert after(*records) == expected
 
 
-def test_only_a_mark_is_an_empty_head():
+def test_marks_leave_summary_empty():
     summary = summary_of(mark(0), mark(5))
 
     assert summary.is_empty
@@ -68,11 +68,11 @@ STORED = JournalState(5, 2, record_id=life_at(99))
         ([append(0, 4, 5)], (5, 2)),
     ],
 )
-def test_a_head_over_a_stored_journal(records, expected):
+def test_summary_applies_to_stored_journal(records, expected):
     assert after(*records, before=STORED) == expected
 
 
-def test_what_is_behind_a_purge_is_another_life():
+def test_append_after_purge_starts_new_incarnation():
     state = summary_of(append(0, 6), purge(1), append(2, 1)).state_after(STORED)
 
     assert state == JournalState(1, 0, record_id=life_at(2))
@@ -88,7 +88,7 @@ def test_appends_and_deletes_without_expectations_are_one_step_however_many():
     assert isinstance(summary.steps[0], Run)
 
 
-def test_an_expectation_stays_undecided_until_the_state_before_it_is_told():
+def test_expectation_stays_undecided_until_settled():
     summary = summary_of(append(0, 6, expect=seq(5)), append(1, 7, expect=seq(6)), append(2, 8, expect=seq(5)))
 
     assert summary.size == 3
@@ -99,7 +99,7 @@ def test_an_expectation_stays_undecided_until_the_state_before_it_is_told():
     assert settle(settled, None) is settled
 
 
-def test_where_the_state_before_is_told_first_each_expectation_is_decided_as_it_comes():
+def test_settled_summary_evaluates_each_expectation_immediately():
     summary = settle(empty_summary(TOPIC_PARTITION, 0), STORED)
     for offset in range(100):
         summary = add_action(summary, append(offset, 6 + offset, expect=seq(5 + offset)))
@@ -108,13 +108,13 @@ def test_where_the_state_before_is_told_first_each_expectation_is_decided_as_it_
     assert summary.state_after(None).seq_nr == 105
 
 
-def test_behind_a_purge_an_expectation_is_decided_at_once():
+def test_expectation_after_purge_is_evaluated_immediately():
     summary = summary_of(append(0, 6, expect=seq(5)), purge(1), append(2, 1), append(3, 2, expect=seq(1)))
 
     assert (summary.size, summary.state_after(STORED).seq_nr) == (1, 2)
 
 
-def test_it_says_where_the_log_has_to_be_read_from():
+def test_begins_at_is_first_relevant_offset():
     assert summary_of(mark(0), append(3, 6), delete(4, 1)).begins_at == 3
     assert summary_of(append(3, 6), purge(5), mark(6)).begins_at is None
     assert summary_of(append(3, 6), purge(5), append(9, 1), append(12, 2)).begins_at == 9
@@ -124,7 +124,7 @@ def test_it_says_where_the_log_has_to_be_read_from():
 # --- joining ----------------------------------------------------------------------------------------------------------
 
 
-def test_stretches_that_do_not_follow_each_other_are_not_joined():
+def test_join_rejects_non_adjacent_ranges():
     first, third = summary_of(append(0, 1)), summary_of(append(4, 2), start=2)
     overlapping = summary_of(append(1, 2), append(2, 3), start=1)
 
@@ -133,12 +133,12 @@ def test_stretches_that_do_not_follow_each_other_are_not_joined():
             join(*pair)
 
 
-def test_stretches_of_two_partitions_are_not_joined():
+def test_join_rejects_different_partitions():
     with pytest.raises(InvariantError, match="orders-0 cannot be joined to orders-1"):
         join(empty_summary(TOPIC_PARTITION, 0, 4), empty_summary(TopicPartition("orders", 1), 4, 5))
 
 
-def test_a_stretch_that_was_settled_can_be_joined_to_the_one_before_it():
+def test_settled_range_joins_earlier_range():
     first, second = summary_of(append(0, 6)), summary_of(append(1, 7, expect=seq(6)), start=1)
 
     joined = join(first, settle(second, first.state_after(STORED)))
@@ -152,25 +152,25 @@ def test_a_stretch_that_was_settled_can_be_joined_to_the_one_before_it():
 # --- from the middle on -----------------------------------------------------------------------------------------------
 
 
-def test_from_behind_its_last_action_on_nothing_is_left():
+def test_since_last_action_is_empty():
     summary = summary_of(append(3, 6), end=8)
 
     assert summary.since(3) == empty_summary(TOPIC_PARTITION, 4, 8)
     assert summary.since(20) == empty_summary(TOPIC_PARTITION, 21, 21)
 
 
-def test_before_its_start_it_knows_nothing():
+def test_since_before_start_is_unavailable():
     assert summary_of(append(3, 6), start=2).since(0) is None
     assert summary_of(append(3, 6), start=2).since(1) is not None
 
 
-def test_a_run_on_both_sides_is_applied_again_where_that_does_no_harm():
+def test_since_reapplies_harmless_run():
     summary = summary_of(append(3, 6), delete(4, 6), append(5, 7))
 
     assert summary.since(4).state_after(JournalState(6, 6)) == JournalState(7, 6)
 
 
-def test_a_run_in_which_a_delete_names_events_behind_it_is_not_applied_twice():
+def test_since_rejects_run_whose_delete_covers_later_append():
     """Applied to a journal that holds event 6 already, the delete to 9 would take it."""
     summary = summary_of(delete(3, 9), append(4, 6), append(5, 7))
 
@@ -178,7 +178,7 @@ def test_a_run_in_which_a_delete_names_events_behind_it_is_not_applied_twice():
     assert summary.since(2).state_after(STORED) == summary.state_after(STORED)
 
 
-def test_steps_with_expectations_are_told_apart():
+def test_since_separates_conditional_steps():
     summary = summary_of(append(3, 6, expect=seq(5)), append(4, 7, expect=seq(6)), append(5, 8, expect=seq(7)))
 
     rest = summary.since(4)
@@ -187,7 +187,7 @@ def test_steps_with_expectations_are_told_apart():
     assert rest.state_after(JournalState(7, 0)).seq_nr == 8
 
 
-def test_what_comes_twice_is_passed_over():
+def test_repeated_action_is_skipped():
     summary = summary_of(append(3, 6), append(5, 7))
 
     assert add_action(summary, append(3, 6)) is summary

@@ -1,4 +1,4 @@
-"""Seed 003, the rules that need no store and no log: a test a sentence or row."""
+"""The storage and read rules of the event journal that need neither a store nor a log."""
 
 import pytest
 from msgspec.structs import replace
@@ -61,7 +61,7 @@ def head(store):
         ([append(0, 1, 5), purge(1)], 3, None, []),
     ],
 )
-def test_an_aggregate_can_be_stored_so(records, segment_size, a, events):
+def test_aggregate_has_expected_stored_state(records, segment_size, a, events):
     store = a_store(*records, segment_size=segment_size)
 
     assert (head(store), rows(store)) == (a, events)
@@ -208,7 +208,7 @@ def test_a_journal_is_in_the_partition_that_every_client_finds(key_id, murmur2):
 # --- Reading flow, and its optimisations ------------------------------------------------------------------------------
 
 
-def test_data_is_not_streamed_before_it_is_sure_that_no_delete_is_in_the_head():
+def test_no_event_is_streamed_before_unreplicated_deletes_are_known():
     """There is no plan without a summary of the head, and its deletes are in it."""
     store = a_store(append(0, 1, 5))
     in_the_head = [append(1, 6), delete(2, 4), mark(3)]
@@ -219,13 +219,13 @@ def test_data_is_not_streamed_before_it_is_sure_that_no_delete_is_in_the_head():
     assert (planned.store, planned.path) == (SeqRange(5, 6), ReadPath.STORE_THEN_LOG)
 
 
-def test_optimisation_1_a_mark_that_is_replicated_spares_the_log():
+def test_replicated_mark_avoids_log_read():
     assert unreplicated_range(TOPIC_PARTITION, pointer=9, end=9, log_start=0) is None
     assert unreplicated_range(TOPIC_PARTITION, pointer=8, end=9, log_start=0) is None
     assert unreplicated_range(TOPIC_PARTITION, pointer=7, end=9, log_start=0) == OffsetRange(8, 9)
 
 
-def test_optimisation_3_the_head_that_was_looked_through_for_deletes_need_not_be_read_twice():
+def test_scanned_tail_is_not_read_twice():
     """What was buffered of it is taken like what is streamed."""
     store, buffered = a_store(append(0, 1, 2)), [append(1, 3), append(2, 4)]
     summary = summarize(TOPIC_PARTITION, buffered, start=1, end=4)
@@ -235,7 +235,7 @@ def test_optimisation_3_the_head_that_was_looked_through_for_deletes_need_not_be
     assert [row.seq_nr for record in buffered for row in reader.take(record)] == [3, 4]
 
 
-def test_optimisation_4_a_store_that_caught_up_while_it_was_read_spares_the_second_consumer():
+def test_store_that_catches_up_avoids_second_consumer():
     store, head_of_log = a_store(append(0, 1, 2)), [append(1, 3)]
     summary = summarize(TOPIC_PARTITION, head_of_log, start=1, end=3)
     planned = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
@@ -244,7 +244,7 @@ def test_optimisation_4_a_store_that_caught_up_while_it_was_read_spares_the_seco
     assert planned.log_after(3) is None
 
 
-def test_optimisation_5_a_cache_tells_of_the_head_without_reading_it():
+def test_cache_summarizes_tail_without_scan():
     cache = PartitionCache(TOPIC_PARTITION, start=0)
     cache.add([append(0, 1), append(1, 2), delete(2, 1)], end=4)
 
@@ -256,7 +256,7 @@ def test_optimisation_5_a_cache_tells_of_the_head_without_reading_it():
     assert cache.get(KEY.id, end=4) == Ahead()
 
 
-def test_optimisation_7_unrelated_records_are_not_deserialised():
+def test_unrelated_records_are_not_decoded():
     """Where a journal stands is in the headers: a payload that cannot even be read changes nothing."""
     unreadable = replace(append(0, 1, 3), action=replace(append(0, 1, 3).action, payload=b"\xff"))
 

@@ -1,4 +1,4 @@
-"""What batches make of a journal in the store: steps, in an order that a crash may cut anywhere."""
+"""The steps that batches produce for a store, in an order that is safe against crashes."""
 
 from datetime import date
 
@@ -51,7 +51,7 @@ def test_a_first_append_writes_rows_and_then_a_head():
     )
 
 
-def test_a_journal_that_begins_later_is_deleted_to_there():
+def test_journal_starting_above_one_is_deleted_up_to_its_start():
     """kafka-journal's readers walk the segments from there: without it they would stop in an empty one."""
     assert plan(None, append(3, 5, 7)).head.delete_to == 4
 
@@ -64,20 +64,20 @@ def test_appends_that_follow_each_other_share_their_steps():
     assert (planned.head.seq_nr, planned.head.offset, planned.head.created_ms, planned.head.updated_ms) == (9, 14, 1, 7)
 
 
-def test_many_rows_are_written_by_and_by():
+def test_many_rows_are_split_into_steps():
     planned = plan(None, append(0, 1, ROWS_PER_STEP_MAX + 1))
 
     assert [len(step.rows) for step in planned.steps[:-1]] == [ROWS_PER_STEP_MAX, 1]
 
 
-def test_of_a_batch_that_was_applied_in_part_the_rest_is_applied():
+def test_partly_applied_batch_applies_only_the_rest():
     planned = plan(HEAD, append(9, 4), append(10, 5), append(11, 6))
 
     assert [row.seq_nr for row in planned.steps[0].rows] == [6]
     assert (planned.head.seq_nr, planned.forks) == (6, ())
 
 
-def test_rows_of_a_journal_from_before_record_ids_have_none_either():
+def test_journal_without_record_id_gets_rows_without_one():
     planned = plan(replace(HEAD, record_id=None), append(11, 6))
 
     assert planned.head.record_id is None
@@ -93,7 +93,7 @@ def test_the_segment_size_is_that_of_the_journal():
 # --- expiry -----------------------------------------------------------------------------------------------------------
 
 
-def test_the_last_append_says_when_a_journal_expires():
+def test_last_append_sets_expiry():
     first = plan(
         None,
         append(0, 1, expire_after=DAY, timestamp_ms=NOON_MS),
@@ -152,7 +152,7 @@ def test_appends_before_a_delete_are_written_before_it():
     ]
 
 
-def test_a_row_deleted_beyond_its_last_event_takes_the_next_ones_all_the_same():
+def test_head_deleted_past_last_event_accepts_next_events():
     """Others have written such rows: last event 300, deleted to 400."""
     head = replace(HEAD, seq_nr=300, delete_to=400)
 
@@ -176,17 +176,17 @@ def test_a_purge_without_a_journal_does_nothing():
     assert not plan(None, purge(3)).is_changed
 
 
-def test_a_purge_takes_what_a_crash_may_have_left_of_appends_before_it():
+def test_purge_deletes_rows_left_by_crash():
     assert plan(None, append(1, 1, 7), purge(3)).steps == (DeleteRows(SeqRange(1, 7), 3), DropSnapshots(Place(0, 3)))
     assert plan(HEAD, append(11, 6, 9), purge(12)).steps[0] == DeleteRows(SeqRange(1, 9), 3)
 
 
-def test_a_purge_may_come_again_and_an_older_one_may_not():
+def test_purge_can_be_replayed_but_older_purge_is_ignored():
     assert kinds(plan(HEAD, purge(10))) == ["DeleteRows", "DropSnapshots", "DropHead"]
     assert not plan(HEAD, purge(9)).is_changed
 
 
-def test_the_next_append_begins_another_life():
+def test_append_after_purge_starts_new_incarnation():
     planned = plan(HEAD, purge(11), append(12, 1))
 
     assert kinds(planned) == ["DeleteRows", "DropSnapshots", "DropHead", "WriteRows", "PutHead"]
@@ -197,7 +197,7 @@ def test_the_next_append_begins_another_life():
 
 
 @pytest.mark.parametrize("again", [append(10, 6), append(9, 6), delete(10, 4), delete(3, 4), purge(9), mark(11)])
-def test_what_was_applied_changes_nothing(again):
+def test_replayed_batches_change_nothing(again):
     assert plan(HEAD, again) == plan_batches(
         HEAD, (), PlanContext(topic_partition=TopicPartition("orders", 0), now_ms=7)
     )
@@ -211,7 +211,7 @@ def test_a_second_append_of_the_same_numbers_is_a_fork():
     assert (planned.head.seq_nr, planned.head.offset) == (6, 12)
 
 
-def test_of_two_that_expect_the_same_the_first_one_wins():
+def test_first_of_two_equal_expectations_wins():
     planned = plan(HEAD, append(11, 6, expect=seq(5)), append(12, 6, 7, expect=seq(5)), append(13, 7, expect=seq(6)))
 
     assert planned.refused == (12,)
@@ -219,7 +219,7 @@ def test_of_two_that_expect_the_same_the_first_one_wins():
     assert planned.forks == ()
 
 
-def test_an_action_that_is_not_as_expected_leaves_no_trace():
+def test_failed_expectation_changes_nothing():
     other_life = Expectation(seq_nr=5, record_id=life_at(99))
     planned = plan(
         HEAD, append(11, 6, expect=NO_STREAM), delete(12, 5, expect=seq(4)), purge(13, expect=other_life), mark(14)
@@ -229,21 +229,21 @@ def test_an_action_that_is_not_as_expected_leaves_no_trace():
     assert plan(None, append(0, 1, expect=EXISTS)).head is None
 
 
-def test_an_append_that_cannot_be_read_stops_its_journal_and_names_the_place():
+def test_malformed_append_raises_with_its_offset():
     broken = record(11, replace(append(11, 6).action, payload=b"{"))
 
     with pytest.raises(DecodeError, match="orders-0 offset 11, journal order-7"):
         plan(HEAD, broken)
 
 
-def test_an_append_that_does_not_count_need_not_be_readable():
+def test_ignored_append_need_not_be_decodable():
     broken = record(11, replace(append(11, 6).action, payload=b"{", expect=seq(99)))
 
     assert plan(HEAD, broken).refused == (11,)
     assert plan(HEAD, broken, purge(12)).head is None
 
 
-def test_actions_in_another_partition_are_refused():
+def test_actions_from_other_partition_are_rejected():
     with pytest.raises(Repartitioned, match=r"partition 0 .*orders-1"):
         plan(HEAD, append(3, 6, partition=1), partition=1)
 
@@ -260,7 +260,7 @@ def test_actions_in_another_partition_are_refused():
         [purge(0), append(1, 1), purge(2, expect=Expectation(seq_nr=1, record_id=life_at(1)))],
     ],
 )
-def test_after_a_crash_between_any_two_steps_the_same_batches_make_it_good(records):
+def test_replay_after_crash_between_steps_completes_plan(records):
     whole = StepStore()
     whole.do_all(plan(None, *records))
     for steps_done in range(len(plan(None, *records).steps)):

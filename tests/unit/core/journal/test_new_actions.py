@@ -1,4 +1,4 @@
-"""Making actions of what a writer asks for, and telling it what became of them."""
+"""Building actions, and determining the outcome of an append."""
 
 from datetime import date
 
@@ -37,7 +37,7 @@ def texts(*contents):
 # --- append -----------------------------------------------------------------------------------------------------------
 
 
-def test_events_are_numbered_behind_the_last_one():
+def test_events_are_numbered_after_last_event():
     made = new_append(texts("a", "b"), last_seq_nr=5, writer=Writer("host", "1.2"))
 
     assert (made.range, made.origin, made.version, made.expect) == (SeqRange(6, 7), "host", "1.2", ANY)
@@ -50,7 +50,7 @@ def test_an_event_may_leave_a_gap_before_it():
     assert [event.seq_nr for event in payload_of(record(0, made)).events] == [6, 9, 10]
 
 
-def test_what_an_append_says_is_in_its_rows():
+def test_rows_carry_the_attributes_of_their_append():
     events = [NewEvent(BinaryPayload(b"\x00"), frozenset({"t"}), event_id="e1")]
     metadata = RecordMetadata('{"h":1}', '{"p":2}', ExpireAfter.of_ms(1))
 
@@ -74,7 +74,7 @@ def test_what_an_append_says_is_in_its_rows():
         ([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("{"))], "event 7 is not JSON"),
     ],
 )
-def test_an_append_that_cannot_be_is_refused_before_anything_is_written(events, what):
+def test_invalid_append_is_rejected(events, what):
     with pytest.raises(JournalInputError, match=what):
         new_append(events, last_seq_nr=5)
 
@@ -82,18 +82,18 @@ def test_an_append_that_cannot_be_is_refused_before_anything_is_written(events, 
 # --- delete and purge -------------------------------------------------------------------------------------------------
 
 
-def test_a_delete_asks_for_events_that_there_are():
+def test_delete_is_capped_at_last_event():
     assert new_delete(3, state=JOURNAL, writer=Writer("host")) == Delete(to=3, origin="host")
     assert new_delete(SEQ_NR_MAX, state=JOURNAL) == Delete(to=5)
 
 
-def test_of_no_journal_nothing_is_deleted():
+def test_delete_of_missing_journal_is_none():
     assert new_delete(3, state=None) is None
     with pytest.raises(JournalInputError, match="the number to delete to"):
         new_delete(0, state=None)
 
 
-def test_a_purge_of_what_is_due_gives_way_to_an_append_that_came_first():
+def test_expiry_purge_loses_to_earlier_append():
     due = DueJournal(key=KEY, expire_on=date(2019, 12, 12), seq_nr=2, record_id=life_at(0))
     on_terms = new_purge_of_due(due)
     begun = append(0, 1, 2)
@@ -108,27 +108,27 @@ def test_a_purge_of_what_is_due_gives_way_to_an_append_that_came_first():
 # --- the answer -------------------------------------------------------------------------------------------------------
 
 
-def test_an_append_that_is_as_expected_is_told_its_last_number_and_its_place():
+def test_successful_append_returns_seq_nr_and_position():
     assert append_outcome(append(9, 6, 7, expect=seq(5)), JOURNAL) == Appended(7, 0, 9)
     assert append_outcome(append(9, 1, expect=NO_STREAM), None) == Appended(1, 0, 9)
 
 
-def test_one_that_is_not_is_told_what_there_was():
+def test_failed_expectation_returns_actual_seq_nr():
     assert append_outcome(append(9, 7, expect=seq(6)), JOURNAL) == ExpectationFailed(seq(6), 5)
     assert append_outcome(append(9, 7, expect=seq(6)), None) == ExpectationFailed(seq(6), None)
 
 
-def test_one_without_an_expectation_is_told_when_another_came_first():
+def test_unconditional_append_with_used_numbers_is_overtaken():
     assert append_outcome(append(9, 4, 5), JOURNAL) == Overtaken(5, None)
     assert append_outcome(append(9, 4, 6), JOURNAL) == Overtaken(5, 6)
 
 
-def test_only_an_append_is_judged():
+def test_outcome_requires_an_append():
     with pytest.raises(InvariantError):
         append_outcome(mark(9), JOURNAL)
 
 
-def test_appends_of_a_transaction_are_judged_one_behind_the_other():
+def test_transaction_appends_are_evaluated_in_order():
     first, second, third = append(9, 6, expect=seq(5)), append(10, 7, expect=seq(6)), append(11, 8, expect=seq(5))
 
     judgements, after = append_outcomes([first, second, third], JOURNAL)
@@ -139,7 +139,7 @@ def test_appends_of_a_transaction_are_judged_one_behind_the_other():
 
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("expect", [NO_STREAM, seq(5)], ids=["no stream", "a number"])
-def test_an_append_that_is_repeated_gets_the_answer_of_the_first_time(count, expect):
+def test_retry_returns_original_result(count, expect):
     """Same ids, same expectation: same answer, for one event and for many."""
     first = 1 if expect is NO_STREAM else 6
     ids = tuple(f"e{number}" for number in range(count))

@@ -1,4 +1,4 @@
-"""The head of a partition, kept in mind: what it can tell, what it cannot, and what it must not keep."""
+"""The cache of a partition's unreplicated tail: its lookups and its eviction."""
 
 import pytest
 from hypothesis import given
@@ -45,11 +45,11 @@ def told(cache, key_id, end):
 # --- how far it is ----------------------------------------------------------------------------------------------------
 
 
-def test_before_anything_was_read_it_is_behind():
+def test_empty_cache_is_behind():
     assert told(a_cache(), "a", 1) is Behind
 
 
-def test_where_the_store_is_as_far_the_log_is_not_needed():
+def test_up_to_date_store_needs_no_log():
     cache = a_cache()
     cache.remove(1)
 
@@ -58,14 +58,14 @@ def test_where_the_store_is_as_far_the_log_is_not_needed():
     assert (cache.start, cache.end) == (2, 2)
 
 
-def test_it_tells_up_to_where_it_has_read():
+def test_lookup_covers_added_offsets():
     cache = a_cache(at(0, "a", 1), at(1, "b", 1), at(2, "a", 2))
 
     assert [told(cache, key_id, 3) for key_id in ("a", "b", "c")] == [2, 1, None]
     assert told(cache, "a", 4) is Behind
 
 
-def test_what_was_read_says_by_how_much_it_is_further():
+def test_add_returns_offsets_advanced():
     cache = a_cache()
 
     assert cache.add([at(0, "a")], end=2) == 2
@@ -74,20 +74,20 @@ def test_what_was_read_says_by_how_much_it_is_further():
     assert (cache.remove(1), cache.remove(1), cache.remove(0), cache.remove(3)) == (2, 0, 0, 2)
 
 
-def test_what_was_read_twice_counts_once():
+def test_repeated_records_are_added_once():
     once, twice = a_cache(at(0, "a"), at(1, "a")), a_cache(at(0, "a"), at(1, "a"))
     twice.add([at(0, "a"), at(1, "a")], end=2)
 
     assert twice.get("a", end=2) == once.get("a", end=2)
 
 
-def test_marks_move_it_on_and_take_no_room():
+def test_marks_advance_cache_without_using_steps():
     cache = a_cache(mark(0), mark(1), steps_max=1)
 
     assert (cache.steps, cache.end, told(cache, "a", 2)) == (0, 2, None)
 
 
-def test_the_answer_begins_at_what_is_replicated():
+def test_summary_starts_after_pointer():
     cache = a_cache(at(0, "a"), at(3, "b"), end=6)
     cache.remove(1)
 
@@ -97,7 +97,7 @@ def test_the_answer_begins_at_what_is_replicated():
     assert (of_others.summary.start, of_others.summary.end) == (2, 6)
 
 
-def test_journals_that_are_replicated_go():
+def test_replicated_journals_are_evicted():
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "a"))
     assert cache.steps == 3
 
@@ -107,7 +107,7 @@ def test_journals_that_are_replicated_go():
     assert (cache.steps, told(cache, "a", 4)) == (0, Ahead)
 
 
-def test_what_the_store_has_already_is_not_kept():
+def test_replicated_records_are_not_added():
     cache = a_cache()
     cache.remove(5)
 
@@ -122,14 +122,14 @@ def test_what_the_store_has_already_is_not_kept():
 @pytest.mark.parametrize(
     ("share", "kept"), [(0.4, ["c"]), (0.5, ["c"]), (1.0, ["c"]), (0.0, ["b", "c"])], ids=lambda value: f"{value}"
 )
-def test_when_there_are_too_many_the_oldest_go(share, kept):
+def test_oldest_journals_are_evicted_at_limit(share, kept):
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, evicted_fraction=share)
 
     assert [key_id for key_id in "abc" if isinstance(cache.get(key_id, end=3), Found)] == kept
     assert told(cache, "a", 3) == told(cache, "unheard of", 3) == "limited"
 
 
-def test_what_was_dropped_is_no_matter_once_it_is_replicated():
+def test_eviction_is_irrelevant_once_replicated():
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), steps_max=2, evicted_fraction=0.5)
     cache.remove(1)
 
@@ -137,7 +137,7 @@ def test_what_was_dropped_is_no_matter_once_it_is_replicated():
     assert cache.start == 2
 
 
-def test_a_journal_that_was_dropped_and_comes_again_is_not_taken_for_whole():
+def test_evicted_journal_that_returns_is_not_treated_as_complete():
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "a"), steps_max=2, evicted_fraction=0.5)
 
     (summary,) = [cache.get("a", end=4).summary]
@@ -165,7 +165,7 @@ def test_too_many_undecided_actions_of_one_journal_are_not_kept():
 # --- what cannot be read ----------------------------------------------------------------------------------------------
 
 
-def test_a_record_that_cannot_be_read_makes_one_journal_unknown_and_no_other():
+def test_malformed_record_makes_only_its_journal_unknown():
     cache = a_cache(at(0, "a"), at(1, "b"))
 
     assert cache.add_unreadable("a", offset=2) == 1
@@ -196,13 +196,13 @@ def test_a_record_that_cannot_be_read_makes_one_journal_unknown_and_no_other():
         pytest.param("c", -2, 3, False, id="it does not know everything from there on"),
     ],
 )
-def test_it_knows_that_nothing_of_a_journal_lies_between_two_offsets(key_id, after, before, expected):
+def test_is_untouched_between_offsets_without_action(key_id, after, before, expected):
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "a"), end=6)
 
     assert cache.is_untouched(key_id, after=after, before=before) == expected
 
 
-def test_it_knows_so_of_what_is_replicated_too():
+def test_is_untouched_covers_replicated_offsets():
     cache = a_cache(at(0, "a"), at(1, "b"), at(2, "a"), at(3, "c"))
     cache.remove(3)
 
@@ -210,7 +210,7 @@ def test_it_knows_so_of_what_is_replicated_too():
     assert cache.is_untouched("b", after=1, before=4)
 
 
-def test_of_what_it_has_not_read_or_has_forgotten_it_does_not_say_so():
+def test_is_untouched_is_false_for_unknown_offsets():
     not_read = a_cache(at(0, "a"), at(1, "b"))
     not_read.remove(2)
     forgotten = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "d"), steps_max=2)
@@ -220,7 +220,7 @@ def test_of_what_it_has_not_read_or_has_forgotten_it_does_not_say_so():
 
 
 @given(st.data())
-def test_whatever_comes_it_never_says_so_where_there_was_an_action(data):
+def test_is_untouched_is_never_true_across_an_action(data):
     cache, seen, end, pointer = a_cache(steps_max=4, evicted_fraction=0.5), [], 0, -1
     for _ in range(data.draw(st.integers(1, 25))):
         key_id, kind = data.draw(st.sampled_from("abcdef")), data.draw(st.integers(0, 9))
@@ -253,7 +253,7 @@ def test_whatever_comes_it_never_says_so_where_there_was_an_action(data):
 # --- settled summaries ------------------------------------------------------------------------------------------------
 
 
-def test_a_settled_summary_takes_the_place_of_the_undecided_one():
+def test_settled_summary_replaces_undecided_one():
     cache = a_cache(at(0, "a", 6, expect=seq(5)), at(1, "a", 7, expect=seq(6)), end=4)
     before = JournalState(5)
     summary = cache.get("a", end=3).summary
@@ -264,7 +264,7 @@ def test_a_settled_summary_takes_the_place_of_the_undecided_one():
     assert (cache.steps, told(cache, "a", 5)) == (1, 8)
 
 
-def test_a_settled_summary_that_was_overtaken_is_not_taken():
+def test_outdated_settled_summary_is_ignored():
     cache = a_cache(at(0, "a", 6, expect=seq(5)))
     settled = settle(cache.get("a", end=1).summary, JournalState(5))
     cache.add([at(1, "a", 7, expect=seq(6))], end=2)

@@ -1,4 +1,4 @@
-"""Faults of kafka-journal that were reported or found, as inputs: what comes of them here. The pure part of them."""
+"""Inputs that trigger known faults of kafka-journal, applied to the pure rules."""
 
 from itertools import pairwise, product
 
@@ -37,7 +37,7 @@ def all_cuts(records):
         yield [records[start:end] for start, end in pairwise(bounds)]
 
 
-def test_922_one_record_that_cannot_be_read_does_not_blind_the_cache():
+def test_malformed_record_does_not_disable_cache():
     cache = PartitionCache(TOPIC_PARTITION, start=0)
     cache.add([append(0, 1), append(1, 1, key=JournalKey("orders", "other"))], end=2)
     cache.add_unreadable(KEY.id, offset=2)
@@ -48,14 +48,14 @@ def test_922_one_record_that_cannot_be_read_does_not_blind_the_cache():
     assert isinstance(cache.get("third", end=4), Found)
 
 
-def test_924_one_event_that_cannot_be_written_refuses_its_own_append_alone():
+def test_unencodable_event_rejects_only_its_append():
     with pytest.raises(JournalInputError):
         new_append([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("NaN"))], last_seq_nr=0)
 
     assert new_append([NewEvent(TextPayload("fine"))], last_seq_nr=0).range == SeqRange(1, 1)
 
 
-def test_676_a_delete_tells_the_head_of_the_last_event_in_whatever_polls_it_comes():
+def test_head_has_last_event_after_delete_in_any_polls():
     records = [append(1_797_039, 574), append(1_801_629, 575), mark(1_801_632), delete(1_801_642, 575)]
     before = HeadRow(
         place=Place(0, 1), segment_size=3, seq_nr=573, delete_to=384, created_ms=1, updated_ms=1, record_id=life_at(0)
@@ -69,7 +69,7 @@ def test_676_a_delete_tells_the_head_of_the_last_event_in_whatever_polls_it_come
         assert (store.head.seq_nr, store.head.delete_to, store.rows) == (575, 575, {})
 
 
-def test_687_no_row_is_left_that_no_reader_gets():
+def test_no_unreadable_row_is_left_behind():
     for polls in all_cuts([delete(0, 2), append(1, 1), append(2, 2)]):
         store = StepStore()
         for poll in polls:
@@ -80,7 +80,7 @@ def test_687_no_row_is_left_that_no_reader_gets():
         assert (store.head, store.rows) == (None, {})
 
 
-def test_656_events_of_a_purged_journal_do_not_come_back_in_the_next_one():
+def test_purged_events_do_not_appear_in_next_incarnation():
     """Even where a purge was cut short: its rows are of another life."""
     store = StepStore()
     replicate(store, append(0, 1, 7))
@@ -91,7 +91,7 @@ def test_656_events_of_a_purged_journal_do_not_come_back_in_the_next_one():
     assert store.visible() == {1: "1@2", 2: "2@2"}
 
 
-def test_a_purge_that_dies_in_the_middle_is_carried_to_its_end():
+def test_interrupted_purge_is_completed():
     for steps_done in range(4):
         store = StepStore()
         replicate(store, append(0, 1, 7))
@@ -113,7 +113,7 @@ def test_purged_events_do_not_come_back_while_the_purge_is_not_replicated():
     assert (plan.store, plan.wanted) == (None, SeqRange(1, 1))
 
 
-def test_30_a_journal_whose_partition_changed_is_refused_by_name():
+def test_journal_in_changed_partition_is_rejected():
     store = StepStore()
     replicate(store, append(0, 1))
     elsewhere = PlanContext(topic_partition=TopicPartition("orders", 4), now_ms=7)
@@ -122,7 +122,7 @@ def test_30_a_journal_whose_partition_changed_is_refused_by_name():
         plan_batches(store.head, optimize_actions([append(0, 2, partition=4)]), elsewhere)
 
 
-def test_963_two_writers_of_the_same_numbers_are_told_apart_and_reported():
+def test_two_writers_of_same_numbers_are_reported():
     store = StepStore()
     replicate(store, append(0, 1, 3))
 
@@ -133,7 +133,7 @@ def test_963_two_writers_of_the_same_numbers_are_told_apart_and_reported():
 
 
 @pytest.mark.parametrize("to", [2**63 - 1, 10])
-def test_40_a_delete_beyond_the_last_event_is_no_dead_end(to):
+def test_append_works_after_delete_past_last_event(to):
     for polls in all_cuts([append(0, 1, 2), delete(1, to), append(2, 3)]):
         store = StepStore()
         for poll in polls:
@@ -162,7 +162,7 @@ def test_the_head_is_the_same_in_whatever_polls_it_is_read(records, expected):
         assert (state.seq_nr, state.delete_to) == expected
 
 
-def test_a_purge_for_time_does_not_take_what_was_appended_before_it():
+def test_expiry_purge_keeps_earlier_append():
     """The job saw the journal as due; the client wrote once more; then the purge came into the log."""
     day = ExpireAfter.of_ms(86_400_000)
     store = StepStore()
@@ -177,7 +177,7 @@ def test_a_purge_for_time_does_not_take_what_was_appended_before_it():
     assert apply_actions(None, [append(0, 1), too_late]) is None
 
 
-def test_a_day_is_a_day_in_utc_wherever_the_replicator_runs():
+def test_expiry_date_is_utc_in_any_time_zone():
     just_before_midnight = 1_576_108_799_000  # 2019-12-11T23:59:59Z
     store = StepStore()
 

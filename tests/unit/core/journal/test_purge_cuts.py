@@ -1,4 +1,4 @@
-"""A purge on terms is carried out when nothing before it can come again."""
+"""A conditional purge is applied only when no earlier action can be replayed."""
 
 import pytest
 
@@ -34,11 +34,11 @@ def offsets(*records):
         ),
     ],
 )
-def test_a_poll_is_cut_before_a_purge_on_terms_of_a_journal_that_was_changed(records, expected):
+def test_poll_is_split_before_conditional_purge_of_changed_journal(records, expected):
     assert offsets(*records) == expected
 
 
-def test_without_the_cut_a_crash_would_begin_a_purged_journal_anew_out_of_its_middle():
+def test_replay_without_split_would_recreate_purged_journal():
     """The pointer stands behind event 3; the rest was carried out, and then the replicator died."""
     begun, rest = [append(3, 1, 3)], [append(4, 4), purge(9, expect=ON_TERMS), append(10, 1, 2)]
     terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)

@@ -1,4 +1,4 @@
-"""What to read of a journal, from where: each question of a read, and each path."""
+"""Read plans: which events come from the store and which from the log."""
 
 import pytest
 from msgspec.structs import replace
@@ -61,18 +61,18 @@ def streamed(planned, *records, next_seq_nr=1, times=1):
         (9, 4, None),
     ],
 )
-def test_the_log_is_needed_from_what_is_replicated_to_the_mark(pointer, end, expected):
+def test_log_is_needed_from_pointer_to_mark(pointer, end, expected):
     assert unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0) == expected
 
 
 @pytest.mark.parametrize(("pointer", "log_start"), [(None, 1), (3, 5), (3, 9)])
-def test_a_head_that_retention_took_is_lost_and_said_to_be(pointer, log_start):
+def test_deleted_unreplicated_records_raise_head_lost(pointer, log_start):
     with pytest.raises(HeadLost, match="orders-0") as told:
         unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=20, log_start=log_start)
     assert told.value.hint
 
 
-def test_what_is_replicated_may_go_from_the_log():
+def test_replicated_records_may_be_deleted_from_log():
     assert unreplicated_range(TOPIC_PARTITION, pointer=3, end=20, log_start=4) == OffsetRange(4, 20)
     assert unreplicated_range(TOPIC_PARTITION, pointer=19, end=20, log_start=50) is None
 
@@ -84,7 +84,7 @@ def test_a_head_row_holds_everything_up_to_the_pointer_or_its_own_offset(pointer
     assert stored_offset(TOPIC_PARTITION, pointer=pointer, head=head) == expected
 
 
-def test_a_head_row_of_another_partition_is_refused():
+def test_head_row_of_other_partition_is_rejected():
     with pytest.raises(Repartitioned, match=r"partition 3 .*orders-0"):
         stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
 
@@ -92,14 +92,14 @@ def test_a_head_row_of_another_partition_is_refused():
 # --- from where -------------------------------------------------------------------------------------------------------
 
 
-def test_what_is_replicated_comes_from_the_store_alone():
+def test_replicated_events_come_from_store():
     planned = plan(HEAD)
 
     assert (planned.path, planned.store, planned.log) == (ReadPath.STORE, SeqRange(3, 5), None)
     assert planned.state == HEAD.state
 
 
-def test_what_is_not_comes_from_the_log_behind_it_from_its_first_action_on():
+def test_unreplicated_events_come_from_log_starting_at_first_action():
     planned = plan(HEAD, append(14, 6), append(16, 7))
 
     assert (planned.path, planned.wanted, planned.store) == (ReadPath.STORE_THEN_LOG, SeqRange(3, 7), SeqRange(3, 7))
@@ -113,14 +113,14 @@ def test_a_journal_of_which_nothing_is_replicated_comes_from_the_log():
     assert streamed(planned, append(14, 1, 3), delete(15, 1)) == ["2@14", "3@14"]
 
 
-def test_deletes_in_the_head_count_before_anything_is_streamed():
+def test_unreplicated_deletes_apply_before_streaming():
     assert plan(HEAD, delete(14, 4)).store == SeqRange(5, 5)
     assert plan(HEAD, append(12, 6), delete(14, 5)).wanted == SeqRange(6, 6)
     assert plan(HEAD, delete(14, 5)).path is ReadPath.NOTHING
     assert plan(HEAD, delete(14, SEQ_NR_MAX)).state.seq_nr == 5
 
 
-def test_behind_a_purge_nothing_of_the_store_counts():
+def test_unreplicated_purge_hides_store():
     purged, anew = plan(HEAD, purge(14)), plan(HEAD, append(12, 6), purge(14), append(16, 1, 2), append(17, 3))
 
     assert (purged.path, purged.state) == (ReadPath.NOTHING, None)
@@ -140,7 +140,7 @@ def test_behind_a_purge_nothing_of_the_store_counts():
         (SeqRange(SEQ_NR_MAX, SEQ_NR_MAX), ReadPath.NOTHING, None),
     ],
 )
-def test_only_what_is_wanted_is_read(wanted, path, numbers):
+def test_only_requested_range_is_read(wanted, path, numbers):
     planned = plan(HEAD, append(14, 6, 7), wanted=wanted)
 
     assert (planned.path, planned.wanted) == (path, numbers)
@@ -165,7 +165,7 @@ def test_once_the_store_has_caught_up_no_second_consumer_is_needed():
 # --- from the log -----------------------------------------------------------------------------------------------------
 
 
-def test_the_part_from_the_log_is_what_the_store_did_not_give_yet():
+def test_log_supplies_only_events_missing_from_store():
     records = [append(14, 6, 7), mark(15), append(16, 8)]
     planned = plan(HEAD, *records)
 
@@ -173,7 +173,7 @@ def test_the_part_from_the_log_is_what_the_store_did_not_give_yet():
     assert streamed(planned, *records, next_seq_nr=6, times=2) == ["6@14", "7@14", "8@16"]
 
 
-def test_of_the_log_that_is_taken_which_the_fold_takes():
+def test_log_reader_agrees_with_fold():
     records = [
         append(12, 6, expect=seq(4)),  # another one was faster
         append(13, 6, expect=seq(5)),
@@ -185,7 +185,7 @@ def test_of_the_log_that_is_taken_which_the_fold_takes():
     assert streamed(plan(HEAD, *records), *records, next_seq_nr=6) == ["6@13", "7@14", "8@16"]
 
 
-def test_events_of_an_earlier_life_within_the_stretch_are_not_told():
+def test_events_of_earlier_incarnation_are_skipped():
     ended = purge(14, expect=Expectation(seq_nr=6, record_id=HEAD.record_id))
     records = [append(12, 6), ended, append(16, 1), append(17, 2, expect=seq(1))]
 
@@ -195,7 +195,7 @@ def test_events_of_an_earlier_life_within_the_stretch_are_not_told():
     assert streamed(planned, *records) == ["1@16", "2@17"]
 
 
-def test_what_is_outside_the_stretch_or_not_wanted_is_not_even_read():
+def test_unwanted_records_are_not_decoded():
     broken = replace(append(13, 6).action, payload=b"{")
     planned = plan(HEAD, append(14, 7), append(15, 8), wanted=SeqRange(7, 7))
     reader = LogReader(planned, planned.log, next_seq_nr=7)
@@ -207,7 +207,7 @@ def test_what_is_outside_the_stretch_or_not_wanted_is_not_even_read():
     assert list(reader.take(record(15, replace(broken, range=SeqRange(8, 8))))) == []
 
 
-def test_events_that_are_wanted_and_cannot_be_read_are_an_error():
+def test_malformed_wanted_event_is_error():
     broken = record(14, replace(append(14, 6).action, payload=b"{"))
     planned = plan(HEAD, broken)
 
@@ -215,7 +215,7 @@ def test_events_that_are_wanted_and_cannot_be_read_are_an_error():
         streamed(planned, broken)
 
 
-def test_the_part_from_the_log_ends_with_the_stretch_whatever_is_in_it():
+def test_log_reader_stops_at_end_of_range():
     """Also where the last event that is wanted does not come in it."""
     planned = plan(HEAD, append(14, 6))
     reader = LogReader(planned, planned.log)
@@ -229,7 +229,7 @@ def test_the_part_from_the_log_ends_with_the_stretch_whatever_is_in_it():
 # --- what happens meanwhile -------------------------------------------------------------------------------------------
 
 
-def test_a_purge_that_the_store_may_have_carried_out_already_makes_the_reader_come_again():
+def test_ambiguous_purge_raises_retriable():
     """It leaves no head that could tell. Without it the append that expected no journal would seem to hold."""
     records = [append(12, 1, expect=NO_STREAM), purge(13, expect=Expectation(seq_nr=5, record_id=life_at(4)))]
 
@@ -241,13 +241,13 @@ def test_a_purge_that_the_store_may_have_carried_out_already_makes_the_reader_co
         plan_read(KEY, EVERYTHING, head=None, summary=settled)
 
 
-def test_a_purge_of_a_life_within_the_head_leaves_no_doubt():
+def test_purge_of_unreplicated_incarnation_is_unambiguous():
     records = [append(12, 1), purge(13, expect=Expectation(seq_nr=1, record_id=life_at(12))), append(14, 1)]
 
     assert plan(None, *records).state == JournalState(1, 0, record_id=life_at(14))
 
 
-def test_a_life_to_which_another_program_gave_an_id_is_read_like_ours():
+def test_record_id_from_kafka_journal_is_honored():
     """kafka-journal's replicator draws ids at random, and is in the middle of a poll: the pointer has not moved yet."""
     records = [purge(11), append(12, 1), append(14, 2)]
     by_another = replace(HEAD, place=Place(0, 12), seq_nr=1, delete_to=None, record_id=life_at(777))

@@ -1,4 +1,4 @@
-"""The formulas of segments: wrong by one, and nothing is found in a store that kafka-journal wrote."""
+"""The segment formulas, which must match kafka-journal's exactly."""
 
 import pytest
 from hypothesis import given
@@ -62,7 +62,7 @@ def test_a_head_row_is_in_one_of_the_segments(key_id, segments):
     assert -(2**31) <= java_hash(key_id) < 2**31
 
 
-def test_a_head_row_is_looked_for_where_it_is_written_now_and_where_it_was_written_before():
+def test_head_row_is_searched_in_new_and_old_bucket():
     assert head_segments("user-42") == (2656, 56)
     assert head_segments("user-42", first=100, second=100) == (56,)
 
@@ -75,12 +75,12 @@ def test_the_segment_of_an_event(seq_nr, segment_size, expected):
     assert event_segment(seq_nr, segment_size) == expected
 
 
-def test_a_segment_of_events_holds_two_at_least():
+def test_segment_size_below_two_is_rejected():
     with pytest.raises(JournalInputError, match="2, not 1"):
         event_segment(1, 1)
 
 
-def test_the_segments_of_a_range_go_up():
+def test_segments_of_range_ascend():
     assert list(event_segments(SeqRange(1, 5), 2)) == [0, 1, 2]
     assert list(event_segments(SeqRange(3, 3), 2)) == [1]
     assert list(event_segments(SeqRange(5, 1), 2)) == []

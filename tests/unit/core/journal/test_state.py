@@ -1,4 +1,4 @@
-"""The rules of one journal, a test a cell of their table; and what a writer may expect and ask for."""
+"""The state transitions of a journal, expectations, and sequence number checks."""
 
 import pytest
 
@@ -56,15 +56,15 @@ def test_an_append_moves_the_last_number_and_never_back(before, first, last, aft
         (JOURNAL, SEQ_NR_MAX, JournalState(5, 5, record_id=OLD)),
     ],
 )
-def test_a_delete_takes_events_that_there_are_and_never_gives_back(before, to, after):
+def test_delete_is_capped_at_last_event_and_never_decreases(before, to, after):
     assert states.delete(before, to=to, record_id=NEW) == after
 
 
-def test_the_next_number_is_free_where_there_is_no_event():
+def test_next_free_seq_nr_follows_state():
     assert [states.next_free_seq_nr(state) for state in (None, RESET, JOURNAL)] == [1, 1, 6]
 
 
-def test_what_changes_nothing_gives_the_same_state_back():
+def test_no_op_returns_same_state():
     assert apply_action(JOURNAL, mark(3)) is JOURNAL
     assert apply_action(JOURNAL, append(3, 4, 5)) is JOURNAL
     assert apply_action(JOURNAL, append(3, 6, expect=seq(4))) is JOURNAL
@@ -87,29 +87,29 @@ def test_what_changes_nothing_gives_the_same_state_back():
         (Expectation(seq_nr=5, record_id=NEW), False, False, False),
     ],
 )
-def test_an_expectation_is_judged_by_the_state(expect, of_none, of_reset, of_journal):
+def test_expectation_is_evaluated_against_state(expect, of_none, of_reset, of_journal):
     assert [expect.holds(state) for state in (None, RESET, JOURNAL)] == [of_none, of_reset, of_journal]
 
 
-def test_a_number_is_the_last_event():
+def test_integer_expectation_means_last_event():
     assert expectation_of(5) == seq(5)
     assert expectation_of(NO_STREAM) is NO_STREAM
 
 
 @pytest.mark.parametrize("number", [-1, 2**63])
-def test_a_number_that_no_event_has_cannot_be_expected(number):
+def test_out_of_range_expectation_is_rejected(number):
     with pytest.raises(JournalInputError, match="9223372036854775807"):
         expectation_of(number)
 
 
-def test_zero_is_not_expected_but_no_journal():
+def test_expectation_zero_is_rejected():
     with pytest.raises(JournalInputError) as told:
         expectation_of(0)
 
     assert "NO_STREAM" in told.value.hint
 
 
-def test_a_conflict_says_what_was_expected_and_what_there_was():
+def test_conflict_names_expected_and_actual_state():
     key = JournalKey("orders", "7")
     told = Conflict(key, expected=seq(4), actual=5, events=["e5"])
 
@@ -129,14 +129,14 @@ def test_a_conflict_says_what_was_expected_and_what_there_was():
 # --- numbers ----------------------------------------------------------------------------------------------------------
 
 
-def test_numbers_go_from_one_to_the_greatest_that_can_be_written():
+def test_seq_nr_range_is_one_to_int64_max():
     assert [check_seq_nr(1), check_seq_nr(2**63 - 1)] == [1, SEQ_NR_MAX]
     for number in (0, -5, 2**63):
         with pytest.raises(JournalInputError, match=f"not {number}"):
             check_seq_nr(number)
 
 
-def test_a_range_does_not_end_before_it_begins():
+def test_inverted_range_is_rejected():
     assert check_range(2, 2) == SeqRange(2, 2)
     assert [number in check_range(2, 4) for number in (1, 2, 4, 5)] == [False, True, True, False]
     with pytest.raises(JournalInputError, match="3 to 2"):
@@ -145,7 +145,7 @@ def test_a_range_does_not_end_before_it_begins():
         check_range(0, 2)
 
 
-def test_a_life_is_named_by_the_place_of_the_action_that_began_it():
+def test_record_id_depends_on_position_of_first_action():
     here = record_id_of(TopicPartition("orders", 0), 12)
 
     assert here == record_id_of(TopicPartition("orders", 0), 12)

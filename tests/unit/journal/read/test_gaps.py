@@ -1,7 +1,4 @@
-"""A record may leave a gap of any size: nobody walks through it, and nothing is kept of it.
-
-What walked through one of these would not come to its end.
-"""
+"""Gaps in sequence numbers cost neither time nor memory. Code that iterated over these gaps would never finish."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -79,7 +76,7 @@ async def test_a_journal_with_gaps_as_wide_as_can_be_is_read_deleted_and_purged(
 
 @settings(suppress_health_check=[HealthCheck.too_slow])
 @given(seq_nrs=st.lists(st.integers(1, SEQ_NR_MAX), min_size=1, max_size=6, unique=True).map(sorted))
-def test_what_is_kept_and_done_depends_on_the_events_and_not_on_their_numbers(seq_nrs):
+def test_cost_depends_on_event_count_not_seq_nrs(seq_nrs):
     records = [append(offset, seq_nr) for offset, seq_nr in enumerate(seq_nrs)]
     records += [delete(len(records), seq_nrs[-1]), purge(len(records) + 1)]
     terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)

@@ -1,4 +1,4 @@
-"""The seven optimisations of a read (seed 003): each is seen in a metric, and in what was not done."""
+"""Each read optimization shows in its metric and in the work that is avoided."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -59,7 +59,7 @@ class WaitingStore(MemoryJournalStore):
             await asyncio.sleep(0.01)
 
 
-async def test_1_a_mark_that_is_replicated_already_makes_the_log_needless(log_url, topic):
+async def test_replicated_mark_avoids_log_read(log_url, topic):
     store = WaitingStore()
     async with Journals.open(log_url, store=store, settings=UNCACHED) as journals:
         journal = journals[topic, "e"]
@@ -72,7 +72,7 @@ async def test_1_a_mark_that_is_replicated_already_makes_the_log_needless(log_ur
     assert (counts[Spared.LOG], counts["scans"], counts["log_reads"]) == (1, 0, 0)
 
 
-async def test_1_an_end_offset_that_is_replicated_makes_the_log_needless_and_writes_nothing(log_url, store, topic):
+async def test_replicated_end_offset_avoids_log_read_and_writes_nothing(log_url, store, topic):
     settings = JournalSettings(head_cache=False, barrier=ReadBarrier.END_OFFSET)
     async with Journals.open(log_url, store=store, settings=settings) as journals:
         journal = journals[topic, "e"]
@@ -86,7 +86,7 @@ async def test_1_an_end_offset_that_is_replicated_makes_the_log_needless_and_wri
         assert (await journal.append(["c"])).offset == told.offset + 1
 
 
-async def test_2_the_store_is_asked_while_the_mark_is_on_its_way(uncached, topic, store, monkeypatch):
+async def test_store_is_read_while_mark_is_in_flight(uncached, topic, store, monkeypatch):
     journal = uncached[topic, "e"]
     await journal.append(["a"])
     is_asked = asyncio.Event()
@@ -109,7 +109,7 @@ async def test_2_the_store_is_asked_while_the_mark_is_on_its_way(uncached, topic
     assert counts[Spared.WAIT_FOR_MARK] == 1
 
 
-async def test_3_what_the_look_for_deletes_has_met_is_not_read_again(uncached, topic):
+async def test_buffered_scan_is_not_fetched_again(uncached, topic):
     journal = uncached[topic, "e"]
     await journal.append(["a"])
     await journal.append(["b"])
@@ -120,7 +120,7 @@ async def test_3_what_the_look_for_deletes_has_met_is_not_read_again(uncached, t
 
 
 @pytest.mark.parametrize("limit", [{"buffer_actions_max": 2}, {"buffer_bytes_max": 100}])
-async def test_3_more_than_may_be_kept_is_read_again(log_url, store, topic, limit):
+async def test_scan_over_buffer_limit_is_fetched_again(log_url, store, topic, limit):
     settings = JournalSettings(head_cache=False, **limit)
     async with Journals.open(log_url, store=store, settings=settings) as journals:
         journal = journals[topic, "e"]
@@ -144,7 +144,7 @@ class CatchingUpStore(MemoryJournalStore):
                 await catch_up()
 
 
-async def test_4_what_was_replicated_while_the_store_was_read_needs_no_consumer(log_url, topic):
+async def test_store_that_catches_up_avoids_second_consumer(log_url, topic):
     store = CatchingUpStore()
     settings = JournalSettings(head_cache=False, buffer_actions_max=1)
     async with Journals.open(log_url, store=store, settings=settings) as journals:
@@ -165,7 +165,7 @@ async def test_4_what_was_replicated_while_the_store_was_read_needs_no_consumer(
         assert (counts[Spared.SECOND_CONSUMER], counts["log_reads"]) == (1, 0)
 
 
-async def test_5_the_head_cache_spares_the_look_at_the_log(journals, topic):
+async def test_head_cache_avoids_scan(journals, topic):
     journal = journals[topic, "e"]
     await journal.append(["a"])
     await journal.append(["b"])
@@ -178,7 +178,7 @@ async def test_5_the_head_cache_spares_the_look_at_the_log(journals, topic):
     assert journals.metrics.snapshot()['exactlog_journal_cache_answers_total{answer="found"}'] >= 2
 
 
-async def test_5_the_head_cache_lets_go_of_what_is_replicated(log_url, store, topic):
+async def test_head_cache_evicts_replicated_journals(log_url, store, topic):
     async with Journals.open(log_url, store=store, settings=JournalSettings(pointer_ms=20)) as journals:
         for n in range(5):
             told = await journals[topic, f"e{n}"].append(["a"])
@@ -192,7 +192,7 @@ async def test_5_the_head_cache_lets_go_of_what_is_replicated(log_url, store, to
         assert await numbers(journals[topic, "e0"]) == [1]
 
 
-async def test_5_where_the_cache_cannot_tell_the_read_looks_for_itself(log_url, store, topic):
+async def test_cache_miss_falls_back_to_scan(log_url, store, topic):
     settings = JournalSettings(cache_steps_max=2)
     async with Journals.open(log_url, store=store, settings=settings) as journals:
         for n in range(6):
@@ -203,7 +203,7 @@ async def test_5_where_the_cache_cannot_tell_the_read_looks_for_itself(log_url, 
         assert journals.metrics.snapshot()['exactlog_journal_cache_answers_total{answer="limited"}'] >= 1
 
 
-async def test_6_one_partition_is_read_and_no_other(broker, log_url, store):
+async def test_only_one_partition_is_read(broker, log_url, store):
     topic = "four-partitions"
     broker.create_topic(topic, partitions=4)
     async with Journals.open(log_url, store=store, settings=UNCACHED) as journals:
@@ -215,7 +215,7 @@ async def test_6_one_partition_is_read_and_no_other(broker, log_url, store):
         assert counts[Spared.DECODING] + counts["decoded"] < 24
 
 
-async def test_7_records_of_others_are_not_decoded(uncached, topic):
+async def test_records_of_other_journals_are_not_decoded(uncached, topic):
     for n in range(10):
         await uncached[topic, f"other-{n}"].append(["x"])
     await uncached[topic, "e"].append(["a"])
@@ -227,7 +227,7 @@ async def test_7_records_of_others_are_not_decoded(uncached, topic):
 
 
 @pytest.mark.parametrize("is_replicated", [False, True])
-async def test_5_many_that_append_at_once_do_not_read_what_the_others_write(log_url, store, topic, is_replicated):
+async def test_concurrent_appends_do_not_fetch_each_other(log_url, store, topic, is_replicated):
     """Each has to know that nothing of its own journal came between; the cache knows, or the store."""
     count = 120
     async with AsyncExitStack() as stack:
@@ -243,7 +243,7 @@ async def test_5_many_that_append_at_once_do_not_read_what_the_others_write(log_
             assert await numbers(journals[topic, f"e{n}"]) == [1, 2]
 
 
-async def test_5_a_partition_that_nobody_asks_for_is_followed_no_more(log_url, store, topic):
+async def test_idle_partition_is_no_longer_followed(log_url, store, topic):
     settings = JournalSettings(cache_idle_ms=1, pointer_ms=10)
     async with Journals.open(log_url, store=store, settings=settings) as journals:
         await journals[topic, "e"].append(["a"])
@@ -268,7 +268,7 @@ class PointerlessStore(MemoryJournalStore):
         return await super().pointer(topic_partition)
 
 
-async def test_5_a_cache_that_fails_fails_no_read(log_url, topic):
+async def test_failing_cache_does_not_fail_reads(log_url, topic):
     store = PointerlessStore()
     async with Journals.open(log_url, store=store) as journals:
         await journals[topic, "e"].append(["a"])

@@ -1,4 +1,4 @@
-"""Reading: what is deleted stays deleted, waits are bounded, what is lost is told."""
+"""Reads: deletes and purges, bounded waits, and errors for lost records."""
 
 import pytest
 
@@ -36,7 +36,7 @@ async def test_a_journal_that_was_never_written_to_is_empty(journal):
     assert await journal.latest_snapshot() is None
 
 
-async def test_a_delete_takes_what_there_is_and_nothing_that_comes_after_it(journal):
+async def test_delete_does_not_affect_later_events(journal):
     await journal.append(["a", "b", "c"])
     await journal.delete(100)
     await journal.append(["d"])
@@ -45,7 +45,7 @@ async def test_a_delete_takes_what_there_is_and_nothing_that_comes_after_it(jour
     assert await journal.pointer() == 4
 
 
-async def test_a_purge_on_terms_leaves_a_journal_that_is_otherwise(journal):
+async def test_conditional_purge_keeps_journal_on_conflict(journal):
     await journal.append(["a", "b"])
 
     with pytest.raises(Conflict) as refused:
@@ -65,7 +65,7 @@ async def test_marks_change_nothing(journal):
     assert await numbers(journal) == [1]
 
 
-async def test_snapshots_are_of_a_life_and_go_with_it(journals, journal, log_url, store, topic):
+async def test_snapshots_are_removed_with_their_incarnation(journals, journal, log_url, store, topic):
     await journal.append(["a", "b", "c"])
     assert await journal.snapshot({"sum": 2}, seq_nr=2, metadata={"by": "me"}) == 2
     assert await journal.snapshot({"sum": 3}) == 3
@@ -88,7 +88,7 @@ async def test_snapshots_are_of_a_life_and_go_with_it(journals, journal, log_url
         await journals[topic, "other"].snapshot({})
 
 
-async def test_a_transaction_that_stays_open_is_waited_for_no_longer_than_allowed(log_url, store, topic):
+async def test_wait_for_open_transaction_is_bounded(log_url, store, topic):
     settings = JournalSettings(no_progress_ms=150, cache_wait_ms=50)
     async with Journals.open(log_url, store=store, settings=settings) as journals, connect(log_url) as client:
         producer = client.transactional_producer("open-for-long")
@@ -100,7 +100,7 @@ async def test_a_transaction_that_stays_open_is_waited_for_no_longer_than_allowe
         assert await retry("ask again", journals[topic, "e"].pointer, ClientSettings()) is None
 
 
-async def test_what_was_aborted_is_not_read_and_what_was_committed_is(journals, topic, log_url):
+async def test_only_committed_transactions_are_read(journals, topic, log_url):
     key = JournalKey(topic, "e")
 
     def append(text, last):
@@ -118,7 +118,7 @@ async def test_what_was_aborted_is_not_read_and_what_was_committed_is(journals, 
 
 
 @pytest.mark.parametrize("has_cache", [False, True])
-async def test_a_head_that_retention_took_is_told(log_url, store, topic, has_cache):
+async def test_deleted_unreplicated_records_raise_head_lost(log_url, store, topic, has_cache):
     async with (
         Journals.open(log_url, store=store, settings=JournalSettings(head_cache=has_cache)) as journals,
         connect(log_url) as client,
@@ -132,7 +132,7 @@ async def test_a_head_that_retention_took_is_told(log_url, store, topic, has_cac
                 await journals[topic, "other"].pointer()
 
 
-async def test_what_was_replicated_before_retention_took_it_is_read(journals, log_url, store, topic):
+async def test_replicated_events_survive_retention(journals, log_url, store, topic):
     told = await journals[topic, "e"].append(["a"])
     async with replicating(log_url, store, topic):
         await pointer_at(store, topic, told.offset)
@@ -142,7 +142,7 @@ async def test_what_was_replicated_before_retention_took_it_is_read(journals, lo
     assert await numbers(journals[topic, "e"]) == [1, 2]
 
 
-async def test_a_topic_that_has_grown_is_refused(log_url, store, broker):
+async def test_added_partitions_are_rejected(log_url, store, broker):
     topic = "growing"
     broker.create_topic(topic, partitions=1)
     async with Journals.open(log_url, store=store) as journals, connect(log_url) as client:
@@ -158,7 +158,7 @@ async def test_a_topic_that_has_grown_is_refused(log_url, store, broker):
                 await numbers(journals[topic, key_id])
 
 
-async def test_an_action_that_cannot_be_read_fails_its_journal_and_no_other(journals, topic, log_url):
+async def test_malformed_action_fails_only_its_journal(journals, topic, log_url):
     await journals[topic, "bad"].append(["a"])
     async with connect(log_url) as client:
         await client.produce(topic, [NewRecord(b"x", key=b"bad", headers=[(ACTION_HEADER, b"no json")])])
@@ -184,7 +184,7 @@ class PagingStore(MemoryJournalStore):
 
 
 @pytest.mark.parametrize("what", ["purge", "delete"])
-async def test_events_that_go_while_they_are_read_are_told(log_url, topic, what):
+async def test_delete_during_read_raises(log_url, topic, what):
     store = PagingStore(segment_size=2)
     async with Journals.open(log_url, store=store) as journals:
         journal = journals[topic, "e"]
@@ -201,7 +201,7 @@ async def test_events_that_go_while_they_are_read_are_told(log_url, topic, what)
                 await numbers(journal)
 
 
-async def test_gaps_are_no_deletes(log_url, store, topic):
+async def test_gaps_are_not_mistaken_for_deletes(log_url, store, topic):
     from exactlog.journal import Envelope
 
     async with Journals.open(log_url, store=store) as journals:
@@ -212,7 +212,7 @@ async def test_gaps_are_no_deletes(log_url, store, topic):
         assert await numbers(journals[topic, "e"], 3, 4) == []
 
 
-async def test_the_store_alone_says_when_it_has_not_come_so_far(journal, log_url, store, topic):
+async def test_read_replicated_raises_when_store_lags(journal, log_url, store, topic):
     first = await journal.append(["a", "b"])
     with pytest.raises(NotYetReplicated):
         [record async for record in journal.read_replicated(at_least=first)]

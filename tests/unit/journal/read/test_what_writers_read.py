@@ -1,7 +1,4 @@
-"""What a writer reads of the log to know what became of its appends: nothing of what it wrote itself.
-
-Counted are the Fetches that reach the broker.
-"""
+"""A writer validates its appends without fetching its own records. The tests count Fetch requests at the broker."""
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -53,7 +50,7 @@ class Entities:
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-async def test_a_program_that_writes_alone_fetches_nothing_to_append_and_to_look(log_url, topic, fetches, at_once):
+async def test_sole_writer_fetches_nothing(log_url, topic, fetches, at_once):
     entities = Entities(topic)
     async with programs(log_url, 1) as (journals,):
         await entities.append(journals, 0)
@@ -72,7 +69,7 @@ async def test_a_program_that_writes_alone_fetches_nothing_to_append_and_to_look
         assert fetches() == before + 1  # the events themselves
 
 
-async def test_what_was_replicated_meanwhile_is_not_read_again_either(log_url, topic, store):
+async def test_replicated_records_are_not_fetched_again(log_url, topic, store):
     """The cache has let go of it, and knows where the last action of each journal stood."""
     entities, scans = Entities(topic), []
     async with Journals.open(log_url, store=store, settings=JournalSettings(pointer_ms=5)) as journals:
@@ -90,7 +87,7 @@ async def test_what_was_replicated_meanwhile_is_not_read_again_either(log_url, t
     assert scans == [scans[0]] * 3
 
 
-async def test_two_programs_with_entities_of_their_own_fetch_once_for_an_append_at_most(log_url, topic, fetches):
+async def test_two_writers_fetch_at_most_once_per_append(log_url, topic, fetches):
     """What the other one has written meanwhile has to be seen: by one Fetch, through the cache or beside it."""
     entities, rounds = Entities(topic), 3
     async with programs(log_url, 2) as both:
@@ -105,7 +102,7 @@ async def test_two_programs_with_entities_of_their_own_fetch_once_for_an_append_
             assert await journals[topic, f"e{entity}"].pointer() == rounds + 1
 
 
-async def test_what_another_program_wrote_between_is_seen_though_it_was_not_told(log_url, topic):
+async def test_interleaved_write_of_other_process_is_seen(log_url, topic):
     """The own append before it and the one behind it are known without being read; what lies between is not."""
     key = JournalKey(topic, "e0")
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
@@ -119,7 +116,7 @@ async def test_what_another_program_wrote_between_is_seen_though_it_was_not_told
         assert [record.event for record in conflict.value.events] == ["2"]
 
 
-async def test_what_was_written_here_counts_only_once_all_before_it_is_known(log_url, topic):
+async def test_own_record_enters_cache_only_after_earlier_offsets(log_url, topic):
     """Many records of others lie between the own ones: none is taken for the next, and all are judged."""
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
         entities = Entities(topic)
@@ -133,7 +130,7 @@ async def test_what_was_written_here_counts_only_once_all_before_it_is_known(log
             assert await journals[topic, f"e{entity}"].pointer() == 3
 
 
-async def test_marks_that_nobody_asks_for_do_not_pile_up(log_url, topic, monkeypatch):
+async def test_pending_own_marks_are_bounded(log_url, topic, monkeypatch):
     monkeypatch.setattr(head_cache_module, "_OWN_RECORDS_MAX", 5)
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
         journal = journals[topic, "e"]
@@ -149,7 +146,7 @@ async def test_marks_that_nobody_asks_for_do_not_pile_up(log_url, topic, monkeyp
         assert not follower._own
 
 
-async def test_what_nobody_asks_for_is_read_now_and_then(log_url, topic):
+async def test_follower_fetches_periodically_without_readers(log_url, topic):
     async with Journals.open(log_url, settings=JournalSettings(pointer_ms=10)) as journals, connect(log_url) as client:
         await journals[topic, "e"].append(["1"])
         assert await journals[topic, "e"].pointer() == 1
@@ -176,7 +173,7 @@ class SlowTopic:
         return await self._client.list_offsets(places, **options)
 
 
-async def test_a_topic_that_cannot_be_looked_at_yet_holds_up_no_other_one(broker, log_url, topic, monkeypatch):
+async def test_slow_topic_check_does_not_block_other_topics(broker, log_url, topic, monkeypatch):
     slow, quick = f"{topic}-slow", f"{topic}-quick"
     for name in (slow, quick):
         broker.create_topic(name, partitions=2)

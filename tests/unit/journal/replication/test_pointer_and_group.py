@@ -1,4 +1,4 @@
-"""Where a replicator begins: the pointer of the store is the truth, and what its group has committed is not."""
+"""A replicator resumes from the store's pointer, not from its group's committed offset."""
 
 import asyncio
 
@@ -45,9 +45,7 @@ async def seq_nrs(store, topic, key_id):
 
 
 @pytest.mark.parametrize("ahead", [1, 2, 4])
-async def test_a_replicator_begins_at_the_pointer_where_its_group_has_committed_more(
-    journal, log_url, store, topic, ahead
-):
+async def test_replicator_starts_at_pointer_when_group_is_ahead(journal, log_url, store, topic, ahead):
     for n in range(3):
         told = await journal.append([n])
     async with replicating(log_url, store, topic):
@@ -64,9 +62,7 @@ async def test_a_replicator_begins_at_the_pointer_where_its_group_has_committed_
     assert await seq_nrs(store, topic, "order-7") == [1, 2, 3, 4, 5, 6, 7]
 
 
-async def test_a_group_that_ran_ahead_of_a_program_that_died_in_a_poll_goes_back_for_the_next(
-    journal, log_url, store, topic
-):
+async def test_successor_rereads_poll_that_was_committed_but_not_applied(journal, log_url, store, topic):
     """It commits while the store takes its time, and then is gone; nothing more is written."""
     dying = SameStore(store)
     async with connect(log_url) as client:
@@ -88,7 +84,7 @@ async def test_a_group_that_ran_ahead_of_a_program_that_died_in_a_poll_goes_back
 
 
 @pytest.mark.slow  # the client's own patience
-async def test_a_replicator_is_closed_although_its_broker_is_gone(store, tmp_path):
+async def test_replicator_closes_when_broker_is_down(store, tmp_path):
     with Broker(tmp_path) as own:
         own.create_topic("orders")
         url = f"kafka://{own.bootstrap_servers}"

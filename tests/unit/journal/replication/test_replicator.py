@@ -1,4 +1,4 @@
-"""The embedded replicator: what is in the log comes into the store, whatever happens on the way."""
+"""The in-process replicator, including failures, rebalances and quarantine."""
 
 import asyncio
 
@@ -39,7 +39,7 @@ async def is_stored(store, topic, last_numbers):
     return {key_id: (await stored(store, topic, key_id) or (0,))[0] for key_id in last_numbers} == last_numbers
 
 
-async def test_what_is_in_the_log_comes_into_the_store(journals, log_url, store, topic):
+async def test_log_is_replicated_into_store(journals, log_url, store, topic):
     first = journals[topic, "a"]
     await first.append(["1", "2"])
     async with replicating(log_url, store, topic) as replicator:
@@ -72,7 +72,7 @@ async def put(log_url, topic, key, value=b"x", header=b"not json"):
     return produced.offset
 
 
-async def test_a_record_that_cannot_be_read_parks_its_journal_and_no_other(journals, log_url, store, topic):
+async def test_malformed_record_quarantines_only_its_journal(journals, log_url, store, topic):
     await journals[topic, "bad"].append(["1"])
     poison = await put(log_url, topic, b"bad")
     await put(
@@ -102,7 +102,7 @@ async def test_a_record_that_cannot_be_read_parks_its_journal_and_no_other(journ
         assert await pointer_at(store, topic, 0) > poison
 
 
-async def test_a_record_can_be_passed_over_from_the_start(journals, log_url, store, topic):
+async def test_record_can_be_skipped_at_startup(journals, log_url, store, topic):
     await journals[topic, "bad"].append(["1"])
     poison = await put(log_url, topic, b"bad")
     last = await journals[topic, "good"].append([1])
@@ -112,7 +112,7 @@ async def test_a_record_can_be_passed_over_from_the_start(journals, log_url, sto
         assert replicator.quarantined == ()
 
 
-async def test_records_of_others_are_passed_over(journals, log_url, store, topic):
+async def test_foreign_records_are_ignored(journals, log_url, store, topic):
     async with connect(log_url) as client:
         await client.produce(topic, [NewRecord(b"x"), NewRecord(b"y", key=b"a"), NewRecord(None, key=b"a")])
     await put(log_url, topic, b"a", header=b'{"fly":{}}')
@@ -141,7 +141,7 @@ class FailingStore(MemoryJournalStore):
                 raise Retriable("the store is away")
 
 
-async def test_a_store_that_fails_is_written_to_again_and_nothing_is_missing_or_doubled(log_url, topic):
+async def test_failed_store_write_is_retried_exactly_once(log_url, topic):
     store = FailingStore()
     async with Journals.open(log_url, store=store) as journals, replicating(log_url, store, topic) as replicator:
         written = [journals[topic, f"e{n % 4}"].append([n]) for n in range(24)]
@@ -154,7 +154,7 @@ async def test_a_store_that_fails_is_written_to_again_and_nothing_is_missing_or_
         assert await stored(store, topic, f"e{n}") == (6, [1, 2, 3, 4, 5, 6])
 
 
-async def test_partitions_go_from_one_replicator_to_another_and_nothing_is_missing_or_doubled(broker, log_url, store):
+async def test_rebalance_loses_and_duplicates_nothing(broker, log_url, store):
     topic = "shared-journals"
     broker.create_topic(topic, partitions=4)
     async with Journals.open(log_url, store=store) as journals:
@@ -177,7 +177,7 @@ async def test_partitions_go_from_one_replicator_to_another_and_nothing_is_missi
         assert await stored(store, topic, key_id) == (seq_nr, list(range(1, seq_nr + 1)))
 
 
-async def test_a_new_store_gets_what_an_old_group_has_committed_long_ago(journals, log_url, store, topic):
+async def test_new_store_fills_despite_committed_group_offsets(journals, log_url, store, topic):
     told = await journals[topic, "a"].append(["1"])
     async with replicating(log_url, store, topic):
         await pointer_at(store, topic, told.offset)
@@ -199,7 +199,7 @@ async def test_an_append_whose_expectation_failed_is_not_replicated(journals, lo
     assert replicator.metrics.refused.value == 1
 
 
-async def test_a_fork_is_reported_and_who_came_first_stands(journals, log_url, store, topic):
+async def test_duplicate_seq_nr_keeps_first_event_and_counts_a_fork(journals, log_url, store, topic):
     def append(text):
         action = new_append([NewEvent(TextPayload(text), seq_nr=1)], last_seq_nr=0)
         return encode_action(JournalKey(topic, "a"), action, timestamp_ms=1)
@@ -237,9 +237,7 @@ async def a_purge_on_terms_and_another_life(journal):
 
 
 @pytest.mark.parametrize("steps", range(1, 8))
-async def test_a_replicator_that_dies_around_a_purge_on_terms_loses_nothing_of_the_next_life(
-    journals, log_url, topic, steps
-):
+async def test_crash_around_conditional_purge_keeps_next_incarnation(journals, log_url, topic, steps):
     journal = journals[topic, "a"]
     store = DyingStore(-1)
     begun = await journal.append(["1", "2", "3"])
@@ -272,7 +270,7 @@ class AbsentStore(MemoryJournalStore):
         raise Retriable("the store is away")
 
 
-async def test_a_replicator_can_be_stopped_at_every_turn_of_its_way_out_of_a_failure():
+async def test_replicator_can_be_cancelled_during_failure_handling():
     async with open_brokers("memory:") as brokers:  # on this loop: its answers take turns, not time
         async with brokers() as client:
             action = new_append([NewEvent(TextPayload("1"), seq_nr=1)], last_seq_nr=0)
@@ -284,7 +282,7 @@ async def test_a_replicator_can_be_stopped_at_every_turn_of_its_way_out_of_a_fai
             assert await cancel_after(running, turns)
 
 
-async def test_a_purge_on_terms_waits_behind_a_parked_record_of_another_journal(journals, log_url, store, topic):
+async def test_conditional_purge_waits_for_quarantined_record_of_other_journal(journals, log_url, store, topic):
     poison = await put(log_url, topic, b"bad")
     await journals[topic, "a"].append(["1", "2", "3"])
     last = await a_purge_on_terms_and_another_life(journals[topic, "a"])
@@ -320,9 +318,7 @@ class LogOfRecords:
 
 
 @pytest.mark.parametrize(("bytes_max", "records_max", "parts"), [(100, 50, [3, 3, 3, 1]), (10_000, 4, [4, 4, 2])])
-async def test_of_a_gap_no_more_than_so_many_records_and_bytes_are_in_memory(
-    store, monkeypatch, bytes_max, records_max, parts
-):
+async def test_gap_is_read_in_bounded_chunks(store, monkeypatch, bytes_max, records_max, parts):
     monkeypatch.setattr(partition_replicator, "GAP_BYTES_MAX", bytes_max)
     monkeypatch.setattr(partition_replicator, "GAP_RECORDS_MAX", records_max)
     place, applied, apply = TopicPartition("gap", 0), [], ActionApplier.apply

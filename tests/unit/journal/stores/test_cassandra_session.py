@@ -1,4 +1,4 @@
-"""The session with Apache Cassandra, on a driver that fails as it is told. (With a real node: tests/peers.)"""
+"""The Cassandra session on a scripted driver. The tests against a real node are in tests/peers."""
 
 import asyncio
 import subprocess
@@ -72,7 +72,7 @@ def session_of(*outcomes):
 
 
 @pytest.mark.parametrize("error", FOR_NOW, ids=lambda error: type(error).__name__)
-async def test_what_fails_for_now_is_tried_again(error):
+async def test_transient_error_is_retried(error):
     driver, session = session_of(error, error, [(1,), (2,)])
 
     assert await session.execute("statement") == [(1,), (2,)]
@@ -80,7 +80,7 @@ async def test_what_fails_for_now_is_tried_again(error):
 
 
 @pytest.mark.parametrize("error", FOR_NOW, ids=lambda error: type(error).__name__)
-async def test_what_goes_on_failing_is_told(error):
+async def test_persistent_transient_error_raises_retriable(error):
     driver, session = session_of(*[error] * TRIES_MAX)
 
     with pytest.raises(Retriable, match=rf"cassandra://host:9042/journal: {type(error).__name__}") as refused:
@@ -90,7 +90,7 @@ async def test_what_goes_on_failing_is_told(error):
     assert len(driver.asked) == TRIES_MAX
 
 
-async def test_what_is_wrong_is_not_tried_again():
+async def test_invalid_statement_is_rejected_without_retry():
     driver, session = session_of(InvalidRequest("no such table"))
 
     with pytest.raises(StoreRejectedError):
@@ -107,7 +107,7 @@ async def test_error_that_is_not_about_the_statement_is_retriable(error):
     assert raised.value.__cause__ is error
 
 
-async def test_a_statement_of_the_schema_is_not_tried_again():
+async def test_schema_statement_is_not_retried():
     driver, session = session_of(OperationTimedOut())
 
     with pytest.raises(Retriable):
@@ -115,7 +115,7 @@ async def test_a_statement_of_the_schema_is_not_tried_again():
     assert len(driver.asked) == 1
 
 
-async def test_nodes_that_do_not_agree_on_the_schema_are_told():
+async def test_schema_disagreement_raises_retriable():
     driver, session = session_of([])
     driver.execute_async = lambda *_, **__: disagreeing
 
@@ -125,7 +125,7 @@ async def test_nodes_that_do_not_agree_on_the_schema_are_told():
         await session.execute_once("ALTER TABLE")
 
 
-async def test_of_many_statements_none_is_on_its_way_when_one_has_failed():
+async def test_execute_all_waits_for_all_statements_after_failure():
     wrong = InvalidRequest("no")
     driver, session = session_of(wrong, *[[]] * 200)
 
@@ -134,7 +134,7 @@ async def test_of_many_statements_none_is_on_its_way_when_one_has_failed():
     assert len(driver.asked) == 201
 
 
-async def test_no_more_than_so_many_are_on_their_way(monkeypatch):
+async def test_requests_in_flight_are_limited(monkeypatch):
     monkeypatch.setattr(cassandra_session, "IN_FLIGHT_MAX", 3)
     waiting = []
 
@@ -156,7 +156,7 @@ async def test_no_more_than_so_many_are_on_their_way(monkeypatch):
     assert max(seen) == 3
 
 
-async def test_who_was_cancelled_is_not_told():
+async def test_late_result_of_cancelled_request_is_dropped():
     driver, session = session_of()
     callbacks = []
 
@@ -182,7 +182,7 @@ def test_a_session_outlives_an_event_loop():
     assert [asyncio.run(session.execute("statement")) for _ in range(4)] == [[(0,)], [(1,)], [(2,)], [(3,)]]
 
 
-def test_without_the_driver_it_is_named_what_to_install():
+def test_missing_driver_error_names_the_extra():
     program = (
         "import sys; sys.modules['cassandra'] = None\n"
         "from exactlog.journal.stores.store_url import journal_store\n"

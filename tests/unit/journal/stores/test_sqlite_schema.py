@@ -42,7 +42,7 @@ def test_a_fresh_file_gets_every_table_and_the_newest_version(path):
 
 
 @pytest.mark.parametrize("version", range(len(MIGRATIONS)))
-def test_an_older_file_gets_what_it_lacks_and_nothing_twice(path, version):
+def test_older_file_gets_only_missing_migrations(path, version):
     with connect(path) as connection:
         migrate_schema(connection, location="here", migrations=MIGRATIONS[: version + 1])
         assert schema_version(connection, location="here") == version
@@ -72,7 +72,7 @@ def test_a_version_moves_only_after_its_statement(path):
         assert schema_version(connection, location="here") == SCHEMA_VERSION
 
 
-async def test_a_newer_file_is_refused_and_left_as_it_is(path):
+async def test_newer_file_is_rejected_and_unchanged(path):
     with connect(path) as connection:
         migrate_schema(connection, location="here")
         set_version(connection, "987654321")
@@ -88,7 +88,7 @@ async def test_a_newer_file_is_refused_and_left_as_it_is(path):
     assert [found.name for found in path.parent.iterdir()] == [path.name]
 
 
-async def test_a_version_that_is_no_number_is_refused(path):
+async def test_non_numeric_version_is_rejected(path):
     with connect(path) as connection:
         migrate_schema(connection, location="here")
         set_version(connection, "eight")
@@ -111,7 +111,7 @@ async def test_the_tables_of_another_program_are_not_touched(path):
         assert connection.execute("SELECT * FROM journal").fetchall() == [("dear diary",)]
 
 
-async def test_tables_of_another_program_may_be_beside_ours(path):
+async def test_unrelated_tables_may_share_the_file(path):
     with connect(path) as connection:
         connection.execute("CREATE TABLE diary (entry TEXT)")
 
@@ -122,7 +122,7 @@ async def test_tables_of_another_program_may_be_beside_ours(path):
         assert tables(connection) == TABLES | {"diary"}
 
 
-async def test_a_file_that_is_no_database_is_damage(path):
+async def test_non_database_file_is_reported_as_corrupt(path):
     path.write_bytes(b"no database at all " * 1_000)
 
     with pytest.raises(DamageError, match=r"journals\.db"):
@@ -130,7 +130,7 @@ async def test_a_file_that_is_no_database_is_damage(path):
             pass
 
 
-async def test_a_folder_that_is_not_there_is_named(tmp_path):
+async def test_missing_directory_is_reported(tmp_path):
     with pytest.raises(Retriable, match="unable to open") as refused:
         async with SqliteJournalStore(tmp_path / "missing" / "journals.db"):
             pass
@@ -138,7 +138,7 @@ async def test_a_folder_that_is_not_there_is_named(tmp_path):
     assert "directory" in refused.value.hint
 
 
-def test_programs_that_open_one_file_at_once_migrate_it_once(path):
+def test_concurrent_opens_migrate_once(path):
     failures = []
 
     def migrate():

@@ -1,4 +1,4 @@
-"""The store in a SQLite file: transactions, other programs beside it, full disks, kills."""
+"""The SQLite store: transactions, concurrent processes, full disks and kills."""
 
 import asyncio
 import signal
@@ -28,7 +28,7 @@ def path(tmp_path):
     return tmp_path / "journals.db"
 
 
-async def test_what_was_written_is_there_when_the_file_is_opened_again(path):
+async def test_data_survives_reopening(path):
     async with SqliteJournalStore(path) as store:
         await apply(store, ActionScript(KEY).append(1, 2))
         await store.topic("topic").partition(0).create_pointer(7, now_ms=5)
@@ -50,7 +50,7 @@ async def test_the_file_is_in_wal_mode_and_every_commit_is_synced(path):
         assert await reader.run(lambda c: c.execute("PRAGMA query_only").fetchone()) == (1,)
 
 
-async def test_a_store_that_was_not_entered_or_was_left_says_so(path):
+async def test_closed_store_raises(path):
     store = SqliteJournalStore(path)
     with pytest.raises(Retriable, match="is not open"):
         await store.head(KEY)
@@ -100,7 +100,7 @@ async def test_a_poll_that_fails_between_two_steps_leaves_nothing(path, monkeypa
         assert await seq_nrs(store, KEY) == [3]
 
 
-async def test_a_journal_that_fails_takes_none_of_those_along_that_are_written_at_the_same_time(path):
+async def test_failing_journal_does_not_affect_its_group_commit(path):
     scripts = [ActionScript(JournalKey("topic", f"entity-{number}")) for number in range(10)]
     actions = [script.append(1, 2) for script in scripts]
     poison = actions[4]
@@ -134,7 +134,7 @@ async def in_hand(writer, may_go_on):
     return blocked
 
 
-async def test_what_is_written_at_one_time_shares_a_commit(path):
+async def test_concurrent_writes_share_a_commit(path):
     traced = []
     may_go_on = threading.Event()
 
@@ -161,7 +161,7 @@ async def test_what_is_written_at_one_time_shares_a_commit(path):
         assert connection.execute("SELECT count(*) FROM t").fetchone() == (WRITES_PER_COMMIT_MAX + 10,)
 
 
-async def test_who_was_cancelled_before_it_was_its_turn_has_nothing_done(path):
+async def test_job_cancelled_in_queue_is_not_run(path):
     may_go_on = threading.Event()
     done = []
     writer = SqliteThread("here", lambda: sqlite3.connect(path, isolation_level=None), is_writer=True)
@@ -180,7 +180,7 @@ async def test_who_was_cancelled_before_it_was_its_turn_has_nothing_done(path):
     assert done == ["other"]
 
 
-async def test_who_is_cancelled_while_the_file_is_opened_leaves_it_closed(path):
+async def test_cancelled_open_closes_file(path):
     may_open = threading.Event()
     connection = sqlite3.connect(path, check_same_thread=False)
     writer = SqliteThread("here", lambda: may_open.wait() and connection, is_writer=True)
@@ -196,7 +196,7 @@ async def test_who_is_cancelled_while_the_file_is_opened_leaves_it_closed(path):
         connection.cursor()
 
 
-async def test_closing_waits_for_what_was_asked(path):
+async def test_close_waits_for_queued_jobs(path):
     async with SqliteJournalStore(path) as store:
         asked = [
             asyncio.ensure_future(apply(store, ActionScript(JournalKey("topic", str(number))).append(1)))
@@ -212,7 +212,7 @@ async def test_closing_waits_for_what_was_asked(path):
 # --- beside others ----------------------------------------------------------------------------------------------------
 
 
-async def test_readers_go_on_beside_a_writer_and_see_what_was_committed(path):
+async def test_readers_see_committed_data_during_write(path):
     async with SqliteJournalStore(path) as store, SqliteJournalStore(path) as other:
         await apply(store, ActionScript(KEY).append(1))
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
@@ -226,7 +226,7 @@ async def test_readers_go_on_beside_a_writer_and_see_what_was_committed(path):
         assert await seq_nrs(store, KEY) == [1, 2]
 
 
-async def test_a_file_that_another_program_writes_to_for_long_is_told_and_nothing_is_done(path):
+async def test_busy_file_raises_retriable_and_changes_nothing(path):
     async with SqliteJournalStore(path, busy_ms_max=20) as store:
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
@@ -240,7 +240,7 @@ async def test_a_file_that_another_program_writes_to_for_long_is_told_and_nothin
         assert await seq_nrs(store, KEY) == [1]
 
 
-async def test_a_full_disk_is_told_and_what_was_there_stays(path):
+async def test_full_disk_is_reported_and_keeps_existing_data(path):
     async with SqliteJournalStore(path) as store:
         script = ActionScript(KEY)
         await apply(store, script.append(1))

@@ -1,4 +1,4 @@
-"""Urls of stores."""
+"""Parsing store URLs."""
 
 from pathlib import Path
 
@@ -78,7 +78,7 @@ def test_a_cassandra_url_names_hosts_and_a_keyspace():
         "cassandra://host/journal; DROP KEYSPACE journal",
     ],
 )
-def test_what_is_no_url_of_a_store_is_refused(url):
+def test_malformed_url_is_rejected(url):
     with pytest.raises(StoreUrlError) as refused:
         journal_store(url)
 
@@ -103,7 +103,7 @@ def test_a_password_is_in_no_message(url):
 
 
 @pytest.mark.parametrize("segment_size", [-1, 0, 1, 2**31])
-def test_a_segment_size_out_of_range_is_refused(segment_size):
+def test_segment_size_out_of_range_is_rejected(segment_size):
     for url in ("memory:", "sqlite:journals.db"):
         with pytest.raises(JournalInputError, match="2147483647"):
             journal_store(url, segment_size=segment_size)
