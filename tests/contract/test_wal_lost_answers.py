@@ -91,6 +91,7 @@ async def test_a_commit_that_is_lost_once_is_tried_again_and_counts_once(lose, r
     assert await payloads(region) == [(1, b"first"), (2, b"second"), (3, b"third")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_once(lose, region, way):
     lose(way, 1_000_000)
@@ -105,6 +106,7 @@ async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_
     assert await payloads(region) == [(1, b"first"), (2, b"second"), (3, b"third")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 async def test_whoever_takes_a_region_decides_what_became_of_a_commit_that_was_left_open(lose, other, wal, region, way):
     last = {"unsent": 1, "unanswered": 2}[way]

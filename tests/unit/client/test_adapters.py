@@ -1,4 +1,4 @@
-"""URLs and the adapters they name, and the names of the package."""
+"""URL parsing and the package's exports."""
 
 import subprocess
 import sys
@@ -19,7 +19,7 @@ from exactlog.client.wire.addresses import Address
         ("kafka://[::1]:9092", [("::1", 9092)]),
     ],
 )
-def test_a_kafka_url_names_brokers(url, addresses):
+def test_kafka_url_is_parsed_into_addresses(url, addresses):
     assert list(bootstrap_addresses(url)) == [Address(*address) for address in addresses]
 
 
@@ -41,19 +41,19 @@ def test_a_kafka_url_names_brokers(url, addresses):
         ("kafka://a:99999", "Port out of range"),
     ],
 )
-def test_any_other_url_is_refused_with_what_to_write(url, message):
+def test_other_url_is_rejected_with_a_hint(url, message):
     with pytest.raises(ClientUrlError, match=message) as refused:
         connect(url)
     assert "kafka://HOST:PORT" in refused.value.hint
     assert refused.value.code == "invalid-url"
 
 
-def test_an_address_reads_as_people_write_it():
+def test_address_prints_as_host_and_port():
     assert str(Address("127.0.0.1", 9092)) == "127.0.0.1:9092"
     assert str(Address("::1", 9092)) == "[::1]:9092"
 
 
-def test_the_package_has_the_names_it_lists_and_no_others():
+def test_package_exports_exactly_its_listed_names():
     found = {name: getattr(exactlog.client, name) for name in exactlog.client.__all__}
 
     assert found["connect"] is connect
@@ -62,7 +62,7 @@ def test_the_package_has_the_names_it_lists_and_no_others():
         exactlog.client.disconnect  # noqa: B018
 
 
-def test_the_package_costs_nothing_until_a_name_is_asked_for():
+def test_package_imports_names_lazily():
     program = """
 import sys, exactlog.client
 assert "asyncio" not in sys.modules and "exactlog.client.ports" not in sys.modules

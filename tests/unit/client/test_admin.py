@@ -1,4 +1,4 @@
-"""Topics, the cluster and offsets, against a toy cluster."""
+"""Admin requests against a toy cluster."""
 
 from uuid import UUID
 
@@ -51,7 +51,7 @@ def hang_up(*_):
 # --- cluster --------------------------------------------------------------------------------------------------
 
 
-async def test_the_cluster_is_described():
+async def test_describe_cluster():
     cluster = ToyCluster(broker_count=2)
     async with running(cluster) as client:
         described = await client.describe_cluster()
@@ -59,7 +59,7 @@ async def test_the_cluster_is_described():
     assert described == ClusterDescription("toy", 1, brokers)
 
 
-async def test_a_cluster_without_a_controller_has_none():
+async def test_cluster_without_controller_reports_none():
     cluster = ToyCluster()
     cluster.controller_id = -1
     async with running(cluster) as client:
@@ -67,14 +67,14 @@ async def test_a_cluster_without_a_controller_has_none():
         assert (await client.create_topic("orders")).name == "orders"
 
 
-async def test_the_second_bootstrap_address_serves_when_the_first_does_not():
+async def test_second_bootstrap_address_is_used_when_the_first_fails():
     cluster = ToyCluster(broker_count=2)
     async with running(cluster) as client:
         await cluster.brokers[0].server.stop(drain_ms=0)
         assert (await client.describe_cluster()).cluster_id == "toy"
 
 
-async def test_a_lost_connection_is_opened_again():
+async def test_lost_connection_is_reopened():
     cluster = ToyCluster()
     async with running(cluster) as client:
         await client.describe_cluster()
@@ -82,7 +82,7 @@ async def test_a_lost_connection_is_opened_again():
         assert (await client.describe_cluster()).cluster_id == "toy"
 
 
-async def test_no_broker_at_all_ends_at_the_deadline_and_says_why():
+async def test_unreachable_cluster_fails_at_the_deadline_with_the_reason():
     async with serving() as served:
         host, port = served.address
         await served.server.stop(drain_ms=0)
@@ -95,7 +95,7 @@ async def test_no_broker_at_all_ends_at_the_deadline_and_says_why():
     assert "exactlog serve" in error.value.hint
 
 
-async def test_a_broker_that_never_answers_ends_at_the_deadline():
+async def test_silent_broker_fails_at_the_deadline():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
     async with running(cluster, ClientSettings(deadline_ms=30)) as client:
@@ -103,7 +103,7 @@ async def test_a_broker_that_never_answers_ends_at_the_deadline():
             await client.describe_cluster()
 
 
-async def test_the_last_refusal_is_named_when_the_deadline_passes():
+async def test_deadline_error_names_the_broker_error():
     cluster = ToyCluster()
     cluster.add_topic("orders", leaders=(-1,))
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
@@ -115,7 +115,7 @@ async def test_the_last_refusal_is_named_when_the_deadline_passes():
 # --- topics ---------------------------------------------------------------------------------------------------
 
 
-async def test_topics_are_listed_by_name_internal_ones_on_request():
+async def test_list_topics_sorts_by_name_and_hides_internal_topics():
     cluster = ToyCluster()
     cluster.add_topic("b", leaders=(1, 1))
     cluster.add_topic("__internal", is_internal=True)
@@ -129,7 +129,7 @@ async def test_topics_are_listed_by_name_internal_ones_on_request():
 
 
 @pytest.mark.parametrize("highest", [0, 1, 9, 13])
-async def test_all_topics_are_listed_in_every_version(highest):
+async def test_list_topics_in_every_version(highest):
     cluster = ToyCluster(versions={ApiKey.METADATA: Versions(0, highest)})
     cluster.add_topic("a")
     async with running(cluster) as client:
@@ -138,7 +138,7 @@ async def test_all_topics_are_listed_in_every_version(highest):
     assert listing.topic_id == (UUID(int=1) if highest >= 10 else None)
 
 
-async def test_a_topic_is_described_with_partitions_in_order_and_its_settings():
+async def test_describe_topic_sorts_partitions_and_includes_configs():
     cluster = ToyCluster(broker_count=2)
     topic = cluster.add_topic("orders", leaders=(1, -1, 2))
     topic.configs = {"retention.ms": "60000"}
@@ -157,7 +157,7 @@ async def test_a_topic_is_described_with_partitions_in_order_and_its_settings():
 
 
 @pytest.mark.parametrize("highest", [0, 1, 4])
-async def test_settings_are_told_from_defaults_in_every_version(highest):
+async def test_config_defaults_are_detected_in_every_version(highest):
     cluster = ToyCluster(versions={ApiKey.DESCRIBE_CONFIGS: Versions(0, highest)})
     cluster.add_topic("orders").configs = {"retention.ms": "60000"}
     async with running(cluster) as client:
@@ -165,7 +165,7 @@ async def test_settings_are_told_from_defaults_in_every_version(highest):
     assert [config.is_default for config in described.configs] == [False, True]
 
 
-async def test_a_source_that_nobody_knows_yet_is_unknown():
+async def test_unknown_config_source_maps_to_unknown():
     cluster = ToyCluster()
     cluster.add_topic("orders")
     config = DescribeConfigsResourceResult(name="new.key", config_source=99)
@@ -176,7 +176,7 @@ async def test_a_source_that_nobody_knows_yet_is_unknown():
     assert [config.source for config in described.configs] == [ConfigSource.UNKNOWN]
 
 
-async def test_settings_are_set_and_taken_back():
+async def test_alter_configs_sets_and_resets():
     cluster = ToyCluster()
     topic = cluster.add_topic("orders")
     topic.configs = {"retention.ms": "1", "segment.ms": "2"}
@@ -187,7 +187,7 @@ async def test_settings_are_set_and_taken_back():
             await client.alter_topic_configs("others", {"retention.ms": "3"})
 
 
-async def test_a_topic_grows_and_can_be_used_at_once():
+async def test_create_partitions_makes_them_usable():
     cluster = ToyCluster(broker_count=2)
     cluster.controller_id = 2
     cluster.add_topic("orders")
@@ -204,7 +204,7 @@ async def test_a_topic_grows_and_can_be_used_at_once():
     assert cluster.brokers[0].requests_of(CreatePartitionsRequest) == []
 
 
-async def test_growing_ends_when_the_broker_that_is_asked_knows_of_it():
+async def test_create_partitions_waits_for_metadata():
     def as_before(broker, request, version):
         answer = cluster.answer_metadata(broker, request, version)
         (topic,) = answer.topics
@@ -220,7 +220,7 @@ async def test_growing_ends_when_the_broker_that_is_asked_knows_of_it():
         assert (await client.create_partitions("orders", 2)).partition_count == 2
 
 
-async def test_log_directories_are_told_for_every_broker():
+async def test_describe_log_dirs_covers_every_broker():
     cluster = ToyCluster(broker_count=2)
     fill = cluster.add_topic("orders").logs[0]
     fill.batches += b"12345"
@@ -232,13 +232,13 @@ async def test_log_directories_are_told_for_every_broker():
         )
 
 
-async def test_an_old_broker_does_not_tell_how_large_its_disk_is():
+async def test_old_broker_reports_no_disk_size():
     cluster = ToyCluster(versions={ApiKey.DESCRIBE_LOG_DIRS: Versions(0, 3)})
     async with running(cluster) as client:
         assert await client.describe_log_dirs() == (LogDirectory(1, "/1", None, None, {}),)
 
 
-async def test_a_broker_without_describe_configs_still_describes_topics():
+async def test_describe_topic_works_without_describe_configs():
     cluster = ToyCluster()
     del cluster.versions[ApiKey.DESCRIBE_CONFIGS]
     cluster.add_topic("orders")
@@ -246,7 +246,7 @@ async def test_a_broker_without_describe_configs_still_describes_topics():
         assert (await client.describe_topic("orders")).configs == ()
 
 
-async def test_a_topic_that_is_not_there_is_not_found_and_not_created():
+async def test_missing_topic_is_not_found_and_not_created():
     cluster = ToyCluster()
     async with running(cluster) as client:
         with pytest.raises(NotFoundError, match="topic orders does not exist") as error:
@@ -256,7 +256,7 @@ async def test_a_topic_that_is_not_there_is_not_found_and_not_created():
     assert cluster.topics == {}
 
 
-async def test_a_topic_is_created_and_usable_when_that_returns():
+async def test_create_topic_makes_it_usable():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].extend(
         [
@@ -275,7 +275,7 @@ async def test_a_topic_is_created_and_usable_when_that_returns():
     assert len(cluster.requests_of(MetadataRequest)) == 3
 
 
-async def test_a_topic_that_is_there_already_is_refused_in_the_brokers_words():
+async def test_existing_topic_is_rejected_with_the_broker_message():
     cluster = ToyCluster()
     cluster.add_topic("orders")
     async with running(cluster) as client:
@@ -286,7 +286,7 @@ async def test_a_topic_that_is_there_already_is_refused_in_the_brokers_words():
     assert error.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
 
 
-async def test_defaults_for_a_topic_need_a_broker_that_has_them():
+async def test_topic_defaults_need_broker_support():
     cluster = ToyCluster(versions={ApiKey.CREATE_TOPICS: Versions(0, 3)})
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError, match=r"CreateTopics .*0 to 3.*4 to 7"):
@@ -294,7 +294,7 @@ async def test_defaults_for_a_topic_need_a_broker_that_has_them():
         assert (await client.create_topic("orders", partition_count=2, replication_factor=1)).partition_count == 2
 
 
-async def test_a_broker_that_is_no_longer_the_controller_sends_the_client_to_the_one_that_is():
+async def test_controller_change_is_followed():
     def not_controller(broker, request, version):
         cluster.controller_id = 2
         result = CreatableTopicResult(name="orders", error_code=ErrorCode.NOT_CONTROLLER)
@@ -307,7 +307,7 @@ async def test_a_broker_that_is_no_longer_the_controller_sends_the_client_to_the
     assert len(cluster.brokers[1].requests_of(CreateTopicsRequest)) == 1
 
 
-async def test_an_answer_about_nothing_is_malformed():
+async def test_empty_response_is_malformed():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.CREATE_TOPICS].append(lambda *_: CreateTopicsResponse())
     async with running(cluster) as client:
@@ -316,7 +316,7 @@ async def test_an_answer_about_nothing_is_malformed():
 
 
 @pytest.mark.parametrize("highest", [0, 5, 6])
-async def test_a_topic_is_deleted_by_name_in_every_version(highest):
+async def test_delete_topic_in_every_version(highest):
     cluster = ToyCluster(versions={ApiKey.DELETE_TOPICS: Versions(0, highest)})
     cluster.add_topic("orders")
     async with running(cluster) as client:
@@ -327,7 +327,7 @@ async def test_a_topic_is_deleted_by_name_in_every_version(highest):
     assert len(cluster.requests_of(DeleteTopicsRequest)) == 2
 
 
-async def test_an_error_code_from_the_future_is_told_by_its_number():
+async def test_unknown_error_code_is_reported_by_number():
     result = CreatableTopicResult(name="orders", error_code=9_999)
     cluster = ToyCluster()
     cluster.scripts[ApiKey.CREATE_TOPICS].append(lambda *_: CreateTopicsResponse(topics=(result,)))
@@ -348,7 +348,7 @@ def with_offsets() -> tuple[ToyCluster, list[TopicPartition]]:
     return cluster, [TopicPartition("orders", partition) for partition in (0, 1)]
 
 
-async def test_offsets_are_asked_of_each_leader():
+async def test_list_offsets_queries_each_leader():
     cluster, places = with_offsets()
     async with running(cluster) as client:
         for timestamp, isolation, expected in [
@@ -364,7 +364,7 @@ async def test_offsets_are_asked_of_each_leader():
     assert [len(broker.requests_of(ListOffsetsRequest)) for broker in cluster.brokers] == [4, 4]
 
 
-async def test_only_what_was_refused_is_asked_again_and_of_the_new_leader():
+async def test_list_offsets_retries_only_failed_partitions():
     cluster, places = with_offsets()
     async with running(cluster) as client:
         await client.list_offsets(dict.fromkeys(places, LATEST))
@@ -375,14 +375,14 @@ async def test_only_what_was_refused_is_asked_again_and_of_the_new_leader():
     assert [partition.partition_index for partition in last.partitions] == [0]
 
 
-async def test_offsets_of_a_partition_that_is_not_there_are_not_found():
+async def test_list_offsets_of_missing_partition_is_not_found():
     cluster, _ = with_offsets()
     async with running(cluster) as client:
         with pytest.raises(NotFoundError, match="topic orders has 2 partitions; there is no partition 7"):
             await client.list_offsets({TopicPartition("orders", 7): LATEST})
 
 
-async def test_a_broker_that_leaves_a_partition_out_is_found_out():
+async def test_partition_missing_from_response_is_detected():
     cluster, places = with_offsets()
     cluster.scripts[ApiKey.LIST_OFFSETS].append(lambda *_: ListOffsetsResponse())
     async with running(cluster) as client:
@@ -391,7 +391,7 @@ async def test_a_broker_that_leaves_a_partition_out_is_found_out():
 
 
 @pytest.mark.parametrize(("highest", "isolation", "message"), [(0, 0, "1 to 11"), (1, 1, "2 to 11")])
-async def test_offsets_that_an_old_broker_cannot_tell_are_unsupported(highest, isolation, message):
+async def test_list_offsets_on_old_broker_is_unsupported(highest, isolation, message):
     cluster, places = with_offsets()
     cluster.versions[ApiKey.LIST_OFFSETS] = Versions(0, highest)
     async with running(cluster, SETTINGS) as client:
@@ -403,7 +403,7 @@ async def test_offsets_that_an_old_broker_cannot_tell_are_unsupported(highest, i
 
 
 @pytest.mark.parametrize("highest", [0, 1, 2])
-async def test_records_are_deleted_by_each_leader_in_every_version(highest):
+async def test_delete_records_in_every_version(highest):
     cluster, places = with_offsets()
     cluster.versions[ApiKey.DELETE_RECORDS] = Versions(0, highest)
     async with running(cluster) as client:
@@ -414,7 +414,7 @@ async def test_records_are_deleted_by_each_leader_in_every_version(highest):
     assert [len(broker.requests_of(DeleteRecordsRequest)) for broker in cluster.brokers] == [3, 1]
 
 
-async def test_records_below_an_offset_that_is_not_there_are_refused_and_the_rest_is_counted():
+async def test_delete_records_reports_partial_success():
     cluster, places = with_offsets()
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="delete records of orders-1: OFFSET_OUT_OF_RANGE") as error:
@@ -427,7 +427,7 @@ async def test_records_below_an_offset_that_is_not_there_are_refused_and_the_res
             await client.delete_records({TopicPartition("orders", 7): 0})
 
 
-async def test_the_new_leader_deletes_what_the_old_one_refused():
+async def test_delete_records_follows_a_new_leader():
     cluster, places = with_offsets()
     async with running(cluster) as client:
         await client.delete_records(dict.fromkeys(places, HIGH_WATERMARK))

@@ -1,4 +1,4 @@
-"""Appending on terms, against a toy cluster: one request, one batch, and nothing that is sent twice blindly."""
+"""Conditional appends against a toy cluster."""
 
 import pytest
 
@@ -73,7 +73,7 @@ async def test_records_become_one_batch_and_one_version():
     assert (second.headers, second.timestamp_ms) == ((("h", None),), 5)
 
 
-async def test_the_terms_travel_with_the_checksum_of_the_records_as_they_were_given():
+async def test_conditions_include_the_checksum_of_the_original_records():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.append("orders", 0, RECORDS)
@@ -85,14 +85,14 @@ async def test_the_terms_travel_with_the_checksum_of_the_records_as_they_were_gi
     ]
 
 
-async def test_what_is_produced_without_terms_carries_none():
+async def test_plain_produce_sends_no_conditions():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.produce("orders", RECORDS)
     assert [part.terms for part in sent_parts(cluster)] == [None]
 
 
-async def test_another_version_is_a_conflict_that_names_both():
+async def test_version_mismatch_is_a_conflict_with_both_versions():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.append("orders", 0, RECORDS)
@@ -100,7 +100,7 @@ async def test_another_version_is_a_conflict_that_names_both():
     assert cluster.topics["orders"].logs[0].log_end == 2
 
 
-async def test_the_same_id_with_other_records_is_told_apart():
+async def test_reused_id_with_other_records_is_detected():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.append("orders", 0, RECORDS, txn_id="t")
@@ -108,7 +108,7 @@ async def test_the_same_id_with_other_records_is_told_apart():
         assert await client.append("orders", 0, RECORDS[:1], txn_id="t") == PayloadDiffers("that id came before", 1)
 
 
-async def test_a_batch_may_be_compressed():
+async def test_batch_can_be_compressed():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.append("orders", 0, RECORDS, compression=Compression.ZSTD)
@@ -123,7 +123,7 @@ async def test_a_batch_may_be_compressed():
         ({"exactlog.append": Versions(2, 3)}, "exactlog.append at level 2 to 3"),
     ],
 )
-async def test_a_broker_without_the_feature_is_sent_nothing(features, message):
+async def test_broker_without_the_feature_gets_no_request(features, message):
     cluster = cluster_with(1)
     cluster.features = features
     async with running(cluster) as client:
@@ -133,7 +133,7 @@ async def test_a_broker_without_the_feature_is_sent_nothing(features, message):
     assert cluster.requests_of(ProduceRequest) == []
 
 
-async def test_a_broker_without_tagged_fields_in_produce_is_sent_nothing():
+async def test_broker_without_tagged_fields_gets_no_request():
     cluster = cluster_with(1, versions={ApiKey.PRODUCE: Versions(3, 8)})
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError, match=r"Produce .*3 to 8.*9 to 13"):
@@ -142,7 +142,7 @@ async def test_a_broker_without_tagged_fields_in_produce_is_sent_nothing():
 
 
 @pytest.mark.parametrize(("has_topic_ids", "version"), [(True, 13), (False, 12)])
-async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, version):
+async def test_topic_id_is_used_when_available(has_topic_ids, version):
     cluster = ToyCluster()
     cluster.has_topic_ids = has_topic_ids
     cluster.add_topic("orders")
@@ -151,7 +151,7 @@ async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, version
     assert cluster.versions_of(ProduceRequest) == [version]
 
 
-async def test_a_topic_is_not_created_on_the_way():
+async def test_append_creates_no_topic():
     cluster = ToyCluster()
     async with running(cluster) as client:
         with pytest.raises(NotFoundError, match="topic orders does not exist"):
@@ -159,7 +159,7 @@ async def test_a_topic_is_not_created_on_the_way():
     assert cluster.topics == {}
 
 
-async def test_what_cannot_be_sent_is_said_at_once():
+async def test_invalid_arguments_fail_immediately():
     async with running(cluster_with(1)) as client:
         with pytest.raises(ValueError, match="at least one record"):
             await client.append("orders", 0, [])
@@ -174,7 +174,7 @@ async def test_what_cannot_be_sent_is_said_at_once():
 
 @pytest.mark.parametrize("lose", [hang_up, carry_out_and_hang_up])
 @pytest.mark.parametrize("expected_version", [None, 0])
-async def test_with_an_id_it_is_sent_again_and_appended_once(lose, expected_version):
+async def test_lost_response_with_txn_id_is_retried_without_a_duplicate(lose, expected_version):
     cluster = script(cluster_with(1), lose, lose)
     async with running(cluster) as client:
         appended = await client.append("orders", 0, RECORDS, expected_version=expected_version, txn_id="t")
@@ -186,7 +186,7 @@ async def test_with_an_id_it_is_sent_again_and_appended_once(lose, expected_vers
 
 @pytest.mark.parametrize("lose", [hang_up, carry_out_and_hang_up])
 @pytest.mark.parametrize("expected_version", [None, 0])
-async def test_without_an_id_it_is_sent_once_and_the_outcome_is_unknown(lose, expected_version):
+async def test_lost_response_without_txn_id_is_unknown(lose, expected_version):
     cluster = script(cluster_with(1), lose)
     async with running(cluster) as client:
         with pytest.raises(UnavailableError, match=r"append to orders-0: outcome unknown: .*connection lost") as error:
@@ -196,14 +196,14 @@ async def test_without_an_id_it_is_sent_once_and_the_outcome_is_unknown(lose, ex
     assert len(cluster.requests_of(ProduceRequest)) == 1
 
 
-async def test_an_answer_that_never_comes_leaves_it_open_too():
+async def test_timeout_is_an_unknown_outcome():
     cluster = script(cluster_with(1), lambda *_: None)
     async with running(cluster, ClientSettings(request_timeout_ms=20)) as client:
         with pytest.raises(UnavailableError, match=r"outcome unknown: .*Produce within 20 ms"):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
-async def test_an_id_whose_answer_is_lost_until_the_deadline_may_be_tried_again():
+async def test_unknown_outcome_with_txn_id_is_retryable():
     cluster = script(cluster_with(1), carry_out_and_hang_up)
     async with running(cluster, ONE_ATTEMPT) as client:
         with (
@@ -217,7 +217,7 @@ async def test_an_id_whose_answer_is_lost_until_the_deadline_may_be_tried_again(
 
 
 @pytest.mark.parametrize("code", [ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND])
-async def test_a_broker_that_does_not_know_itself_leaves_it_open(code):
+async def test_error_after_append_is_an_unknown_outcome(code):
     cluster = script(cluster_with(1), refuse(code), refuse(code))
     async with running(cluster) as client:
         with pytest.raises(UnavailableError, match=f"outcome unknown: append to orders-0: {code.name}"):
@@ -225,7 +225,7 @@ async def test_a_broker_that_does_not_know_itself_leaves_it_open(code):
         assert await client.append("orders", 0, RECORDS, txn_id="t") == Committed(1, 0, 1)
 
 
-async def test_an_answer_without_a_version_is_malformed_and_leaves_it_open():
+async def test_response_without_version_is_an_unknown_outcome():
     cluster = script(cluster_with(1), lambda broker, request, version: produced(request, base_offset=0))
     async with running(cluster) as client:
         with pytest.raises(UnavailableError, match=r"outcome unknown: .*delta version") as error:
@@ -236,13 +236,13 @@ async def test_an_answer_without_a_version_is_malformed_and_leaves_it_open():
 # --- refusals ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_refusal_for_now_is_tried_again_without_an_id_too():
+async def test_transient_rejection_is_retried_without_txn_id():
     cluster = script(cluster_with(1), refuse(ErrorCode.KAFKA_STORAGE_ERROR), refuse(ErrorCode.LEADER_NOT_AVAILABLE))
     async with running(cluster) as client:
         assert await client.append("orders", 0, RECORDS, expected_version=0) == Committed(1, 0, 1)
 
 
-async def test_a_disk_that_refuses_until_the_deadline_is_an_ending_of_its_own():
+async def test_persistent_storage_error_returns_unavailable():
     refusal = refuse(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
     cluster = script(cluster_with(1), refusal)
     async with running(cluster, ONE_ATTEMPT) as client:
@@ -252,14 +252,14 @@ async def test_a_disk_that_refuses_until_the_deadline_is_an_ending_of_its_own():
     assert "KAFKA_STORAGE_ERROR (no space left)" in ending.reason
 
 
-async def test_after_a_disk_that_refuses_a_lost_answer_leaves_it_open():
+async def test_lost_response_after_storage_error_is_unknown():
     cluster = script(cluster_with(1), refuse(ErrorCode.KAFKA_STORAGE_ERROR), carry_out_and_hang_up)
     async with running(cluster) as client:
         with pytest.raises(UnavailableError, match="outcome unknown"):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
-async def test_terms_that_cannot_be_met_are_refused_in_the_brokers_words():
+async def test_invalid_conditions_are_rejected_with_the_broker_message():
     refusal = refuse(ErrorCode.INVALID_REQUEST, error_message="a txn_id has 1 to 256 characters")
     cluster = script(cluster_with(1), refusal)
     async with running(cluster) as client:
@@ -268,7 +268,7 @@ async def test_terms_that_cannot_be_met_are_refused_in_the_brokers_words():
     assert not error.value.retryable
 
 
-async def test_a_batch_that_is_too_large_is_not_cut():
+async def test_oversized_batch_is_not_split():
     cluster = script(cluster_with(1), refuse(ErrorCode.MESSAGE_TOO_LARGE))
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="MESSAGE_TOO_LARGE"):
@@ -276,7 +276,7 @@ async def test_a_batch_that_is_too_large_is_not_cut():
     assert len(cluster.requests_of(ProduceRequest)) == 1
 
 
-async def test_a_partition_whose_leader_has_moved_is_followed():
+async def test_leader_change_is_followed():
     cluster = ToyCluster(broker_count=2)
     cluster.add_topic("orders", leaders=(1,))
     async with running(cluster) as client:

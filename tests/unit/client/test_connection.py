@@ -1,4 +1,4 @@
-"""One connection: negotiation, pipelining, and every way in which a broker can fail to answer."""
+"""One connection: version negotiation, pipelining and failures."""
 
 import asyncio
 import contextlib
@@ -41,7 +41,7 @@ async def ask_metadata(connection: WireConnection) -> MetadataResponse:
 # --- versions -------------------------------------------------------------------------------------------------
 
 
-async def test_a_broker_tells_its_versions_and_learns_who_asks():
+async def test_handshake_exchanges_versions_and_client_name():
     cluster = ToyCluster()
     async with connected(cluster) as connection:
         assert connection.versions.served[ApiKey.PRODUCE] == Versions(3, 13)
@@ -51,7 +51,7 @@ async def test_a_broker_tells_its_versions_and_learns_who_asks():
 
 
 @pytest.mark.parametrize(("highest", "then"), [(3, [3]), (0, [0])])
-async def test_a_broker_of_older_versions_is_asked_again_in_the_highest_it_knows(highest, then):
+async def test_handshake_falls_back_to_an_older_version(highest, then):
     cluster = ToyCluster(versions={ApiKey.API_VERSIONS: Versions(0, highest)})
     async with connected(cluster) as connection:
         assert connection.versions.served[ApiKey.PRODUCE] == Versions(3, 13)
@@ -59,7 +59,7 @@ async def test_a_broker_of_older_versions_is_asked_again_in_the_highest_it_knows
     assert cluster.versions_of(ApiVersionsRequest) == then
 
 
-async def test_a_broker_tells_its_features():
+async def test_handshake_reports_features():
     cluster = ToyCluster()
     cluster.features = {"transaction.version": Versions(0, 2)}
     async with connected(cluster) as connection:
@@ -69,13 +69,13 @@ async def test_a_broker_tells_its_features():
             connection.versions.check_feature("transaction.version", level=3)
 
 
-async def test_a_broker_that_is_too_old_to_tell_features_has_none():
+async def test_old_broker_has_no_features():
     cluster = ToyCluster(versions={ApiKey.API_VERSIONS: Versions(0, 2)})
     async with connected(cluster) as connection:
         assert connection.versions.features == {}
 
 
-def test_the_highest_version_of_both_sides_is_spoken():
+def test_highest_shared_version_is_picked():
     versions = BrokerVersions("b:1", {ApiKey.FETCH: Versions(0, 11), ApiKey.PRODUCE: Versions(0, 99)})
     assert versions.pick(ApiKey.FETCH) == 11
     assert versions.pick(ApiKey.PRODUCE) == 13
@@ -94,7 +94,7 @@ def test_the_highest_version_of_both_sides_is_spoken():
         (None, {}, "b:1 .*Produce"),
     ],
 )
-def test_without_a_common_version_the_error_names_both_ranges(served, bounds, message):
+def test_version_mismatch_names_both_ranges(served, bounds, message):
     versions = BrokerVersions("b:1", {} if served is None else {ApiKey.PRODUCE: served})
     with pytest.raises(UnsupportedError, match=message):
         versions.pick(ApiKey.PRODUCE, **bounds)
@@ -103,7 +103,7 @@ def test_without_a_common_version_the_error_names_both_ranges(served, bounds, me
 # --- requests -------------------------------------------------------------------------------------------------
 
 
-async def test_requests_are_pipelined_and_answers_find_them():
+async def test_pipelined_responses_match_their_requests():
     cluster = ToyCluster()
     for name in ("first", "second"):
         cluster.scripts[ApiKey.METADATA].append(lambda *_, name=name: MetadataResponse(cluster_id=name))
@@ -112,7 +112,7 @@ async def test_requests_are_pipelined_and_answers_find_them():
     assert [answer.cluster_id for answer in answers] == ["first", "second"]
 
 
-async def test_a_request_without_an_answer_times_out_and_takes_the_connection_with_it():
+async def test_request_timeout_closes_the_connection():
     cluster = ToyCluster()
     async with connected(cluster) as connection:
         cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
@@ -126,7 +126,7 @@ async def test_a_request_without_an_answer_times_out_and_takes_the_connection_wi
             await ask_metadata(connection)
 
 
-async def test_a_request_that_is_given_up_closes_the_connection():
+async def test_cancelled_request_closes_the_connection():
     cluster = ToyCluster()
     async with connected(cluster) as connection:
         cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
@@ -138,7 +138,7 @@ async def test_a_request_that_is_given_up_closes_the_connection():
         assert connection.is_closed
 
 
-async def test_everybody_who_waits_learns_that_the_connection_is_lost():
+async def test_lost_connection_fails_all_pending_requests():
     def hang_up(*_):
         raise HangUpError
 
@@ -150,7 +150,7 @@ async def test_everybody_who_waits_learns_that_the_connection_is_lost():
     assert "connection lost" in str(endings[0])
 
 
-async def test_a_malformed_answer_is_an_error_that_names_it():
+async def test_malformed_response_names_its_api():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].append(lambda *_: b"\x00\x00\x00")
     async with connected(cluster) as connection:
@@ -168,7 +168,7 @@ async def test_a_malformed_answer_is_an_error_that_names_it():
         (b"", "the broker closed the connection"),
     ],
 )
-async def test_an_answer_that_is_none_is_not_waited_for(raw, message):
+async def test_invalid_frame_fails_immediately(raw, message):
     async def serve(reader, writer):
         await reader.read(1)
         writer.write(raw)
@@ -180,13 +180,13 @@ async def test_an_answer_that_is_none_is_not_waited_for(raw, message):
             await WireConnection.open(Address("127.0.0.1", server.sockets[0].getsockname()[1]), SETTINGS)
 
 
-async def test_a_broker_that_accepts_and_says_nothing_times_out():
+async def test_silent_broker_times_out_the_handshake():
     async with serving(answer_later) as served:
         with pytest.raises(UnavailableError, match="ApiVersions within 20 ms"):
             await WireConnection.open(Address(*served.address), HASTY)
 
 
-async def test_nobody_listening_is_an_error_that_says_what_to_do():
+async def test_refused_connection_has_a_hint():
     async with serving() as served:
         address = Address(*served.address)
         await served.server.stop(drain_ms=0)
@@ -213,7 +213,7 @@ def request_of(kilobytes):
 
 
 @pytest.mark.parametrize("kilobytes", [1, 40, 400])
-async def test_closing_does_not_wait_for_a_broker_that_reads_no_more(kilobytes):
+async def test_close_does_not_wait_for_a_stalled_broker(kilobytes):
     async with narrow_connection() as (connection, _):
         with pytest.raises(UnavailableError):
             await connection.request(request_of(kilobytes), MetadataResponse, version=1)
@@ -221,7 +221,7 @@ async def test_closing_does_not_wait_for_a_broker_that_reads_no_more(kilobytes):
 
 
 @pytest.mark.parametrize("kilobytes", [1, 40, 400])
-async def test_what_gets_no_answer_arrives_whole_though_its_sender_closes_at_once(kilobytes):
+async def test_acks_0_request_is_flushed_before_close(kilobytes):
     async with narrow_connection() as (connection, theirs):
         with theirs.makefile("rb") as stream:
             reading = asyncio.create_task(asyncio.to_thread(stream.read))

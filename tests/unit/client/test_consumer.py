@@ -1,4 +1,4 @@
-"""Consuming, against a toy cluster."""
+"""Consuming against a toy cluster."""
 
 import asyncio
 
@@ -48,7 +48,7 @@ async def values_of(records) -> list[bytes]:
     return [consumed.record.value async for consumed in records]
 
 
-async def test_records_come_from_the_start_to_the_end_without_it():
+async def test_consume_stops_before_the_end_offset():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         consumed = [found async for found in client.consume({PLACE: 0}, ends={PLACE: 3})]
@@ -61,7 +61,7 @@ async def test_records_come_from_the_start_to_the_end_without_it():
         assert await values_of(client.consume({}, ends={})) == []
 
 
-async def test_partitions_of_several_leaders_are_read_each_in_order():
+async def test_partitions_of_several_leaders_keep_their_order():
     cluster = cluster_with(1, 2)
     async with running(cluster) as client:
         ends = {
@@ -72,7 +72,7 @@ async def test_partitions_of_several_leaders_are_read_each_in_order():
     assert [value for value in values if value.startswith(b"1")] == [b"11", b"12"]
 
 
-async def test_a_partition_without_an_end_is_followed():
+async def test_partition_without_an_end_is_followed():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         records = client.consume({PLACE: 2})
@@ -98,7 +98,7 @@ def with_transactions() -> ToyCluster:
     return cluster
 
 
-async def test_a_committed_reader_does_not_see_what_was_aborted():
+async def test_read_committed_hides_aborted_records():
     cluster = with_transactions()
     async with running(cluster) as client:
         assert await values_of(client.consume({PLACE: 0}, ends={PLACE: 4})) == [b"aborted", b"committed"]
@@ -107,7 +107,7 @@ async def test_a_committed_reader_does_not_see_what_was_aborted():
     assert [request.isolation_level for request in cluster.requests_of(FetchRequest)] == [0, 1]
 
 
-async def test_control_records_come_when_asked_for():
+async def test_control_records_are_returned_on_request():
     cluster = with_transactions()
     async with running(cluster) as client:
         records = client.consume({PLACE: 0}, ends={PLACE: 4}, include_control=True)
@@ -120,7 +120,7 @@ async def test_control_records_come_when_asked_for():
 
 
 @pytest.mark.parametrize(("has_topic_ids", "highest", "version"), [(True, 18, 18), (False, 18, 12), (True, 11, 11)])
-async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, highest, version):
+async def test_topic_id_is_used_when_available(has_topic_ids, highest, version):
     cluster = ToyCluster(versions={ApiKey.FETCH: Versions(4, highest)})
     cluster.has_topic_ids = has_topic_ids
     fill(cluster.add_topic("orders").logs[0], b"a")
@@ -132,7 +132,7 @@ async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, highest
 # --- what goes wrong ------------------------------------------------------------------------------------------
 
 
-async def test_a_partition_whose_leader_has_moved_is_followed():
+async def test_leader_change_is_followed():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         records = client.consume({PLACE: 0}, ends={PLACE: 4})
@@ -142,7 +142,7 @@ async def test_a_partition_whose_leader_has_moved_is_followed():
         assert await values_of(records) == [b"01", b"02", b"03"]
 
 
-async def test_a_lost_connection_is_opened_again_and_nothing_comes_twice():
+async def test_reconnect_delivers_no_duplicates():
     def hang_up(*_):
         raise HangUpError
 
@@ -152,13 +152,13 @@ async def test_a_lost_connection_is_opened_again_and_nothing_comes_twice():
         assert await values_of(client.consume({PLACE: 0}, ends={PLACE: 3})) == [b"00", b"01", b"02"]
 
 
-async def test_a_topic_that_is_not_there_is_not_found():
+async def test_missing_topic_is_not_found():
     async with running(ToyCluster()) as client:
         with pytest.raises(NotFoundError, match="topic orders does not exist"):
             await values_of(client.consume({PLACE: 0}))
 
 
-async def test_an_offset_that_was_removed_is_told_with_the_first_that_is_left():
+async def test_deleted_offset_error_has_the_log_start():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].log_start = 2
     async with running(cluster) as client:
@@ -169,13 +169,13 @@ async def test_an_offset_that_was_removed_is_told_with_the_first_that_is_left():
     assert error.value.oldest == 2
 
 
-async def test_an_offset_behind_the_end_is_told():
+async def test_offset_past_the_end_is_an_error():
     async with running(cluster_with(1)) as client:
         with pytest.raises(KafkaError, match=r"OFFSET_OUT_OF_RANGE \(offset 9 "):
             await values_of(client.consume({PLACE: 9}))
 
 
-async def test_a_partition_that_fails_for_good_ends_the_reading_although_others_are_well():
+async def test_permanent_error_in_one_partition_ends_the_read():
     def forbid_one(broker, request, version):
         response = cluster.answer_fetch(broker, request, version)
         (topic,) = response.responses
@@ -190,7 +190,7 @@ async def test_a_partition_that_fails_for_good_ends_the_reading_although_others_
             await values_of(client.consume({PLACE: 0, OTHER: 0}, ends={PLACE: 3, OTHER: 3}))
 
 
-async def test_a_partition_without_a_leader_stops_the_others_only_at_the_deadline():
+async def test_leaderless_partition_fails_the_read_only_at_the_deadline():
     cluster = cluster_with(1, -1)
     settings = ClientSettings(deadline_ms=300, backoff_ms=1, fetch_wait_ms_max=1)
     async with running(cluster, settings) as client:
@@ -200,7 +200,7 @@ async def test_a_partition_without_a_leader_stops_the_others_only_at_the_deadlin
             await anext(records)
 
 
-async def test_a_damaged_batch_is_told_with_its_place():
+async def test_corrupt_batch_error_names_the_partition():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].batches[-1] ^= 1
     async with running(cluster) as client:
@@ -210,7 +210,7 @@ async def test_a_damaged_batch_is_told_with_its_place():
             await anext(records)
 
 
-async def test_a_partition_that_was_not_asked_for_is_malformed():
+async def test_unrequested_partition_is_malformed():
     strange = FetchResponse(responses=(FetchableTopicResponse(partitions=(PartitionData(partition_index=7),)),))
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.FETCH].append(lambda *_: strange)

@@ -1,4 +1,4 @@
-"""What a reader sees, against a log that is built transaction by transaction."""
+"""Record visibility in generated transactional logs."""
 
 from dataclasses import dataclass, field
 
@@ -106,7 +106,7 @@ def seen(log: WrittenLog, offset: int, end: int, isolation: IsolationLevel, **op
 
 
 @given(STEPS, st.data())
-def test_a_committed_reader_sees_what_was_committed_wherever_it_begins_and_stops(steps, data):
+def test_read_committed_sees_committed_records_in_any_range(steps, data):
     log = write(steps)
     stable = log.last_stable_offset
     offset = data.draw(st.integers(0, stable))
@@ -117,7 +117,7 @@ def test_a_committed_reader_sees_what_was_committed_wherever_it_begins_and_stops
 
 
 @given(STEPS, st.data())
-def test_an_uncommitted_reader_sees_all_data(steps, data):
+def test_read_uncommitted_sees_all_data(steps, data):
     log = write(steps)
     offset = data.draw(st.integers(0, log.next_offset))
     expected = [found for found in range(offset, log.next_offset) if found not in log.markers]
@@ -125,7 +125,7 @@ def test_an_uncommitted_reader_sees_all_data(steps, data):
 
 
 @given(STEPS)
-def test_control_records_are_seen_when_asked_for(steps):
+def test_control_records_are_returned_on_request(steps):
     log = write(steps)
     expected = list(range(log.next_offset))
     found = seen(log, 0, log.next_offset, IsolationLevel.READ_UNCOMMITTED, include_control=True)
@@ -133,7 +133,7 @@ def test_control_records_are_seen_when_asked_for(steps):
 
 
 @given(STEPS, st.integers(min_value=0))
-def test_a_last_batch_that_is_cut_short_is_left_for_the_next_fetch(steps, cut):
+def test_truncated_last_batch_is_left_for_the_next_fetch(steps, cut):
     log = write(steps)
     bounds = [0, *(position + header.size_bytes for position, header in iter_headers(log.batches))]
     size = cut % (len(log.batches) + 1)
@@ -148,7 +148,7 @@ def test_a_last_batch_that_is_cut_short_is_left_for_the_next_fetch(steps, cut):
         assert sum(header.size_bytes for header, _ in found) == whole
 
 
-def test_a_damaged_batch_is_told_with_its_place():
+def test_corrupt_batch_error_names_the_partition():
     log = write([("plain", 1), ("plain", 2)])
     log.batches[-1] ^= 1
     found = visible_batches(log.batches, (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED)

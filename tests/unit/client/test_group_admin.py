@@ -1,4 +1,4 @@
-"""Groups seen from outside, against a toy coordinator."""
+"""Group administration against a toy coordinator."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def member(assignment):
     )
 
 
-async def test_groups_are_listed_from_every_broker_by_name():
+async def test_list_groups_covers_every_broker_and_sorts_by_name():
     async with running(GroupCluster(broker_count=2)) as client:
         assert await client.list_groups() == (
             GroupListing("g1", "Stable", "consumer", "classic"),
@@ -33,14 +33,14 @@ async def test_groups_are_listed_from_every_broker_by_name():
         )
 
 
-async def test_what_an_old_broker_does_not_tell_of_groups_is_not_known():
+async def test_old_broker_reports_no_group_state():
     cluster = GroupCluster(versions={ApiKey.LIST_GROUPS: Versions(0, 3)})
     async with running(cluster) as client:
         assert await client.list_groups() == (GroupListing("g1", None, "consumer", None),)
 
 
 @pytest.mark.parametrize("highest", [0, 4, 6])
-async def test_a_group_is_described_with_what_its_members_read(highest):
+async def test_describe_group_includes_assignments(highest):
     cluster = GroupCluster(broker_count=2, versions={ApiKey.DESCRIBE_GROUPS: Versions(0, highest)})
     cluster.coordinator_id = 2
     cluster.group.state = "Stable"
@@ -58,7 +58,7 @@ async def test_a_group_is_described_with_what_its_members_read(highest):
 
 
 @pytest.mark.parametrize(("protocol_type", "assignment"), [("connect", b"\0\1whatever"), ("consumer", b"\0\1\0")])
-async def test_assignments_that_are_not_of_the_consumer_protocol_are_not_known(protocol_type, assignment):
+async def test_non_consumer_assignment_is_none(protocol_type, assignment):
     cluster = GroupCluster()
     cluster.group.protocol_type = protocol_type
     cluster.group.described_members = (member(assignment),)
@@ -67,7 +67,7 @@ async def test_assignments_that_are_not_of_the_consumer_protocol_are_not_known(p
 
 
 @pytest.mark.parametrize(("state", "code"), [("Dead", 0), ("", ErrorCode.GROUP_ID_NOT_FOUND)])
-async def test_a_group_that_is_not_there_is_not_found(state, code):
+async def test_missing_group_is_not_found(state, code):
     cluster = GroupCluster()
     cluster.group.state = state
     cluster.fail_next(ApiKey.DESCRIBE_GROUPS, code)
@@ -84,7 +84,7 @@ async def test_a_group_that_is_not_there_is_not_found(state, code):
             assert error.value.kafka_error is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-async def test_a_group_is_deleted_by_its_coordinator_wherever_that_has_gone():
+async def test_delete_group_follows_the_coordinator():
     cluster = GroupCluster(broker_count=2)
     async with running(cluster) as client:
         await client.delete_group("g")
@@ -92,7 +92,7 @@ async def test_a_group_is_deleted_by_its_coordinator_wherever_that_has_gone():
         await client.delete_group("g")
 
 
-async def test_a_group_with_members_is_not_deleted():
+async def test_group_with_members_is_not_deleted():
     cluster = GroupCluster()
     cluster.fail_next(ApiKey.DELETE_GROUPS, ErrorCode.NON_EMPTY_GROUP)
     async with running(cluster) as client:
@@ -102,7 +102,7 @@ async def test_a_group_with_members_is_not_deleted():
 
 
 @pytest.mark.parametrize("highest", [2, 5, 7, 8, 10])
-async def test_all_offsets_of_a_group_are_listed(highest):
+async def test_list_committed_offsets_returns_all(highest):
     cluster = GroupCluster(versions={ApiKey.OFFSET_FETCH: Versions(0, highest)})
     cluster.group.committed = {PLACE: 7, OTHER: 0}
     async with running(cluster) as client:
@@ -113,14 +113,14 @@ async def test_all_offsets_of_a_group_are_listed(highest):
     assert cluster.versions_of(OffsetFetchRequest) == [min(highest, 9)]
 
 
-async def test_a_broker_that_cannot_list_all_offsets_is_not_asked():
+async def test_listing_all_offsets_needs_broker_support():
     cluster = GroupCluster(versions={ApiKey.OFFSET_FETCH: Versions(0, 1)})
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError, match=r"OffsetFetch .*0 to 1.*2 to 9"):
             await client.list_committed_offsets("g")
 
 
-async def test_offsets_are_set_as_nobody():
+async def test_commit_offsets_sends_no_member_id():
     cluster = GroupCluster()
     async with running(cluster) as client:
         await client.commit_offsets("g", {PLACE: 3, OTHER: 4})
@@ -129,7 +129,7 @@ async def test_offsets_are_set_as_nobody():
     assert (request.member_id, request.generation_id_or_member_epoch) == ("", -1)
 
 
-async def test_offsets_of_a_group_with_members_are_not_set():
+async def test_commit_offsets_rejects_a_group_with_members():
     cluster = GroupCluster()
     cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.UNKNOWN_MEMBER_ID)
     async with running(cluster) as client:
@@ -138,7 +138,7 @@ async def test_offsets_of_a_group_with_members_are_not_set():
     assert error.value.kafka_error is ErrorCode.NON_EMPTY_GROUP
 
 
-async def test_an_offset_that_is_refused_is_named():
+async def test_rejected_offset_names_its_partition():
     cluster = GroupCluster()
     cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     async with running(cluster) as client:
@@ -146,7 +146,7 @@ async def test_an_offset_that_is_refused_is_named():
             await client.commit_offsets("g", {PLACE: 3})
 
 
-async def test_offsets_are_forgotten():
+async def test_delete_offsets():
     cluster = GroupCluster()
     cluster.group.committed = {PLACE: 3, OTHER: 4}
     async with running(cluster) as client:
@@ -154,7 +154,7 @@ async def test_offsets_are_forgotten():
     assert cluster.group.committed == {OTHER: 4}
 
 
-async def test_offsets_that_are_read_are_not_forgotten():
+async def test_delete_offsets_rejects_a_subscribed_topic():
     cluster = GroupCluster()
     cluster.group.committed = {PLACE: 3}
     cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC)

@@ -1,4 +1,4 @@
-"""A member of a group, against a toy coordinator."""
+"""A group member against a toy coordinator."""
 
 import asyncio
 
@@ -52,7 +52,7 @@ def of_kind(cluster, *kinds):
 # --- a life ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_member_joins_with_the_id_it_is_given_reads_commits_and_leaves():
+async def test_member_joins_reads_commits_and_leaves():
     cluster = cluster_with()
     async with running(cluster) as client:
         assert sorted(await read(client)) == [b"00", b"01", b"02", b"10", b"11", b"12"]
@@ -66,7 +66,7 @@ async def test_a_member_joins_with_the_id_it_is_given_reads_commits_and_leaves()
     assert lived[-1].members[0].member_id == "member-0"
 
 
-async def test_the_next_member_goes_on_behind_what_was_committed():
+async def test_next_member_resumes_at_the_committed_offset():
     cluster = cluster_with()
     cluster.group.committed = {PLACES[0]: 2, PLACES[1]: 3}
     async with running(cluster) as client:
@@ -74,14 +74,14 @@ async def test_the_next_member_goes_on_behind_what_was_committed():
     assert cluster.group.committed == ENDS
 
 
-async def test_starts_are_for_partitions_of_which_the_group_has_no_offset():
+async def test_starts_apply_only_without_a_committed_offset():
     cluster = cluster_with()
     cluster.group.committed = {PLACES[0]: 2}
     async with running(cluster) as client:
         assert sorted(await read(client, starts=dict.fromkeys(PLACES, 1))) == [b"02", b"11", b"12"]
 
 
-async def test_a_commit_that_fails_on_the_way_out_does_not_take_the_place_of_why_it_went(caplog):
+async def test_failed_final_commit_does_not_hide_the_original_error(caplog):
     cluster = cluster_with()
     cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.GROUP_AUTHORIZATION_FAILED)
 
@@ -98,7 +98,7 @@ async def test_a_commit_that_fails_on_the_way_out_does_not_take_the_place_of_why
     assert "commit failed" in caplog.text
 
 
-async def test_who_keeps_progress_elsewhere_begins_there_in_each_partition_it_is_given():
+async def test_find_start_overrides_committed_offsets():
     cluster = cluster_with()
     cluster.group.committed = {PLACES[0]: 3, PLACES[1]: 0}  # a member before it had read more of one than it had done
     done = {PLACES[0]: 1, PLACES[1]: 2}
@@ -111,7 +111,7 @@ async def test_who_keeps_progress_elsewhere_begins_there_in_each_partition_it_is
     assert cluster.group.committed == ENDS
 
 
-async def test_offsets_whose_records_are_gone_are_passed_over_with_a_warning(caplog):
+async def test_deleted_records_are_skipped_with_a_warning(caplog):
     cluster = cluster_with()
     cluster.group.committed = {PLACES[0]: 1, PLACES[1]: 3}
     cluster.topics["orders"].logs[0].log_start = 2
@@ -120,14 +120,14 @@ async def test_offsets_whose_records_are_gone_are_passed_over_with_a_warning(cap
     assert (TopicPartition("orders", 0), 1, 2, 1) in [record.args for record in caplog.records]
 
 
-async def test_a_partition_without_an_end_is_left_to_others_where_there_are_ends():
+async def test_partition_missing_from_ends_is_not_read():
     cluster = cluster_with()
     async with running(cluster) as client, client.join_group("g", "orders", ends={PLACES[0]: 3}) as member:
         assert [found.record.value async for found in member.records()] == [b"00", b"01", b"02"]
     assert cluster.group.committed == {PLACES[0]: 3}
 
 
-async def test_a_committed_reader_waits_for_offsets_that_are_about_to_be_committed():
+async def test_read_committed_waits_for_pending_offsets():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.OFFSET_FETCH, ErrorCode.UNSTABLE_OFFSET_COMMIT)
     async with running(cluster) as client:
@@ -136,7 +136,7 @@ async def test_a_committed_reader_waits_for_offsets_that_are_about_to_be_committ
 
 
 @pytest.mark.parametrize("step", range(5))
-async def test_every_version_is_spoken(step):
+async def test_membership_in_every_version(step):
     versions = {
         ApiKey.FIND_COORDINATOR: (0, 1, 3, 4, 6),
         ApiKey.JOIN_GROUP: (0, 4, 5, 7, 9),
@@ -155,7 +155,7 @@ async def test_every_version_is_spoken(step):
 # --- what is done ---------------------------------------------------------------------------------------------
 
 
-async def test_a_record_is_done_when_the_next_is_asked_for():
+async def test_record_is_processed_when_the_next_is_requested():
     cluster = cluster_with()
     async with running(cluster) as client:
         async with client.join_group("g", "orders") as member:
@@ -166,7 +166,7 @@ async def test_a_record_is_done_when_the_next_is_asked_for():
         assert cluster.group.committed == {PLACES[0]: 1, PLACES[1]: 0}
 
 
-async def test_the_last_record_is_done_when_it_is_said_to_be():
+async def test_done_marks_the_last_record_as_processed():
     cluster = cluster_with()
     async with running(cluster) as client:
         async with client.join_group("g", "orders") as member:
@@ -176,7 +176,7 @@ async def test_the_last_record_is_done_when_it_is_said_to_be():
         assert cluster.group.committed == {PLACES[0]: 1, PLACES[1]: 0}
 
 
-async def test_what_prevents_a_commit_does_not_prevent_leaving():
+async def test_member_leaves_when_before_commit_fails():
     def refuse():
         raise BrokenPipeError
 
@@ -188,7 +188,7 @@ async def test_what_prevents_a_commit_does_not_prevent_leaving():
     assert len(of_kind(cluster, LeaveGroupRequest)) == 1
 
 
-async def test_what_is_done_is_committed_now_and_then():
+async def test_processed_offsets_are_committed_periodically():
     cluster = cluster_with()
     settings = MemberSettings(commit_interval_ms=0)
     async with running(cluster) as client, client.join_group("g", "orders", settings=settings) as member:
@@ -205,7 +205,7 @@ async def test_what_is_done_is_committed_now_and_then():
 # --- rebalances -----------------------------------------------------------------------------------------------
 
 
-async def test_a_rebalance_commits_what_is_done_and_goes_on_with_the_new_assignment():
+async def test_rebalance_commits_and_continues_with_the_new_assignment():
     cluster = cluster_with()
     cluster.group.assignment = encode_assignment(PLACES[:1])
     async with running(cluster) as client, client.join_group("g", "orders", settings=EAGER) as member:
@@ -225,7 +225,7 @@ async def test_a_rebalance_commits_what_is_done_and_goes_on_with_the_new_assignm
     assert cluster.group.committed == {PLACES[0]: 3, PLACES[1]: 2}
 
 
-async def test_a_rebalance_ends_the_reading_of_what_was_fetched_already():
+async def test_rebalance_discards_fetched_records():
     cluster = cluster_with()
     cluster.group.assignment = encode_assignment(PLACES[:1])
     async with running(cluster) as client, client.join_group("g", "orders", ends=ENDS, settings=EAGER) as member:
@@ -240,7 +240,7 @@ async def test_a_rebalance_ends_the_reading_of_what_was_fetched_already():
     assert cluster.group.committed == {PLACES[0]: 1, PLACES[1]: 3}
 
 
-async def test_what_came_last_of_a_partition_that_is_no_longer_ours_is_not_ours_to_commit():
+async def test_revoked_partition_is_not_committed():
     cluster = cluster_with()
     cluster.group.assignment = encode_assignment(PLACES[:1])
     async with running(cluster) as client, client.join_group("g", "orders", ends=ENDS, settings=EAGER) as member:
@@ -256,7 +256,7 @@ async def test_what_came_last_of_a_partition_that_is_no_longer_ours_is_not_ours_
     assert cluster.group.committed == {PLACES[0]: 2}
 
 
-async def test_a_member_that_was_forgotten_commits_nothing_and_joins_as_a_new_one():
+async def test_removed_member_commits_nothing_and_rejoins():
     cluster = cluster_with()
     async with running(cluster) as client, client.join_group("g", "orders", settings=EAGER) as member:
         records = member.records()
@@ -270,7 +270,7 @@ async def test_a_member_that_was_forgotten_commits_nothing_and_joins_as_a_new_on
 
 
 @pytest.mark.parametrize("code", [ErrorCode.ILLEGAL_GENERATION, ErrorCode.REBALANCE_IN_PROGRESS])
-async def test_a_commit_that_comes_too_late_is_told_and_the_member_joins_again(code, caplog):
+async def test_late_commit_is_logged_and_the_member_rejoins(code, caplog):
     cluster = cluster_with()
     cluster.fail_next(ApiKey.OFFSET_COMMIT, code)
     async with running(cluster) as client:
@@ -280,7 +280,7 @@ async def test_a_commit_that_comes_too_late_is_told_and_the_member_joins_again(c
 
 
 @pytest.mark.parametrize("code", [ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION])
-async def test_a_group_that_comes_together_anew_while_it_joins_is_joined_again(code):
+async def test_rebalance_during_join_causes_a_rejoin(code):
     cluster = cluster_with()
     cluster.fail_next(ApiKey.SYNC_GROUP, code)
     async with running(cluster) as client:
@@ -288,7 +288,7 @@ async def test_a_group_that_comes_together_anew_while_it_joins_is_joined_again(c
     assert cluster.group.generation == 2
 
 
-async def test_a_member_without_partitions_waits_for_the_next_rebalance():
+async def test_member_without_partitions_waits_for_a_rebalance():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.HEARTBEAT, ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS)
     cluster.group.assignment = b""
@@ -302,7 +302,7 @@ async def test_a_member_without_partitions_waits_for_the_next_rebalance():
 # --- leading --------------------------------------------------------------------------------------------------
 
 
-async def test_the_leader_deals_out_the_partitions_of_every_member():
+async def test_leader_assigns_all_members():
     cluster = cluster_with()
     cluster.add_topic("others")
     cluster.group.others = (
@@ -317,7 +317,7 @@ async def test_the_leader_deals_out_the_partitions_of_every_member():
     }
 
 
-async def test_who_follows_takes_what_the_leader_gives():
+async def test_follower_takes_the_leaders_assignment():
     cluster = cluster_with()
     cluster.group.leader = "somebody"
     cluster.group.assignment = encode_assignment(PLACES[1:])
@@ -326,7 +326,7 @@ async def test_who_follows_takes_what_the_leader_gives():
     assert of_kind(cluster, SyncGroupRequest)[0].assignments == ()
 
 
-async def test_the_leader_sees_that_a_topic_grows():
+async def test_leader_detects_new_partitions():
     cluster = cluster_with()
     settings = MemberSettings(heartbeat_interval_ms=1, metadata_interval_ms=0)
     async with running(cluster) as client, client.join_group("g", "orders", settings=settings) as member:
@@ -344,7 +344,7 @@ async def test_the_leader_sees_that_a_topic_grows():
 # --- what goes wrong ------------------------------------------------------------------------------------------
 
 
-async def test_a_coordinator_that_is_not_ready_is_asked_again():
+async def test_loading_coordinator_is_retried():
     cluster = cluster_with()
     for key in (ApiKey.JOIN_GROUP, ApiKey.OFFSET_FETCH, ApiKey.OFFSET_COMMIT):
         cluster.fail_next(key, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
@@ -355,7 +355,7 @@ async def test_a_coordinator_that_is_not_ready_is_asked_again():
     assert cluster.group.committed == ENDS
 
 
-async def test_a_coordinator_that_has_moved_is_followed():
+async def test_coordinator_change_is_followed():
     cluster = cluster_with(broker_count=2)
     async with running(cluster) as client, client.join_group("g", "orders", ends=ENDS, settings=EAGER) as member:
         records = member.records()
@@ -367,7 +367,7 @@ async def test_a_coordinator_that_has_moved_is_followed():
     assert len(of_kind(cluster, FindCoordinatorRequest)) > 1
 
 
-async def test_a_lost_connection_to_the_coordinator_is_opened_again():
+async def test_lost_coordinator_connection_is_reopened():
     def hang_up(*_):
         raise HangUpError
 
@@ -379,7 +379,7 @@ async def test_a_lost_connection_to_the_coordinator_is_opened_again():
     assert cluster.group.committed == ENDS
 
 
-async def test_a_group_of_another_kind_is_not_joined():
+async def test_group_with_another_protocol_is_not_joined():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     async with running(cluster) as client:
@@ -389,7 +389,7 @@ async def test_a_group_of_another_kind_is_not_joined():
     assert of_kind(cluster, LeaveGroupRequest) == []
 
 
-async def test_a_refusal_for_good_is_told():
+async def test_permanent_join_error_is_raised():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, ErrorCode.UNKNOWN_MEMBER_ID)
     async with running(cluster) as client:
@@ -397,7 +397,7 @@ async def test_a_refusal_for_good_is_told():
             await read(client)
 
 
-async def test_a_heartbeat_that_is_refused_for_good_ends_the_reading_where_joining_meets_the_same():
+async def test_permanent_heartbeat_error_is_raised_by_the_rejoin():
     cluster = cluster_with()
     async with running(cluster) as client, client.join_group("g", "orders", settings=EAGER) as member:
         records = member.records()
@@ -408,7 +408,7 @@ async def test_a_heartbeat_that_is_refused_for_good_ends_the_reading_where_joini
             assert [found async for found in records]
 
 
-async def test_no_coordinator_at_all_ends_at_the_deadline():
+async def test_missing_coordinator_fails_at_the_deadline():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, *[ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 10_000)
     async with running(cluster, ClientSettings(deadline_ms=50, backoff_ms=1, backoff_ms_max=1)) as client:
@@ -417,7 +417,7 @@ async def test_no_coordinator_at_all_ends_at_the_deadline():
     assert error.value.kafka_error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
-async def test_a_coordinator_that_went_away_is_named():
+async def test_unreachable_coordinator_is_named():
     cluster = cluster_with(broker_count=2)
     cluster.coordinator_id = 2
     settings = ClientSettings(deadline_ms=200, backoff_ms=1, backoff_ms_max=5)

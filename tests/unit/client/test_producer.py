@@ -1,4 +1,4 @@
-"""Producing: once each, in order, to the right leader, against a toy cluster."""
+"""Producing against a toy cluster."""
 
 import asyncio
 
@@ -48,7 +48,7 @@ def cluster_with(*leaders: int, **options) -> ToyCluster:
     return cluster
 
 
-async def test_records_arrive_and_their_places_are_told():
+async def test_produce_returns_partitions_and_offsets():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a"), NewRecord(b"b")]) == (
@@ -60,7 +60,7 @@ async def test_records_arrive_and_their_places_are_told():
     assert contents(cluster) == [[b"a", b"b", b"c"]]
 
 
-async def test_what_a_record_carries_arrives_and_a_missing_time_is_now():
+async def test_record_fields_are_kept_and_a_missing_timestamp_is_now():
     cluster = cluster_with(1)
     given = NewRecord(b"v", key=b"k", headers=(("h", b"1"), ("h", None)), timestamp_ms=1_234)
     async with running(cluster) as client:
@@ -77,7 +77,7 @@ async def test_what_a_record_carries_arrives_and_a_missing_time_is_now():
     assert decode_header(cluster.topics["orders"].logs[0].batches).compression is Compression.LZ4
 
 
-async def test_a_key_decides_the_partition_and_the_order_within_it_is_kept():
+async def test_key_selects_the_partition_and_order_is_kept():
     cluster = cluster_with(1, 2, 1)
     records = [NewRecord(b"%d" % index, key=b"key %d" % (index % 7)) for index in range(50)]
     async with running(cluster) as client:
@@ -89,14 +89,14 @@ async def test_a_key_decides_the_partition_and_the_order_within_it_is_kept():
         assert [values[place.offset] for place in placed if place.partition == partition] == values
 
 
-async def test_records_without_a_key_avoid_partitions_without_a_leader():
+async def test_unkeyed_records_avoid_leaderless_partitions():
     cluster = cluster_with(1, -1, 1)
     async with running(cluster) as client:
         placed = await client.produce("orders", [NewRecord(bytes(20_000)) for _ in range(10)])
     assert {place.partition for place in placed} == {0, 2}
 
 
-async def test_a_partition_may_be_named_and_must_exist():
+async def test_explicit_partition_must_exist():
     cluster = cluster_with(1, 1)
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a", key=b"k")], partition=1) == (ProducedRecord(1, 0),)
@@ -104,7 +104,7 @@ async def test_a_partition_may_be_named_and_must_exist():
             await client.produce("orders", [NewRecord(b"a")], partition=2)
 
 
-async def test_a_topic_is_created_on_the_way_if_the_broker_likes():
+async def test_topic_is_auto_created_if_the_broker_allows():
     cluster = ToyCluster()
     async with running(cluster) as client:
         await client.produce("new", [NewRecord(b"a")])
@@ -114,7 +114,7 @@ async def test_a_topic_is_created_on_the_way_if_the_broker_likes():
             await client.produce("newer", [NewRecord(b"a")])
 
 
-async def test_many_records_are_sent_in_batches_of_bounded_size():
+async def test_batches_have_a_bounded_size():
     cluster = cluster_with(1)
     async with running(cluster, ClientSettings(batch_bytes_max=1_000)) as client:
         await client.produce(
@@ -124,7 +124,7 @@ async def test_many_records_are_sent_in_batches_of_bounded_size():
     assert [header.base_sequence for header in sent_headers(cluster)] == [0, 3, 6, 9]
 
 
-async def test_a_batch_too_large_for_the_topic_is_sent_in_halves():
+async def test_oversized_batch_is_split():
     def too_large(broker, request, version):
         batch = request.topic_data[0].partition_data[0].records
         if decode_header(batch).record_count > 2:
@@ -140,7 +140,7 @@ async def test_a_batch_too_large_for_the_topic_is_sent_in_halves():
     assert contents(cluster) == [[record.value for record in records]]
 
 
-async def test_a_single_record_too_large_is_refused_in_the_brokers_words():
+async def test_oversized_record_is_rejected_with_the_broker_message():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.MESSAGE_TOO_LARGE, "at most 10 bytes"))
     async with running(cluster) as client:
@@ -151,7 +151,7 @@ async def test_a_single_record_too_large_is_refused_in_the_brokers_words():
 # --- once each ------------------------------------------------------------------------------------------------
 
 
-async def test_a_batch_whose_answer_was_lost_is_sent_again_under_the_same_sequence():
+async def test_retry_after_lost_response_keeps_the_sequence():
     def append_and_hang_up(broker, request, version):
         cluster.answer_produce(broker, request, version)
         raise HangUpError
@@ -169,7 +169,7 @@ async def test_a_batch_whose_answer_was_lost_is_sent_again_under_the_same_sequen
     assert len(cluster.requests_of(InitProducerIdRequest)) == 1
 
 
-async def test_a_duplicate_that_the_broker_has_forgotten_counts_as_appended():
+async def test_duplicate_without_offset_counts_as_appended():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))
     async with running(cluster) as client:
@@ -177,7 +177,7 @@ async def test_a_duplicate_that_the_broker_has_forgotten_counts_as_appended():
 
 
 @pytest.mark.parametrize("code", [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.UNKNOWN_PRODUCER_ID])
-async def test_a_producer_id_that_lost_count_is_not_used_again(code):
+async def test_sequence_error_replaces_the_producer_id(code):
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(refuse(code))
     async with running(cluster) as client:
@@ -189,7 +189,7 @@ async def test_a_producer_id_that_lost_count_is_not_used_again(code):
     assert (first.base_sequence, second.base_sequence) == (0, 0)
 
 
-async def test_a_refusal_uses_up_no_sequence():
+async def test_rejection_uses_no_sequence():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.INVALID_RECORD))
     async with running(cluster) as client:
@@ -200,7 +200,7 @@ async def test_a_refusal_uses_up_no_sequence():
     assert (first.producer_id, first.base_sequence) == (second.producer_id, second.base_sequence)
 
 
-async def test_a_batch_that_was_given_up_leaves_its_producer_id_behind():
+async def test_unknown_outcome_replaces_the_producer_id():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
     async with running(cluster) as client:
@@ -227,7 +227,7 @@ async def test_concurrent_calls_keep_each_partition_in_sequence():
     assert contents(cluster) == [[b"%d" % index for index in range(first, 20, 2)] for first in (0, 1)]
 
 
-async def test_without_acknowledgement_from_all_a_lost_connection_leaves_it_open():
+async def test_lost_connection_with_acks_1_is_an_unknown_outcome():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(hang_up)
     async with running(cluster) as client:
@@ -240,7 +240,7 @@ async def test_without_acknowledgement_from_all_a_lost_connection_leaves_it_open
     assert not any(header.has_producer_id for header in sent_headers(cluster))
 
 
-async def test_without_acknowledgement_no_offset_is_told():
+async def test_acks_0_returns_no_offset():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a")], acks=ACKS_NONE) == (ProducedRecord(0, None),)
@@ -248,7 +248,7 @@ async def test_without_acknowledgement_no_offset_is_told():
     assert contents(cluster) == [[b"a"]]
 
 
-async def test_a_producer_id_may_be_asked_for():
+async def test_init_producer_id():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         assert await client.init_producer_id() == ProducerIdentity(1_001, 0)
@@ -258,7 +258,7 @@ async def test_a_producer_id_may_be_asked_for():
 # --- leaders, versions, errors --------------------------------------------------------------------------------
 
 
-async def test_a_partition_whose_leader_has_moved_is_followed():
+async def test_leader_change_is_followed():
     cluster = cluster_with(1, 2)
     async with running(cluster) as client:
         await client.produce("orders", [NewRecord(b"a")], partition=0)
@@ -267,7 +267,7 @@ async def test_a_partition_whose_leader_has_moved_is_followed():
     assert contents(cluster)[0] == [b"a", b"b"]
 
 
-async def test_a_partition_whose_leader_has_died_is_followed_to_the_next():
+async def test_dead_leader_is_replaced():
     cluster = cluster_with(2)
     async with running(cluster) as client:
         await client.produce("orders", [NewRecord(b"a")])
@@ -277,7 +277,7 @@ async def test_a_partition_whose_leader_has_died_is_followed_to_the_next():
     assert contents(cluster) == [[b"a", b"b"]]
 
 
-async def test_a_leader_at_an_address_that_nobody_reaches_is_told_with_the_address():
+async def test_unreachable_leader_error_has_its_address():
     cluster = cluster_with(2)
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
         await cluster.brokers[1].server.stop(drain_ms=0)
@@ -287,7 +287,7 @@ async def test_a_leader_at_an_address_that_nobody_reaches_is_told_with_the_addre
         assert error.value.retryable
 
 
-async def test_a_leader_that_is_no_member_is_told():
+async def test_unknown_leader_is_an_error():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].leader_id = 9
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
@@ -295,7 +295,7 @@ async def test_a_leader_that_is_no_member_is_told():
             await client.produce("orders", [NewRecord(b"a")])
 
 
-async def test_a_refusal_for_now_is_tried_again():
+async def test_transient_rejection_is_retried():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].extend(
         [refuse(ErrorCode.NOT_ENOUGH_REPLICAS), refuse(ErrorCode.KAFKA_STORAGE_ERROR)]
@@ -305,7 +305,7 @@ async def test_a_refusal_for_now_is_tried_again():
 
 
 @pytest.mark.parametrize(("has_topic_ids", "version"), [(True, 13), (False, 12)])
-async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, version):
+async def test_topic_id_is_used_when_available(has_topic_ids, version):
     cluster = ToyCluster()
     cluster.has_topic_ids = has_topic_ids
     cluster.add_topic("orders")
@@ -314,7 +314,7 @@ async def test_topics_are_named_by_id_where_they_have_one(has_topic_ids, version
     assert cluster.versions_of(ProduceRequest) == [version]
 
 
-async def test_zstd_needs_a_broker_that_knows_it():
+async def test_zstd_needs_broker_support():
     cluster = cluster_with(1, versions={ApiKey.PRODUCE: Versions(0, 6)})
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError, match=r"Produce .*0 to 6.* 7"):
@@ -322,7 +322,7 @@ async def test_zstd_needs_a_broker_that_knows_it():
         await client.produce("orders", [NewRecord(b"a")], compression=Compression.GZIP)
 
 
-async def test_when_one_partition_fails_the_error_says_how_much_was_appended():
+async def test_partial_failure_reports_the_appended_count():
     cluster = cluster_with(1, 1)
     async with running(cluster, SETTINGS) as client:
         await client.produce("orders", [NewRecord(b"a", key=b"1")])
@@ -341,7 +341,7 @@ async def test_when_one_partition_fails_the_error_says_how_much_was_appended():
     assert "2 of 3" in error.value.hint
 
 
-async def test_the_partitions_of_a_topic_are_counted_and_it_is_created_where_the_broker_does_that():
+async def test_partition_count_auto_creates_the_topic():
     cluster = cluster_with(1, 1, 1)
     async with running(cluster) as client:
         assert await client.partition_count("orders") == 3
@@ -351,7 +351,7 @@ async def test_the_partitions_of_a_topic_are_counted_and_it_is_created_where_the
             await client.partition_count("nowhere")
 
 
-async def test_a_topic_that_is_denied_while_it_is_created_is_asked_for_again():
+async def test_topic_reported_unknown_during_creation_is_retried():
     cluster = cluster_with(1)
     cluster.may_create = False
     async with running(cluster) as client:

@@ -1,4 +1,4 @@
-"""The producer of a transactional id, at both levels of `transaction.version`, against a toy coordinator."""
+"""The transactional producer at both levels of `transaction.version`, against a toy coordinator."""
 
 import asyncio
 import pickle
@@ -73,7 +73,7 @@ async def write(producer, *, partition=0, count=1):
 
 
 @both_levels
-async def test_records_of_several_partitions_are_committed_together(level):
+async def test_partitions_are_committed_together(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         assert producer.identity is None
@@ -90,7 +90,7 @@ async def write_and_fail(producer):
 
 
 @both_levels
-async def test_an_exception_aborts(level):
+async def test_exception_aborts(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         with pytest.raises(ZeroDivisionError):
@@ -100,7 +100,7 @@ async def test_an_exception_aborts(level):
     assert [state for state, _, _ in cluster.outcomes] == ["CompleteAbort", "CompleteCommit"]
 
 
-async def test_at_level_1_partitions_are_added_once_before_they_are_written_to_and_the_epoch_stays():
+async def test_level_1_adds_partitions_once_and_keeps_the_epoch():
     cluster = cluster_at(1)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         for _ in range(2):
@@ -113,7 +113,7 @@ async def test_at_level_1_partitions_are_added_once_before_they_are_written_to_a
     assert signatures(cluster) == [(0, 0, 0), (0, 0, 2), (0, 0, 3), (0, 0, 5)]
 
 
-async def test_at_level_2_writing_adds_partitions_and_every_transaction_has_an_epoch_of_its_own():
+async def test_level_2_adds_by_writing_and_bumps_the_epoch():
     cluster = cluster_at(2)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         for _ in range(2):
@@ -129,14 +129,14 @@ async def test_at_level_2_writing_adds_partitions_and_every_transaction_has_an_e
 @pytest.mark.parametrize(
     "old", [up_to(ApiKey.END_TXN, 4), up_to(ApiKey.PRODUCE, 11), up_to(ApiKey.TXN_OFFSET_COMMIT, 4)]
 )
-async def test_a_broker_that_lacks_the_versions_of_level_2_is_spoken_to_as_at_level_1(old):
+async def test_broker_without_level_2_apis_uses_level_1(old):
     cluster = cluster_at(2, versions=old)
     async with running(cluster) as client, client.transactional_producer("pay") as producer, producer.transaction():
         await write(producer)
     assert cluster.versions_of(AddPartitionsToTxnRequest) == [3]
 
 
-async def test_high_versions_alone_are_not_level_2():
+async def test_high_api_versions_alone_do_not_select_level_2():
     cluster = cluster_at(0)
     async with running(cluster) as client, client.transactional_producer("pay") as producer, producer.transaction():
         await write(producer)
@@ -144,7 +144,7 @@ async def test_high_versions_alone_are_not_level_2():
 
 
 @both_levels
-async def test_the_coordinator_of_the_transactional_id_is_asked_for_and_followed(level):
+async def test_coordinator_is_found_and_followed(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -157,7 +157,7 @@ async def test_the_coordinator_of_the_transactional_id_is_asked_for_and_followed
 
 
 @both_levels
-async def test_a_transaction_in_which_nothing_was_written_is_no_affair_of_the_coordinator(level):
+async def test_empty_transaction_sends_no_request(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         async with producer.transaction():
@@ -169,7 +169,7 @@ async def test_a_transaction_in_which_nothing_was_written_is_no_affair_of_the_co
 
 
 @both_levels
-async def test_what_may_succeed_later_is_tried_again_under_the_same_sequence(level):
+async def test_transient_error_is_retried_with_the_same_sequence(level):
     cluster = cluster_at(level)
     cluster.fail(ApiKey.PRODUCE, ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_LEADER_OR_FOLLOWER)
     cluster.fail(ApiKey.INIT_PRODUCER_ID, ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -181,7 +181,7 @@ async def test_what_may_succeed_later_is_tried_again_under_the_same_sequence(lev
     assert [state for state, _, _ in cluster.outcomes] == ["CompleteCommit"]
 
 
-async def test_adding_partitions_is_tried_again_and_the_one_at_fault_is_named():
+async def test_add_partitions_retries_and_names_the_failed_partition():
     cluster = cluster_at(1)
     cluster.fail(ApiKey.ADD_PARTITIONS_TO_TXN, ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
@@ -193,7 +193,7 @@ async def test_adding_partitions_is_tried_again_and_the_one_at_fault_is_named():
     assert caught.value.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-async def test_a_partition_that_was_only_not_attempted_is_not_the_one_at_fault():
+async def test_unattempted_partition_is_not_blamed():
     cluster = cluster_at(1)
     keys = {partition_of_key(b"%d" % number, partition_count=2): b"%d" % number for number in range(10)}
     cluster.fail(
@@ -207,7 +207,7 @@ async def test_a_partition_that_was_only_not_attempted_is_not_the_one_at_fault()
 
 @both_levels
 @pytest.mark.parametrize("highest", [0, 3, 4])
-async def test_coordinators_are_found_in_old_versions_too(level, highest):
+async def test_coordinator_is_found_in_old_versions(level, highest):
     cluster = cluster_at(level, versions=up_to(ApiKey.FIND_COORDINATOR, highest))
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         if highest:
@@ -222,7 +222,7 @@ async def test_coordinators_are_found_in_old_versions_too(level, highest):
 
 @both_levels
 @pytest.mark.parametrize("code", [ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.INVALID_PRODUCER_ID_MAPPING])
-async def test_a_fenced_producer_says_so_from_then_on(level, code):
+async def test_fenced_producer_stays_fenced(level, code):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -237,7 +237,7 @@ async def test_a_fenced_producer_says_so_from_then_on(level, code):
 
 
 @both_levels
-async def test_a_producer_whose_id_was_taken_over_does_not_commit(level):
+async def test_producer_does_not_commit_after_a_takeover(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as old:
         await old.begin()
@@ -256,7 +256,7 @@ async def test_a_producer_whose_id_was_taken_over_does_not_commit(level):
     ]
 
 
-async def test_to_go_on_after_a_failure_does_not_take_the_id_back_from_another():
+async def test_epoch_bump_does_not_take_the_id_from_another_producer():
     cluster = cluster_at(1)
     async with running(cluster) as client, client.transactional_producer("pay") as old:
         await old.begin()
@@ -272,7 +272,7 @@ async def test_to_go_on_after_a_failure_does_not_take_the_id_back_from_another()
 
 
 @both_levels
-async def test_where_a_part_has_failed_only_an_abort_is_left_and_a_new_epoch_begins(level):
+async def test_failed_write_requires_abort_and_a_new_epoch(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -291,7 +291,7 @@ async def test_where_a_part_has_failed_only_an_abort_is_left_and_a_new_epoch_beg
 
 
 @both_levels
-async def test_a_call_that_is_given_up_fails_the_transaction(level):
+async def test_cancelled_call_fails_the_transaction(level):
     cluster = cluster_at(level)
     was_asked = asyncio.Event()
 
@@ -318,7 +318,7 @@ async def test_a_call_that_is_given_up_fails_the_transaction(level):
 
 @both_levels
 @pytest.mark.parametrize("is_commit", [True, False])
-async def test_an_end_whose_answer_is_lost_is_sent_again_and_cannot_end_the_next_transaction(level, is_commit):
+async def test_lost_end_txn_is_retried_and_cannot_end_the_next_transaction(level, is_commit):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -336,7 +336,7 @@ async def test_an_end_whose_answer_is_lost_is_sent_again_and_cannot_end_the_next
 
 
 @both_levels
-async def test_an_end_that_is_never_answered_has_an_unknown_outcome_and_can_be_asked_for_again(level):
+async def test_unconfirmed_end_txn_is_unknown_and_repeatable(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -374,7 +374,7 @@ async def test_commit_that_was_certainly_not_applied_leaves_the_transaction_open
 
 
 @both_levels
-async def test_a_refused_commit_can_be_aborted(level):
+async def test_rejected_commit_can_be_aborted(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -389,7 +389,7 @@ async def test_a_refused_commit_can_be_aborted(level):
 
 
 @both_levels
-async def test_what_is_open_when_the_producer_is_left_is_aborted(level):
+async def test_context_exit_aborts_the_open_transaction(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -398,7 +398,7 @@ async def test_what_is_open_when_the_producer_is_left_is_aborted(level):
 
 
 @both_levels
-async def test_a_producer_can_be_left_while_no_coordinator_answers(level, caplog):
+async def test_context_exit_succeeds_without_a_coordinator(level, caplog):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -408,7 +408,7 @@ async def test_a_producer_can_be_left_while_no_coordinator_answers(level, caplog
 
 
 @both_levels
-async def test_an_abort_of_what_never_began_is_done_with(level):
+async def test_abort_of_an_unstarted_transaction_succeeds(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -423,7 +423,7 @@ async def test_an_abort_of_what_never_began_is_done_with(level):
     assert [state for state, _, _ in cluster.outcomes][-1] == "CompleteCommit"
 
 
-async def test_a_transaction_that_timed_out_at_level_2_is_not_taken_for_committed():
+async def test_timed_out_transaction_at_level_2_is_not_reported_committed():
     cluster = cluster_at(2)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -433,7 +433,7 @@ async def test_a_transaction_that_timed_out_at_level_2_is_not_taken_for_committe
             await producer.commit()
 
 
-async def test_calls_that_make_no_sense_are_refused():
+async def test_calls_in_the_wrong_state_are_rejected():
     cluster = cluster_at(2)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         for call in (lambda: write(producer), producer.commit, producer.abort):
@@ -446,7 +446,7 @@ async def test_calls_that_make_no_sense_are_refused():
 
 
 @both_levels
-async def test_to_init_again_aborts_what_is_open(level):
+async def test_second_init_aborts_the_open_transaction(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay", timeout_ms=7_000) as producer:
         await producer.begin()
@@ -464,7 +464,7 @@ async def test_to_init_again_aborts_what_is_open(level):
 
 
 @both_levels
-async def test_offsets_are_committed_with_the_records_or_not_at_all(level):
+async def test_offsets_commit_atomically_with_records(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         async with producer.transaction():
@@ -481,7 +481,7 @@ async def test_offsets_are_committed_with_the_records_or_not_at_all(level):
 
 @both_levels
 @pytest.mark.parametrize("code", [ErrorCode.ILLEGAL_GENERATION, ErrorCode.PRODUCER_FENCED])
-async def test_offsets_that_are_refused_fail_the_transaction(level, code):
+async def test_rejected_offsets_fail_the_transaction(level, code):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -494,7 +494,7 @@ async def test_offsets_that_are_refused_fail_the_transaction(level, code):
     assert cluster.group.committed == {}
 
 
-async def test_a_member_is_not_left_out_where_the_broker_does_not_know_members():
+async def test_member_id_needs_broker_support():
     cluster = cluster_at(1, versions=up_to(ApiKey.TXN_OFFSET_COMMIT, 2))
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -507,7 +507,7 @@ async def test_a_member_is_not_left_out_where_the_broker_does_not_know_members()
 
 
 @both_levels
-async def test_others_write_in_a_shared_transaction(level):
+async def test_other_clients_write_in_a_shared_transaction(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         async with producer.transaction():
@@ -529,7 +529,7 @@ async def test_others_write_in_a_shared_transaction(level):
 
 @both_levels
 @pytest.mark.parametrize("is_commit", [True, False])
-async def test_a_shared_transaction_in_which_nobody_wrote_can_be_ended_and_late_comers_are_fenced(level, is_commit):
+async def test_empty_shared_transaction_ends_and_fences_late_writers(level, is_commit):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         shared = await producer.begin_shared()
@@ -539,7 +539,7 @@ async def test_a_shared_transaction_in_which_nobody_wrote_can_be_ended_and_late_
             await write(client.join_transaction(shared))
 
 
-async def test_a_shared_transaction_that_timed_out_at_level_2_is_not_taken_for_an_empty_one():
+async def test_timed_out_shared_transaction_is_not_taken_for_empty():
     cluster = cluster_at(2)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await write(client.join_transaction(await producer.begin_shared()))
@@ -550,7 +550,7 @@ async def test_a_shared_transaction_that_timed_out_at_level_2_is_not_taken_for_a
             await producer.commit()
 
 
-async def test_a_shared_transaction_that_was_ended_elsewhere_is_not_taken_for_an_empty_one():
+async def test_shared_transaction_ended_elsewhere_is_not_taken_for_empty():
     cluster = cluster_at(1)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await write_shared_and_end_it_elsewhere(cluster, client, producer)
@@ -564,13 +564,13 @@ async def write_shared_and_end_it_elsewhere(cluster, client, producer):
     cluster.transactions["pay"].state = "CompleteAbort"
 
 
-def test_a_shared_transaction_travels():
+def test_shared_transaction_is_serializable():
     shared = SharedTransaction("pay", 7, 3, 2)
     assert pickle.loads(pickle.dumps(shared)) == shared
     assert msgspec.json.decode(msgspec.json.encode(shared), type=SharedTransaction) == shared
 
 
-async def test_compressed_records_need_a_broker_that_knows_the_codec():
+async def test_compression_needs_broker_support():
     cluster = cluster_at(1, versions=up_to(ApiKey.PRODUCE, 6))
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
@@ -583,7 +583,7 @@ async def test_compressed_records_need_a_broker_that_knows_the_codec():
 
 @both_levels
 @pytest.mark.parametrize("is_commit", [True, False])
-async def test_a_transaction_that_was_left_open_is_ended_by_whoever_knows_it(level, is_commit):
+async def test_resumed_transaction_can_be_ended(level, is_commit):
     cluster = cluster_at(level)
     async with running(cluster) as client:
         shared = await client.transactional_producer("pay").begin_shared()
@@ -600,7 +600,7 @@ async def test_a_transaction_that_was_left_open_is_ended_by_whoever_knows_it(lev
 
 
 @both_levels
-async def test_a_resumed_transaction_is_aborted_when_it_is_left(level):
+async def test_resumed_transaction_is_aborted_on_exit(level):
     cluster = cluster_at(level)
     async with running(cluster) as client:
         shared = await client.transactional_producer("pay").begin_shared()
@@ -611,7 +611,7 @@ async def test_a_resumed_transaction_is_aborted_when_it_is_left(level):
 
 
 @both_levels
-async def test_to_resume_takes_nothing_over(level):
+async def test_resume_does_not_take_over_the_id(level):
     cluster = cluster_at(level)
     async with running(cluster) as client:
         shared = await client.transactional_producer("pay").begin_shared()
@@ -628,7 +628,7 @@ async def test_to_resume_takes_nothing_over(level):
 
 
 @both_levels
-async def test_offsets_are_looked_at_when_no_other_transaction_is_about_to_commit_them(level):
+async def test_stable_offsets_waits_for_pending_commits(level):
     cluster = cluster_at(level)
     cluster.group.committed[A] = 4
     async with running(cluster) as client:
@@ -650,7 +650,7 @@ def built(shared, *, sequence=0, count=1, compression=Compression.NONE):
 
 
 @both_levels
-async def test_batches_that_the_caller_has_built_are_sent_as_they_are(level):
+async def test_send_batch_sends_the_bytes_unchanged(level):
     cluster = cluster_at(level)
     async with running(cluster) as client:
         shared = await client.transactional_producer("pay").begin_shared()
@@ -666,7 +666,7 @@ async def test_batches_that_the_caller_has_built_are_sent_as_they_are(level):
 
 
 @both_levels
-async def test_a_batch_that_is_too_large_may_be_sent_again_in_parts(level):
+async def test_oversized_batch_can_be_resent_in_parts(level):
     cluster = cluster_at(level)
     async with running(cluster) as client:
         shared = await client.transactional_producer("pay").begin_shared()
@@ -683,7 +683,7 @@ async def test_a_batch_that_is_too_large_may_be_sent_again_in_parts(level):
 
 
 @both_levels
-async def test_the_producer_itself_sends_batches_and_looks_at_offsets_too(level):
+async def test_producer_supports_send_batch_and_stable_offsets(level):
     cluster = cluster_at(level)
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         shared = await producer.begin_shared()

@@ -1,4 +1,4 @@
-"""Which library serves given objects, and what its errors mean."""
+"""Library detection and error classification."""
 
 import asyncio
 import subprocess
@@ -51,7 +51,7 @@ async def make_aiokafka_consumer():
         await consumer.stop()
 
 
-def test_nothing_is_imported_before_a_client_is_given():
+def test_no_library_is_imported_before_use():
     script = "import sys, exactlog.eos; print({'confluent_kafka', 'cimpl', 'aiokafka'} & set(sys.modules))"
 
     printed = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True).stdout
@@ -59,43 +59,43 @@ def test_nothing_is_imported_before_a_client_is_given():
     assert printed.strip() == "set()"
 
 
-def test_subclasses_are_served(consumer):
+def test_subclasses_are_supported(consumer):
     transaction_sync(SerializingProducer(NOWHERE), consumer)
 
 
-def test_other_producers_are_refused_with_the_way_out():
+def test_unsupported_producer_is_rejected_with_the_alternatives():
     with pytest.raises(TypeError, match=r"builtins\.int .* confluent_kafka\.Producer or an aio"):
         transaction(1)
     with pytest.raises(TypeError, match=r"transaction_sync\(\): builtins\.int .* confluent_kafka\.Producer"):
         transaction_sync(1)
 
 
-def test_other_consumers_are_refused():
+def test_unsupported_consumer_is_rejected():
     with pytest.raises(TypeError, match=r"builtins\.str"):
         transaction(Producer(NOWHERE), "a consumer")
 
 
-async def test_two_libraries_in_one_transaction_are_refused(aiokafka_producer, consumer):
+async def test_mixed_libraries_are_rejected(aiokafka_producer, consumer):
     with pytest.raises(TypeError, match="same library"):
         transaction(aiokafka_producer, consumer)
 
 
-async def test_aiokafka_has_no_blocking_twin(aiokafka_producer):
+async def test_aiokafka_has_no_blocking_form(aiokafka_producer):
     with pytest.raises(TypeError, match=r"use `async with transaction\(\.\.\.\)`"):
         transaction_sync(aiokafka_producer)
 
 
-async def test_a_consumer_that_commits_by_itself_is_refused(aiokafka_producer, make_aiokafka_consumer):
+async def test_auto_commit_consumer_is_rejected(aiokafka_producer, make_aiokafka_consumer):
     with pytest.raises(ConfigError, match="auto-commit"):
         transaction(aiokafka_producer, make_aiokafka_consumer(group_id="g"))
 
 
-async def test_a_consumer_without_a_group_is_refused(aiokafka_producer, make_aiokafka_consumer):
+async def test_consumer_without_a_group_is_rejected(aiokafka_producer, make_aiokafka_consumer):
     with pytest.raises(ConfigError, match="no group"):
         transaction(aiokafka_producer, make_aiokafka_consumer(enable_auto_commit=False))
 
 
-def test_a_producer_without_a_transactional_id_is_told_so():
+def test_producer_without_transactional_id_is_reported():
     def block():
         with transaction_sync(Producer(NOWHERE)):
             pass
@@ -104,7 +104,7 @@ def test_a_producer_without_a_transactional_id_is_told_so():
         block()
 
 
-async def test_an_aiokafka_producer_without_a_transactional_id_is_told_so():
+async def test_aiokafka_producer_without_transactional_id_is_reported():
     producer = AIOKafkaProducer()
 
     async def block():
@@ -116,7 +116,7 @@ async def test_an_aiokafka_producer_without_a_transactional_id_is_told_so():
     await producer.stop()
 
 
-async def test_a_step_of_aiokafka_that_takes_too_long_may_be_tried_again(aiokafka_producer, monkeypatch):
+async def test_aiokafka_timeout_is_retriable(aiokafka_producer, monkeypatch):
     monkeypatch.setattr(aiokafka_producer, "commit_transaction", asyncio.Event().wait)
     client = AiokafkaClient(aiokafka_producer, None)
 
@@ -126,7 +126,7 @@ async def test_a_step_of_aiokafka_that_takes_too_long_may_be_tried_again(aiokafk
     assert type(client.typed(caught.value, doing="cannot commit")) is RetriableError
 
 
-async def test_a_step_that_aiokafka_only_asserts_against_is_told(aiokafka_producer, monkeypatch):
+async def test_aiokafka_state_assertion_becomes_an_error(aiokafka_producer, monkeypatch):
     async def begin_transaction():
         raise AssertionError("Invalid state transition")
 
@@ -154,7 +154,7 @@ def confluent_error(code, **flags):
         (confluent_error(KafkaError._INCONSISTENT, txn_requires_abort=True), AbortableError, None),
     ],
 )
-def test_what_librdkafka_says_of_an_error_decides(error, expected, kafka_error):
+def test_librdkafka_flags_classify_errors(error, expected, kafka_error):
     typed = ConfluentClient(Producer(NOWHERE), None, called).typed(error, doing="cannot commit")
 
     assert type(typed) is expected
@@ -174,7 +174,7 @@ def test_what_librdkafka_says_of_an_error_decides(error, expected, kafka_error):
         (errors.IllegalOperation("not started"), FatalError, None),
     ],
 )
-async def test_errors_of_aiokafka_are_sorted_by_what_they_are(aiokafka_producer, error, expected, kafka_error):
+async def test_aiokafka_errors_are_classified(aiokafka_producer, error, expected, kafka_error):
     typed = AiokafkaClient(aiokafka_producer, None).typed(error, doing="cannot commit")
 
     assert type(typed) is expected
@@ -183,7 +183,7 @@ async def test_errors_of_aiokafka_are_sorted_by_what_they_are(aiokafka_producer,
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), AssertionError()])
-async def test_errors_that_are_not_the_library_s_are_not_sorted(aiokafka_producer, error):
+async def test_foreign_errors_are_not_classified(aiokafka_producer, error):
     assert AiokafkaClient(aiokafka_producer, None).typed(error, doing="cannot commit") is None
     assert ConfluentClient(Producer(NOWHERE), None, called).typed(error, doing="cannot commit") is None
 
@@ -191,7 +191,7 @@ async def test_errors_that_are_not_the_library_s_are_not_sorted(aiokafka_produce
 @pytest.mark.parametrize(
     ("code", "is_retryable"), [(ErrorCode.MESSAGE_TOO_LARGE, False), (ErrorCode.TRANSACTION_ABORTABLE, True)]
 )
-def test_what_would_be_refused_again_is_not_retryable(code, is_retryable):
+def test_permanent_rejection_is_not_retryable(code, is_retryable):
     assert AbortableError("no", kafka_error=code).retryable is is_retryable
 
 
@@ -205,7 +205,7 @@ def test_what_would_be_refused_again_is_not_retryable(code, is_retryable):
         ("producer-fenced", FencedError),
     ],
 )
-def test_codes_stay_as_they_are(code, kind):
+def test_error_codes_are_stable(code, kind):
     assert kind.code == code
 
 
@@ -268,7 +268,7 @@ async def commit_position(client):
     await client.commit(timeout_s=1)
 
 
-async def test_a_commit_that_the_group_does_not_show_yet_is_not_undone(committing_client):
+async def test_rewind_keeps_a_commit_that_is_not_visible_yet(committing_client):
     await commit_position(committing_client)
 
     await committing_client.rewind(timeout_s=1)
@@ -276,7 +276,7 @@ async def test_a_commit_that_the_group_does_not_show_yet_is_not_undone(committin
     assert committing_client._consumer.sought == [5]
 
 
-async def test_what_an_earlier_member_has_committed_says_nothing(committing_client):
+async def test_commit_of_an_earlier_membership_is_ignored(committing_client):
     await commit_position(committing_client)
     committing_client._consumer._coordinator.generation = 2
 
@@ -285,7 +285,7 @@ async def test_what_an_earlier_member_has_committed_says_nothing(committing_clie
     assert committing_client._consumer.sought == ["beginning"]
 
 
-async def test_a_position_that_is_committed_is_not_committed_again(committing_client):
+async def test_committed_position_is_not_committed_again(committing_client):
     await commit_position(committing_client)
     assert await committing_client.positions(timeout_s=1) == {}
 
@@ -294,7 +294,7 @@ async def test_a_position_that_is_committed_is_not_committed_again(committing_cl
     assert await committing_client.positions(timeout_s=1) == {("orders", 0): 6}
 
 
-async def test_what_the_group_shows_may_be_newer(committing_client):
+async def test_rewind_prefers_a_newer_group_offset(committing_client):
     await commit_position(committing_client)
     committing_client._consumer.committed_offset = 9
 
@@ -303,7 +303,7 @@ async def test_what_the_group_shows_may_be_newer(committing_client):
     assert committing_client._consumer.sought == [9]
 
 
-async def test_a_member_that_gets_no_heartbeat_through_does_not_commit(committing_client, monkeypatch):
+async def test_failed_heartbeat_prevents_the_commit(committing_client, monkeypatch):
     async def fail():
         return False
 
@@ -315,7 +315,7 @@ async def test_a_member_that_gets_no_heartbeat_through_does_not_commit(committin
     assert type(committing_client.typed(caught.value, doing="cannot send offsets")) is RetriableError
 
 
-async def test_a_transaction_without_offsets_says_nothing_of_earlier_ones(committing_client):
+async def test_transaction_without_offsets_keeps_remembered_ones(committing_client):
     membership = await committing_client.membership()
     await committing_client.send_offsets({("orders", 0): 7}, membership, timeout_s=1)
     await committing_client.abort(timeout_s=1)
@@ -334,7 +334,7 @@ class FencedProducer:
         raise confluent_error(KafkaError._FENCED, fatal=True)
 
 
-def test_why_a_producer_is_dead_is_asked_of_it():
+def test_original_fatal_error_is_reported():
     client = ConfluentClient(FencedProducer(), None, called)
 
     typed = client.typed(confluent_error(KafkaError._FATAL), doing="cannot send")

@@ -1,4 +1,4 @@
-"""The order of a transaction's steps, and what follows when one of them fails."""
+"""The order of a transaction's steps, and the handling of their failures."""
 
 import asyncio
 
@@ -37,13 +37,13 @@ def run_block(client, body=lambda txn: txn.send("invoices", b"v")):
         body(txn)
 
 
-def test_a_block_begins_sends_waits_for_delivery_adds_offsets_and_commits(client):
+def test_block_begins_sends_delivers_adds_offsets_and_commits(client):
     run_block(client)
 
     assert client.asked == COMMITTED
 
 
-def test_without_a_consumer_there_are_no_offsets():
+def test_no_offsets_are_sent_without_a_consumer():
     client = ScriptedClient(has_consumer=False)
 
     run_block(client)
@@ -51,19 +51,19 @@ def test_without_a_consumer_there_are_no_offsets():
     assert client.asked == ["begin", ("send", b"v"), "deliver", "commit"]
 
 
-def test_given_offsets_take_the_place_of_positions(client):
+def test_explicit_offsets_replace_positions(client):
     run_block(client, lambda txn: (txn.use_offsets({PLACE: 3}), txn.use_offsets({PLACE: 4})))
 
     assert client.asked == ["begin", "deliver", ("send_offsets", {PLACE: 4}), "commit"]
 
 
-def test_no_offsets_at_all_can_be_given(client):
+def test_explicit_offsets_may_be_empty(client):
     run_block(client, lambda txn: txn.use_offsets({}))
 
     assert client.asked == ["begin", "deliver", "commit"]
 
 
-def test_given_offsets_are_those_of_one_block(client):
+def test_explicit_offsets_apply_to_one_block(client):
     txn = SyncTransaction(client, timeout_ms=TIMEOUT_MS, retries=0)
     with txn:
         txn.use_offsets({PLACE: 3})
@@ -74,7 +74,7 @@ def test_given_offsets_are_those_of_one_block(client):
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), KeyboardInterrupt(), RetriableError("mine")])
-def test_an_error_of_the_block_aborts_rewinds_and_comes_back_as_it_is(client, error):
+def test_block_error_aborts_rewinds_and_propagates(client, error):
     def fail(_txn):
         raise error
 
@@ -86,7 +86,7 @@ def test_an_error_of_the_block_aborts_rewinds_and_comes_back_as_it_is(client, er
 
 
 @pytest.mark.parametrize("step", ["deliver", "positions", "send_offsets", "commit"])
-def test_an_abortable_error_of_any_step_takes_everything_back(client, step):
+def test_abortable_error_in_any_step_rolls_back(client, step):
     client.fail(step, AbortableError)
 
     with pytest.raises(AbortableError) as caught:
@@ -97,7 +97,7 @@ def test_an_abortable_error_of_any_step_takes_everything_back(client, step):
 
 
 @pytest.mark.parametrize("meaning", [FencedError, OutcomeUnknownError])
-def test_what_is_no_longer_ours_is_not_aborted(client, meaning):
+def test_fenced_producer_does_not_abort(client, meaning):
     client.fail("commit", meaning)
 
     with pytest.raises(meaning):
@@ -106,7 +106,7 @@ def test_what_is_no_longer_ours_is_not_aborted(client, meaning):
     assert "abort" not in client.asked
 
 
-def test_the_consumer_of_a_fenced_producer_is_put_back(client):
+def test_fenced_producers_consumer_is_rewound(client):
     client.fail("commit", FencedError)
 
     with pytest.raises(FencedError):
@@ -115,7 +115,7 @@ def test_the_consumer_of_a_fenced_producer_is_put_back(client):
     assert client.asked[-1] == "rewind"
 
 
-def test_a_dead_producer_is_asked_to_abort_all_the_same(client):
+def test_abort_is_attempted_after_a_fatal_error(client):
     client.fail("deliver", FatalError)
     client.fail("abort", FatalError)
 
@@ -126,7 +126,7 @@ def test_a_dead_producer_is_asked_to_abort_all_the_same(client):
 
 
 @pytest.mark.parametrize("step", ["begin", "send_offsets", "commit"])
-def test_what_cannot_be_done_for_now_is_tried_again(client, step):
+def test_transient_error_is_retried(client, step):
     client.fail(step, RetriableError, times=3)
 
     run_block(client)
@@ -136,7 +136,7 @@ def test_what_cannot_be_done_for_now_is_tried_again(client, step):
     assert client.now_s == pytest.approx(3 * RETRY_PAUSE_S)
 
 
-def test_a_beginning_that_fails_for_the_whole_time_is_told(client):
+def test_begin_fails_after_the_timeout(client):
     client.fail("begin", RetriableError, times=100)
 
     with pytest.raises(RetriableError):
@@ -146,7 +146,7 @@ def test_a_beginning_that_fails_for_the_whole_time_is_told(client):
     assert client.now_s < TIMEOUT_MS / 1000
 
 
-def test_a_commit_without_an_answer_is_neither_aborted_nor_rewound(client):
+def test_unconfirmed_commit_is_neither_aborted_nor_rewound(client):
     client.fail("commit", RetriableError, times=100)
 
     with pytest.raises(OutcomeUnknownError) as caught:
@@ -157,8 +157,17 @@ def test_a_commit_without_an_answer_is_neither_aborted_nor_rewound(client):
     assert set(client.asked[5:]) == {"commit"}
 
 
+def test_fencing_after_a_commit_timeout_is_an_unknown_outcome(client):
+    client.fail("commit", RetriableError, FencedError)
+
+    with pytest.raises(OutcomeUnknownError):
+        run_block(client)
+
+    assert client.asked[-2:] == ["commit", "commit"]  # no abort and no rewind follow
+
+
 @pytest.mark.parametrize("meaning", [RetriableError, AbortableError])
-def test_an_abort_that_does_not_succeed_ends_the_producer(client, meaning):
+def test_failed_abort_is_fatal(client, meaning):
     client.fail("deliver", AbortableError)
     client.fail("abort", meaning, times=100)
 
@@ -169,7 +178,7 @@ def test_an_abort_that_does_not_succeed_ends_the_producer(client, meaning):
     assert client.asked[-1] == "rewind"
 
 
-def test_a_consumer_that_cannot_be_put_back_is_told(client):
+def test_failed_rewind_is_reported(client):
     client.fail("deliver", AbortableError)
     client.fail("rewind", AbortableError)
 
@@ -179,7 +188,7 @@ def test_a_consumer_that_cannot_be_put_back_is_told(client):
     assert "close the consumer" in caught.value.hint
 
 
-def test_an_interrupt_stays_an_interrupt_and_is_told_what_else_went_wrong(client):
+def test_interrupt_propagates_with_a_note(client):
     client.fail("abort", FencedError)
 
     def interrupt(_txn):
@@ -194,7 +203,7 @@ def test_an_interrupt_stays_an_interrupt_and_is_told_what_else_went_wrong(client
 @pytest.mark.parametrize(
     "has", [Membership("generation 2", frozenset({PLACE})), Membership("generation 1", frozenset())]
 )
-def test_whoever_has_something_else_at_the_end_does_not_commit(client, has):
+def test_changed_membership_prevents_the_commit(client, has):
     def rebalance(_txn):
         client.has = has
 
@@ -204,14 +213,14 @@ def test_whoever_has_something_else_at_the_end_does_not_commit(client, has):
     assert client.asked == ["begin", "deliver", *TAKEN_BACK]
 
 
-def test_offsets_of_what_the_consumer_does_not_have_are_refused(client):
+def test_offsets_of_unassigned_partitions_are_rejected(client):
     with pytest.raises(RebalancedError, match="payments"):
         run_block(client, lambda txn: txn.use_offsets({("payments", 0): 1}))
 
     assert client.asked[-2:] == TAKEN_BACK
 
 
-def test_work_runs_again_while_that_may_help_and_there_are_retries(client, monkeypatch):
+def test_run_retries_retryable_errors_up_to_the_limit(client, monkeypatch):
     monkeypatch.setattr("exactlog.eos.blocks.sleep", lambda _: None)
     client.fail("commit", AbortableError, times=3)
 
@@ -224,7 +233,7 @@ def test_work_runs_again_while_that_may_help_and_there_are_retries(client, monke
 
 
 @pytest.mark.parametrize("error", [ValueError, FencedError])
-def test_work_does_not_run_again_where_that_would_not_help(client, error):
+def test_run_does_not_retry_other_errors(client, error):
     def fail(_txn):
         raise error("no")
 
@@ -234,7 +243,7 @@ def test_work_does_not_run_again_where_that_would_not_help(client, error):
     assert client.asked.count("begin") == 1
 
 
-async def test_the_asynchronous_block_takes_the_same_steps(client):
+async def test_async_block_takes_the_same_steps(client):
     async def work(txn):
         await txn.send("invoices", b"v")
         return "result"
@@ -245,7 +254,7 @@ async def test_the_asynchronous_block_takes_the_same_steps(client):
     assert client.asked == COMMITTED
 
 
-async def test_an_ending_is_finished_before_the_cancelled_block_ends(client):
+async def test_cancelled_block_finishes_ending_the_transaction(client):
     is_committing, may_commit = asyncio.Event(), asyncio.Event()
 
     async def commit(*, timeout_s):
@@ -270,7 +279,7 @@ async def test_an_ending_is_finished_before_the_cancelled_block_ends(client):
     assert client.asked[-1] == "commit"
 
 
-async def test_a_block_that_is_cancelled_while_it_begins_leaves_nothing_open(client):
+async def test_cancellation_during_begin_leaves_nothing_open(client):
     has_begun, may_begin = asyncio.Event(), asyncio.Event()
 
     async def begin(*, timeout_s):
@@ -290,7 +299,7 @@ async def test_a_block_that_is_cancelled_while_it_begins_leaves_nothing_open(cli
 
 
 @pytest.mark.parametrize("step", ["begin", "deliver", "positions", "send_offsets", "commit"])
-async def test_work_is_not_run_again_for_whoever_was_cancelled_during_the_step_that_failed(client, step):
+async def test_run_does_not_retry_after_cancellation(client, step):
     client.fail(step, AbortableError)
     failing = getattr(client, step)
 
@@ -309,17 +318,17 @@ async def test_work_is_not_run_again_for_whoever_was_cancelled_during_the_step_t
     assert client.asked[-2:] == TAKEN_BACK
 
 
-def test_a_block_cannot_run_its_body_again(client):
+def test_with_block_rejects_retries(client):
     with pytest.raises(ConfigError, match="cannot be run again"):
         SyncTransaction(client, timeout_ms=TIMEOUT_MS, retries=1).__enter__()
 
 
 @pytest.mark.parametrize("arguments", [{"timeout_ms": 0, "retries": 0}, {"timeout_ms": 1, "retries": -1}])
-def test_times_and_retries_that_make_no_sense_are_refused(client, arguments):
+def test_invalid_timeout_and_retries_are_rejected(client, arguments):
     with pytest.raises(ConfigError):
         SyncTransaction(client, **arguments)
 
 
-def test_a_blocking_client_that_waits_for_an_event_loop_is_a_bug():
+def test_blocking_client_that_suspends_is_a_bug():
     with pytest.raises(InvariantError):
         finished(asyncio.sleep(0))

@@ -1,4 +1,4 @@
-"""A region over a real broker whose answers go wrong: each write counts once, or not, and the region knows which."""
+"""A region on a broker that fails requests: each write is stored once or not at all."""
 
 import asyncio
 
@@ -55,22 +55,23 @@ async def is_stable(wal, namespace):
     return False
 
 
-async def test_an_answer_to_produce_that_is_lost_lets_the_entries_count_once(faults, region):
+async def test_lost_produce_response_stores_entries_once(faults, region):
     faults.drop_answer("Produce", times=1)
 
     assert await region.write(3, [b"second"]) == 2
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
-async def test_an_answer_to_the_commit_that_is_lost_lets_the_entries_count_once(faults, region):
+async def test_lost_commit_response_stores_entries_once(faults, region):
     faults.drop_answer("EndTxn", times=1)
 
     assert await region.write(3, [b"second"]) == 2
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["drop", "drop_answer"])
-async def test_a_commit_that_is_not_answered_is_found_out_about_later(faults, region, way):
+async def test_unconfirmed_commit_is_resolved_later(faults, region, way):
     getattr(faults, way)("EndTxn")
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"second"])
@@ -83,9 +84,8 @@ async def test_a_commit_that_is_not_answered_is_found_out_about_later(faults, re
     assert await payloads(region) == [(1, b"first"), (2, b"second"), (3, b"third")]
 
 
-async def test_a_write_that_does_not_reach_the_broker_takes_no_sequence_and_holds_no_reader(
-    faults, wal, namespace, region
-):
+@pytest.mark.slow
+async def test_dropped_write_takes_no_sequence_and_blocks_no_reader(faults, wal, namespace, region):
     faults.drop("Produce")
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(UnavailableError):
         await region.write(3, [b"lost"])
@@ -96,7 +96,8 @@ async def test_a_write_that_does_not_reach_the_broker_takes_no_sequence_and_hold
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
-async def test_a_write_whose_answers_are_all_lost_is_aborted(faults, wal, namespace, region):
+@pytest.mark.slow
+async def test_write_without_any_produce_response_is_aborted(faults, wal, namespace, region):
     faults.drop_answer("Produce")
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(UnavailableError):
         await region.write(3, [b"lost"])
@@ -107,7 +108,7 @@ async def test_a_write_whose_answers_are_all_lost_is_aborted(faults, wal, namesp
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
-async def test_a_write_that_is_refused_is_told_and_the_next_one_goes_on(faults, region):
+async def test_rejected_write_does_not_affect_the_next(faults, region):
     faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED, times=1)
     with pytest.raises(KafkaError) as refused:
         await region.write(3, [b"refused"])
@@ -116,7 +117,7 @@ async def test_a_write_that_is_refused_is_told_and_the_next_one_goes_on(faults, 
     assert await region.write(3, [b"second"]) == 2
 
 
-async def test_a_refused_write_in_a_group_is_tried_alone(faults, region):
+async def test_rejected_group_is_retried_one_by_one(faults, region):
     faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED, times=1)
     first = asyncio.create_task(region.write(3, [b"x"]))
     await asyncio.sleep(0)
@@ -129,7 +130,7 @@ async def test_a_refused_write_in_a_group_is_tried_alone(faults, region):
     )
 
 
-async def test_a_commit_that_is_refused_leaves_nothing_open(faults, wal, namespace, region):
+async def test_rejected_commit_leaves_nothing_open(faults, wal, namespace, region):
     faults.fail("EndTxn", ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     with pytest.raises(KafkaError):
         await region.write(3, [b"refused"])
@@ -141,7 +142,7 @@ async def test_a_commit_that_is_refused_leaves_nothing_open(faults, wal, namespa
 
 
 @pytest.mark.parametrize("api", ["Produce", "EndTxn"])
-async def test_an_append_that_is_given_up_counts_once_or_not_at_all(faults, region, api):
+async def test_cancelled_append_is_stored_once_or_not_at_all(faults, region, api):
     with faults.delay(api, 3_600_000, times=1) as delayed:
         writing = asyncio.create_task(region._writer.write([WriteBatch(((3, (b"second",)),))]))
         await asyncio.to_thread(delayed.wait_for_hits)
@@ -156,7 +157,7 @@ async def test_an_append_that_is_given_up_counts_once_or_not_at_all(faults, regi
     assert [payload for _, payload in await payloads(region)][-1] == b"third"
 
 
-async def test_a_clean_up_whose_deletion_fails_is_done_by_the_next_one(faults, region):
+async def test_failed_deletion_is_done_by_the_next_clean(faults, region):
     await region.write(3, [b"second"])
     await region.mark_deleted(3, 1)
     faults.fail("DeleteRecords", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -168,9 +169,7 @@ async def test_a_clean_up_whose_deletion_fails_is_done_by_the_next_one(faults, r
     assert await payloads(region) == [(2, b"second")]
 
 
-async def test_a_transaction_of_somebody_else_that_hides_entries_keeps_a_region_closed(
-    exactlog_broker, monkeypatch, wal, namespace, region
-):
+async def test_foreign_open_transaction_blocks_the_opening(exactlog_broker, monkeypatch, wal, namespace, region):
     monkeypatch.setattr(region_opening, "_STABLE_TRIES", 1)
     topic = RegionTopics(namespace, 1).data
     await wal.close_region(1)
@@ -189,7 +188,7 @@ async def test_a_transaction_of_somebody_else_that_hides_entries_keeps_a_region_
     assert await (await wal.open_region(1)).write(3, [b"second"]) == 2
 
 
-async def test_a_topic_with_two_partitions_is_no_region(exactlog_broker, namespace, wal):
+async def test_topic_with_two_partitions_is_rejected(exactlog_broker, namespace, wal):
     exactlog_broker.create_topic(f"{namespace}_data_1", partitions=2)
     exactlog_broker.create_topic(f"{namespace}_meta_1")
 
@@ -197,7 +196,7 @@ async def test_a_topic_with_two_partitions_is_no_region(exactlog_broker, namespa
         await wal.open_region(1)
 
 
-async def test_retention_of_a_topic_that_was_there_is_told(exactlog_broker, namespace, wal):
+async def test_retention_of_an_existing_topic_is_reported(exactlog_broker, namespace, wal):
     exactlog_broker.create_topic(f"{namespace}_data_1", config={"retention.ms": 1_000})
     exactlog_broker.create_topic(f"{namespace}_meta_1", config={"retention.ms": -1})
 

@@ -1,4 +1,4 @@
-"""`exactlog wal`, against a real broker."""
+"""`exactlog wal` against a real broker."""
 
 import io
 import json
@@ -59,7 +59,7 @@ def region(log):
     return found
 
 
-def test_regions_are_listed(run, namespace, log, region):
+def test_regions_lists_regions(run, namespace, log, region):
     log.open_region(2, create=True)
 
     assert run("wal", "regions", "-n", namespace).value == [
@@ -68,7 +68,7 @@ def test_regions_are_listed(run, namespace, log, region):
     ]
 
 
-def test_a_description_names_the_table_that_pins_the_log(run, namespace, region):
+def test_describe_names_the_pinning_table(run, namespace, region):
     described = run("wal", "describe", 7, "-n", namespace).value
 
     assert (described["region"], described["pinned_by_table"], described["pinned_sequence"]) == (7, 3, 3)
@@ -81,14 +81,14 @@ def test_a_description_names_the_table_that_pins_the_log(run, namespace, region)
     assert region.write(3, [b"d"]) == 4
 
 
-def test_a_description_is_a_table_for_people(run, namespace, region):
+def test_describe_prints_a_table(run, namespace, region):
     lines = run("wal", "describe", 7, "-n", namespace, "-o", "table").out.splitlines()
 
     assert lines[0].split() == ["region", "7"]
     assert "TABLE" in lines[-3]
 
 
-def test_entries_are_scanned(run, namespace, region):
+def test_scan_prints_entries(run, namespace, region):
     assert [(row["table"], row["sequence"], row["payload"]) for row in run("wal", "scan", 7, "-n", namespace).rows] == [
         (3, 3, "c"),
         (4, 1, {"base64": "/w=="}),
@@ -98,7 +98,7 @@ def test_entries_are_scanned(run, namespace, region):
     assert run("wal", "scan", 7, "-n", namespace, "-o", "table").out.splitlines()[1].split()[:2] == ["3", "3"]
 
 
-def test_a_mark_takes_the_region_only_if_that_is_meant(run, namespace, region):
+def test_mark_deleted_requires_confirmation(run, namespace, region):
     refused = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace)
     assert refused.code == 2
     assert "region 7" in refused.err
@@ -111,7 +111,7 @@ def test_a_mark_takes_the_region_only_if_that_is_meant(run, namespace, region):
     assert run("wal", "describe", 7, "-n", namespace).value["pinned_by_table"] == 4
 
 
-def test_a_clean_up_says_what_it_kept_and_why(run, namespace, log, region):
+def test_clean_reports_what_it_kept(run, namespace, log, region):
     planned = run("wal", "clean", 7, "-n", namespace, "--dry-run").value
     assert region.write(3, [b"d"]) == 4
     log.close_region(7)
@@ -136,14 +136,14 @@ def test_a_clean_up_says_what_it_kept_and_why(run, namespace, log, region):
         (("describe", -1), 2),
     ],
 )
-def test_what_cannot_be_done_is_told(run, namespace, region, arguments, code):
+def test_failures_are_reported(run, namespace, region, arguments, code):
     told = run("wal", *arguments, "-n", namespace)
 
     assert told.code == code
     assert told.out == ""
 
 
-def test_a_foreign_record_is_named_and_can_be_passed_over(run, namespace, log, region, monkeypatch):
+def test_foreign_record_is_reported_and_can_be_skipped(run, namespace, log, region, monkeypatch):
     topic = RegionTopics(namespace, 7).data
     log.close_region(7)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"foreign\n")))

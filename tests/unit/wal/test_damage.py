@@ -108,7 +108,9 @@ def flips_of(batch, seed):
         yield byte, chance.randrange(8)
 
 
-@pytest.mark.parametrize("which", range(12))
+@pytest.mark.parametrize(
+    "which", [pytest.param(which, marks=() if which == 1 else pytest.mark.slow) for which in range(12)]
+)
 async def test_a_flipped_bit_of_the_data_topic_is_found_and_takes_its_batch_at_most(
     opened, written, damage, topics, which
 ):
@@ -129,6 +131,7 @@ async def test_a_flipped_bit_of_the_data_topic_is_found_and_takes_its_batch_at_m
             assert set(seen) <= {entry[:3] for entry in written}, flip
 
 
+@pytest.mark.slow
 async def test_a_flipped_bit_of_the_meta_topic_is_found(opened, written, damage, topics):
     for batch in await batches(opened, topics.meta):
         for flip in flips_of(batch, 0):

@@ -1,4 +1,4 @@
-"""What a region does when the program dies, or an append fails, at each step of a write, a snapshot and a clean-up."""
+"""Crashes and failed appends at each step of a write, a snapshot and a clean-up."""
 
 import asyncio
 
@@ -67,7 +67,7 @@ async def count_steps():
 STEPS = asyncio.run(count_steps())
 
 
-def test_the_story_has_every_kind_of_step():
+def test_scenario_covers_every_kind_of_step():
     kinds = {(step.split()[0], step.split()[1].rstrip(":"), step.split()[2]) for step in STEPS}
 
     assert kinds == {
@@ -79,7 +79,7 @@ def test_the_story_has_every_kind_of_step():
 
 
 @pytest.mark.parametrize("step", range(len(STEPS)), ids=lambda step: f"{step} {STEPS[step]}")
-async def test_a_crash_at_any_step_loses_nothing_that_was_promised(step):
+async def test_crash_at_any_step_loses_no_acknowledged_write(step):
     store = MemoryBackend()
     backend = FailingBackend(store, crash_at=step)
     promised = await promised_before_crash(backend)
@@ -100,7 +100,7 @@ async def test_a_crash_at_any_step_loses_nothing_that_was_promised(step):
             assert await region.write(3, [b"next"]) == before + 1
 
 
-async def test_a_write_of_several_tables_is_whole_or_not_at_all():
+async def test_multi_table_write_is_atomic():
     for step in range(len(STEPS)):
         store = MemoryBackend()
         await promised_before_crash(FailingBackend(store, crash_at=step))
@@ -109,7 +109,7 @@ async def test_a_write_of_several_tables_is_whole_or_not_at_all():
             assert (await region.sequence_num(3) == 4) == (await region.sequence_num(4) >= 2)
 
 
-async def test_a_snapshot_is_durable_before_records_are_deleted():
+async def test_snapshot_is_durable_before_records_are_deleted():
     snapshots = [index for index, step in enumerate(STEPS) if step == f"append {META}: after"]
     deletions = [index for index, step in enumerate(STEPS) if step == f"delete {DATA}: before"]
 
@@ -137,7 +137,7 @@ async def payloads_of(region, table):
     return [(entry.sequence, entry.payload) async for entry in region.read(table)]
 
 
-async def test_a_write_that_failed_takes_no_sequence(failing, region):
+async def test_failed_write_takes_no_sequence(failing, region):
     await region.write(3, [b"a"])
     failing.fail = "before"
     with pytest.raises(UnavailableError):
@@ -147,7 +147,7 @@ async def test_a_write_that_failed_takes_no_sequence(failing, region):
     assert await payloads_of(region, 3) == [(1, b"a"), (2, b"b")]
 
 
-async def test_a_write_whose_answer_was_lost_is_found_out_about_and_not_written_twice(failing, region):
+async def test_lost_response_is_resolved_without_a_duplicate(failing, region):
     failing.fail = "unknown"
 
     assert await region.write(3, [b"a", b"b"]) == 2
@@ -155,7 +155,7 @@ async def test_a_write_whose_answer_was_lost_is_found_out_about_and_not_written_
     assert await payloads_of(region, 3) == [(1, b"a"), (2, b"b"), (3, b"c")]
 
 
-async def test_a_write_that_turns_out_not_to_count_may_be_tried_again(failing, region):
+async def test_write_resolved_as_aborted_is_retryable(failing, region):
     failing.fail = "unknown-lost"
     with pytest.raises(UnavailableError) as failed:
         await region.write(3, [b"a"])
@@ -165,7 +165,7 @@ async def test_a_write_that_turns_out_not_to_count_may_be_tried_again(failing, r
 
 
 @pytest.mark.parametrize(("how", "last"), [("unknown", 2), ("unknown-lost", 0)])
-async def test_a_write_of_which_nothing_is_known_is_found_out_about_by_the_next_call(failing, region, how, last):
+async def test_unknown_outcome_is_resolved_by_the_next_call(failing, region, how, last):
     failing.fail, failing.settling_fails = how, 1
     with pytest.raises(WriteOutcomeUnknownError) as unknown:
         await region.write(3, [b"a", b"b"])
@@ -176,7 +176,7 @@ async def test_a_write_of_which_nothing_is_known_is_found_out_about_by_the_next_
     assert await region.write(3, [b"c"], expected_last=last) == last + 1
 
 
-async def test_while_nothing_can_be_found_out_nothing_is_written(failing, region):
+async def test_nothing_is_written_while_an_outcome_is_unknown(failing, region):
     failing.fail, failing.settling_fails = "unknown", 2
     with pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"a"])
@@ -187,7 +187,7 @@ async def test_while_nothing_can_be_found_out_nothing_is_written(failing, region
     assert await payloads_of(region, 3) == [(1, b"a"), (2, b"b")]
 
 
-async def test_a_snapshot_whose_answer_was_lost_does_not_stop_writes(failing, region):
+async def test_lost_snapshot_response_does_not_stop_writes(failing, region):
     await region.write(3, [b"a"])
     failing.fail, failing.settling_fails = "unknown", 1
     with pytest.raises(WriteOutcomeUnknownError):
@@ -196,7 +196,7 @@ async def test_a_snapshot_whose_answer_was_lost_does_not_stop_writes(failing, re
     assert await region.write(3, [b"b"]) == 2
 
 
-async def test_writes_that_come_while_one_is_under_way_are_the_next_append(failing, region):
+async def test_concurrent_writes_share_the_next_append(failing, region):
     before = len(failing.steps)
 
     last = await asyncio.gather(*(region.write(3, [b"%d" % number]) for number in range(50)))
@@ -206,7 +206,7 @@ async def test_writes_that_come_while_one_is_under_way_are_the_next_append(faili
     assert len(appends) < 10
 
 
-async def test_a_refused_write_does_not_take_the_others_of_its_group_along(region):
+async def test_rejected_write_does_not_fail_its_group(region):
     await region.write(9, [b"x"])
     await region.drop_table(9)
 
@@ -224,7 +224,7 @@ async def test_a_refused_write_does_not_take_the_others_of_its_group_along(regio
     ]
 
 
-async def test_whoever_is_cancelled_does_not_take_a_write_back(failing, region):
+async def test_cancellation_does_not_withdraw_a_write(failing, region):
     writing = asyncio.create_task(region.write(3, [b"a"]))
     await asyncio.sleep(0)
     writing.cancel()
@@ -235,7 +235,7 @@ async def test_whoever_is_cancelled_does_not_take_a_write_back(failing, region):
     assert [payload for _, payload in await payloads_of(region, 3)][-1] == b"b"
 
 
-async def test_a_region_that_is_being_opened_is_closed_with_its_log(monkeypatch):
+async def test_opening_region_is_closed_with_its_wal(monkeypatch):
     open_at_once = RegionOpening.open
 
     async def open_a_turn_later(self):
@@ -250,7 +250,7 @@ async def test_a_region_that_is_being_opened_is_closed_with_its_log(monkeypatch)
     assert not (await opening).is_usable
 
 
-async def test_a_fenced_owner_stays_fenced(failing, region):
+async def test_fenced_owner_stays_fenced(failing, region):
     await region.write(3, [b"a"])
     async with opened(failing) as other:
         await other.open_region(1)

@@ -1,4 +1,4 @@
-"""Opening a region: what is created, what is recovered, what is refused and what an operator can do about it."""
+"""Opening a region: creation, recovery, errors and operator overrides."""
 
 import logging
 
@@ -48,7 +48,7 @@ async def entries(region):
 # --- finding -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_region_that_is_not_there_is_not_found_and_not_created(backend):
+async def test_missing_region_is_not_found_and_not_created(backend):
     async with opened(backend) as wal:
         with pytest.raises(RegionNotFoundError, match="namespace ts has no region 1") as refused:
             await wal.open_region(1)
@@ -56,7 +56,7 @@ async def test_a_region_that_is_not_there_is_not_found_and_not_created(backend):
         assert await wal.regions() == []
 
 
-async def test_a_region_is_in_one_namespace(backend):
+async def test_region_belongs_to_one_namespace(backend):
     await written(backend)
     async with Wal.open(backend, namespace="other") as wal:
         assert await wal.regions() == []
@@ -64,7 +64,7 @@ async def test_a_region_is_in_one_namespace(backend):
             await wal.open_region(1)
 
 
-async def test_a_region_that_is_open_is_given_again(backend):
+async def test_open_region_returns_the_same_object(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
 
@@ -72,7 +72,7 @@ async def test_a_region_that_is_open_is_given_again(backend):
         assert await wal.open_region(1, read_only=True) is not region
 
 
-async def test_topics_are_created_so_that_nobody_else_deletes_from_them(backend):
+async def test_topics_are_created_without_retention(backend):
     await written(backend)
 
     for topic in (DATA, META):
@@ -84,7 +84,7 @@ async def test_topics_are_created_so_that_nobody_else_deletes_from_them(backend)
         )
 
 
-async def test_finite_retention_of_a_topic_is_reported(backend, caplog):
+async def test_finite_retention_is_reported(backend, caplog):
     await written(backend)
     backend._topics[DATA].configs["retention.ms"] = "604800000"
 
@@ -97,7 +97,7 @@ async def test_finite_retention_of_a_topic_is_reported(backend, caplog):
         assert "exactlog topic alter ts_data_1 -c retention.ms=-1" in caplog.text
 
 
-async def test_a_creation_that_did_not_come_to_its_end_is_finished(backend):
+async def test_interrupted_creation_is_completed(backend):
     await backend.create_topic(META, {})
     async with opened(backend) as wal:
         region = await wal.open_region(1)
@@ -105,7 +105,7 @@ async def test_a_creation_that_did_not_come_to_its_end_is_finished(backend):
 
 
 @pytest.mark.parametrize("namespace", ["", "a b", "ü", "x" * 201])
-def test_a_namespace_is_the_beginning_of_a_topics_name(namespace):
+def test_namespace_must_be_a_topic_name_prefix(namespace):
     with pytest.raises(ConfigError):
         Wal.open("memory:", namespace=namespace)
 
@@ -113,7 +113,7 @@ def test_a_namespace_is_the_beginning_of_a_topics_name(namespace):
 # --- recovering --------------------------------------------------------------------------------------------------
 
 
-async def test_a_snapshot_of_horaedbs_shape_is_recovered_from(backend):
+async def test_recovery_from_a_horaedb_snapshot(backend):
     await written(backend, mark=2)
     snapshot = RegionSnapshot((TableSnapshot(3, 6, 3, 5, 2),))
     backend.put(META, encode_meta_key(1), encode_snapshot(snapshot))
@@ -125,7 +125,7 @@ async def test_a_snapshot_of_horaedbs_shape_is_recovered_from(backend):
         assert await region.write(3, [b"f"]) == 6
 
 
-async def test_the_newest_snapshot_counts(backend):
+async def test_latest_snapshot_is_used(backend):
     await written(backend, mark=2)
     stale = RegionSnapshot((TableSnapshot(3, 6, 6, 5, None),), high_watermark=5)
     backend.put(META, encode_meta_key(1), encode_snapshot(stale))
@@ -134,7 +134,7 @@ async def test_the_newest_snapshot_counts(backend):
         assert await entries(await wal.open_region(1)) == []
 
 
-async def test_an_exact_copy_of_an_entry_is_passed_over_and_told(backend):
+async def test_duplicate_entry_is_skipped_and_reported(backend):
     await written(backend)
     backend.put(DATA, encode_log_key(LogKey(1, 3, 4)), b"\x004")
     told = []
@@ -162,7 +162,7 @@ async def test_an_exact_copy_of_an_entry_is_passed_over_and_told(backend):
     ],
     ids=["keyless", "foreign", "of another region", "of another version"],
 )
-async def test_a_record_that_is_no_entry_is_named_and_can_be_passed_over(backend, key, value):
+async def test_invalid_record_is_reported_and_can_be_skipped(backend, key, value):
     await written(backend)
     offset = backend.put(DATA, key, value)
 
@@ -182,7 +182,7 @@ async def test_a_record_that_is_no_entry_is_named_and_can_be_passed_over(backend
         assert [entry.sequence async for entry in region.read(3)] == [1, 2, 3, 4, 5, 6]
 
 
-async def test_a_record_that_came_while_the_region_was_open_is_named_by_the_scan(backend):
+async def test_scan_reports_a_foreign_record_written_while_open(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"a"])
@@ -195,7 +195,7 @@ async def test_a_record_that_came_while_the_region_was_open_is_named_by_the_scan
         assert (await region.stats()).reader_offsets == ()
 
 
-async def test_a_damaged_snapshot_is_named_and_the_one_before_it_can_be_taken(backend):
+async def test_corrupt_snapshot_is_reported_and_the_previous_one_can_be_used(backend):
     await written(backend, mark=2)
     offset = backend.put(META, encode_meta_key(1), b"\x00\x12\x7f")
 
@@ -213,7 +213,7 @@ async def test_a_damaged_snapshot_is_named_and_the_one_before_it_can_be_taken(ba
     ("key", "value"),
     [(encode_meta_key(2), b"\x00"), (None, b"\x00"), (encode_meta_key(1), None), (encode_meta_key(1), b"\x07")],
 )
-async def test_a_foreign_record_in_the_meta_topic_is_no_snapshot(backend, key, value):
+async def test_foreign_record_in_the_meta_topic_is_rejected(backend, key, value):
     await written(backend)
     backend.put(META, key, value)
 
@@ -222,7 +222,7 @@ async def test_a_foreign_record_in_the_meta_topic_is_no_snapshot(backend, key, v
             await wal.open_region(1)
 
 
-async def test_a_meta_topic_that_was_emptied_is_noticed(backend):
+async def test_emptied_meta_topic_is_detected(backend):
     await written(backend, mark=2)
     await backend.delete_before(META, (await backend.bounds(META)).end)
 
@@ -235,7 +235,7 @@ async def test_a_meta_topic_that_was_emptied_is_noticed(backend):
         assert len(await entries(region)) == 5
 
 
-async def test_a_meta_topic_that_is_gone_is_noticed(backend):
+async def test_deleted_meta_topic_is_detected(backend):
     await written(backend)
     del backend._topics[META]
 
@@ -244,7 +244,7 @@ async def test_a_meta_topic_that_is_gone_is_noticed(backend):
             await wal.open_region(1, create=True)
 
 
-async def test_data_that_was_trimmed_below_the_snapshot_is_told_exactly(backend):
+async def test_trim_below_the_snapshot_reports_the_lost_entries(backend):
     await written(backend, mark=1)
     await backend.delete_before(DATA, 3)
 
@@ -262,7 +262,7 @@ async def test_data_that_was_trimmed_below_the_snapshot_is_told_exactly(backend)
         assert (await wal.open_region(1)).findings == ()
 
 
-async def test_data_that_was_trimmed_behind_the_snapshot_is_told_exactly(backend):
+async def test_trim_past_the_snapshot_reports_the_lost_entries(backend):
     await written(backend, last=2)
     async with opened(backend) as wal:
         region = await wal.open_region(1)
@@ -276,7 +276,7 @@ async def test_data_that_was_trimmed_behind_the_snapshot_is_told_exactly(backend
         assert refused.value.lost == {3: (1, 4)}
 
 
-async def test_a_data_topic_that_was_made_anew_is_noticed(backend):
+async def test_recreated_data_topic_is_detected(backend):
     await written(backend)
     del backend._topics[DATA]
 
@@ -290,7 +290,7 @@ async def test_a_data_topic_that_was_made_anew_is_noticed(backend):
         assert await entries(region) == [(3, 6)]
 
 
-async def test_a_data_topic_that_is_made_anew_under_its_owner_is_noticed_by_the_next_write(backend):
+async def test_data_topic_recreated_while_open_fails_the_next_write(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"a", b"b"])
@@ -309,7 +309,7 @@ async def test_a_data_topic_that_is_made_anew_under_its_owner_is_noticed_by_the_
 # --- closing, looking --------------------------------------------------------------------------------------------
 
 
-async def test_a_region_that_was_closed_is_not_used(backend):
+async def test_closed_region_rejects_calls(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await wal.close_region(1)
@@ -325,7 +325,7 @@ async def test_a_region_that_was_closed_is_not_used(backend):
         await wal.open_region(1)
 
 
-async def test_a_region_that_is_only_looked_at_is_not_changed(backend):
+async def test_read_only_region_rejects_changes(backend):
     await written(backend)
     async with opened(backend) as wal:
         region = await wal.open_region(1, read_only=True)
@@ -343,7 +343,7 @@ async def test_a_region_that_is_only_looked_at_is_not_changed(backend):
         await region.close()
 
 
-async def test_a_reader_whose_entries_the_owner_deletes_is_told(backend):
+async def test_reader_fails_when_the_owner_deletes_its_entries(backend):
     await written(backend)
     async with opened(backend) as looking, opened(backend) as owning:
         seen = await looking.open_region(1, read_only=True)
@@ -356,7 +356,7 @@ async def test_a_reader_whose_entries_the_owner_deletes_is_told(backend):
         assert refused.value.retryable
 
 
-async def test_what_was_not_marked_durably_is_durable_once_the_region_is_closed(backend):
+async def test_close_makes_marks_durable(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"a", b"b"])

@@ -1,4 +1,4 @@
-"""A region in use: what is refused, how it is cleaned, what it tells, payloads of one's own, the synchronous twin."""
+"""Using a region: validation, cleaning, statistics, codecs and the blocking API."""
 
 import asyncio
 import json
@@ -49,7 +49,7 @@ async def region(backend):
 # --- what is refused ---------------------------------------------------------------------------------------------
 
 
-async def test_a_write_without_an_entry_is_refused(region):
+async def test_empty_write_is_rejected(region):
     with pytest.raises(EmptyBatchError, match="region 1, table 3") as refused:
         await region.write(3, [])
     assert (refused.value.region, refused.value.table) == (1, 3)
@@ -60,13 +60,13 @@ async def test_a_write_without_an_entry_is_refused(region):
     assert await region.sequence_num(3) == 0
 
 
-async def test_an_entry_that_is_too_large_is_refused(region):
+async def test_oversized_entry_is_rejected(region):
     with pytest.raises(EntryTooLargeError, match=f"{ENTRY_BYTES_MAX + 1} bytes"):
         await region.write(3, [b"a", bytes(ENTRY_BYTES_MAX + 1)])
     assert await region.write(3, [bytes(ENTRY_BYTES_MAX)]) == 1
 
 
-async def test_an_unknown_table_is_refused(region):
+async def test_unknown_table_is_rejected(region):
     with pytest.raises(TableNotFoundError, match="region 1 has no table 9"):
         await region.mark_deleted(9, 1)
     with pytest.raises(TableNotFoundError):
@@ -76,7 +76,7 @@ async def test_an_unknown_table_is_refused(region):
     assert await region.sequence_num(9) == 0
 
 
-async def test_a_mark_beyond_the_last_entry_or_below_the_present_one_is_refused(region):
+async def test_out_of_range_mark_is_rejected(region):
     await region.write(3, [b"a", b"b", b"c"])
     await region.mark_deleted(3, 2)
 
@@ -87,14 +87,14 @@ async def test_a_mark_beyond_the_last_entry_or_below_the_present_one_is_refused(
     await region.mark_deleted(3, 2)
 
 
-async def test_bounds_that_are_the_wrong_way_round_are_refused(region):
+async def test_reversed_bounds_are_rejected(region):
     await region.write(3, [b"a"])
 
     with pytest.raises(InvalidBoundsError, match=r"Included\(sequence=5\) to Excluded\(sequence=2\)"):
         region.read(3, Included(5), Excluded(2))
 
 
-async def test_a_table_that_was_dropped_takes_no_late_writes(region):
+async def test_dropped_table_rejects_writes(region):
     await region.write(3, [b"a"])
     await region.drop_table(3)
 
@@ -105,7 +105,7 @@ async def test_a_table_that_was_dropped_takes_no_late_writes(region):
     assert [entry async for entry in region.scan()] == []
 
 
-async def test_a_write_that_expects_another_sequence_is_refused(region):
+async def test_wrong_expected_last_is_rejected(region):
     assert await region.write(3, [b"a"], expected_last=0) == 1
 
     with pytest.raises(SequenceConflictError, match="the last sequence is 1, not 0") as refused:
@@ -114,19 +114,19 @@ async def test_a_write_that_expects_another_sequence_is_refused(region):
 
 
 @pytest.mark.parametrize("offsets", [[-1], [3, -2]])
-async def test_an_offset_that_cannot_be_is_not_skipped(backend, offsets):
+async def test_negative_skip_offset_is_rejected(backend, offsets):
     async with Wal.open(backend) as wal:
         with pytest.raises(ValueError, match="skip_offsets"):
             await wal.open_region(1, create=True, skip_offsets=offsets)
 
 
-async def test_a_batch_of_a_scan_has_an_entry(region):
+async def test_scan_batch_size_must_be_positive(region):
     with pytest.raises(ValueError, match="at least 1"):
         region.scan(batch_size=0)
 
 
 @pytest.mark.parametrize("url", ["", "memory", "memory:x", "embedded:", "file:/x", "kafka:/x"])
-async def test_a_url_that_leads_nowhere_is_refused(url):
+async def test_invalid_url_is_rejected(url):
     with pytest.raises(ClientUrlError):
         async with Wal.open(url):
             pass
@@ -135,7 +135,7 @@ async def test_a_url_that_leads_nowhere_is_refused(url):
 # --- cleaning ----------------------------------------------------------------------------------------------------
 
 
-async def test_stats_name_the_table_that_pins_the_log(region):
+async def test_stats_name_the_pinning_table(region):
     await region.write(3, [b"a"] * 3)
     await region.write(4, [b"b"] * 2)
     await region.write(5, [b"c"] * 5)
@@ -153,7 +153,7 @@ async def test_stats_name_the_table_that_pins_the_log(region):
     ]
 
 
-async def test_a_clean_up_says_what_it_kept_and_why(region):
+async def test_clean_reports_what_it_kept(region):
     await region.write(3, [b"a"] * 3)
     await region.write(4, [b"b"] * 2)
     await region.mark_deleted(3, 3)
@@ -165,7 +165,7 @@ async def test_a_clean_up_says_what_it_kept_and_why(region):
     assert (again.deleted_before, again.log_start, again.has_snapshot) == (None, 3, False)
 
 
-async def test_a_silent_table_that_is_flushed_does_not_pin(region):
+async def test_idle_flushed_table_does_not_pin(region):
     await region.write(3, [b"a"])
     await region.mark_deleted(3, 1)
     await region.write(4, [b"b"] * 5)
@@ -176,7 +176,7 @@ async def test_a_silent_table_that_is_flushed_does_not_pin(region):
     assert (cleaned.deleted_before, cleaned.kept_by, cleaned.pin) == (6, KeptBy.NOTHING, None)
 
 
-async def test_a_drop_is_durable_and_lets_the_log_go(backend, region):
+async def test_drop_is_durable_and_unpins_the_log(backend, region):
     await region.write(3, [b"a"])
     await region.drop_table(3)
 
@@ -186,7 +186,7 @@ async def test_a_drop_is_durable_and_lets_the_log_go(backend, region):
     assert (await region.clean()).deleted_before == 1
 
 
-async def test_regions_are_cleaned_in_the_background_each_on_its_own(backend):
+async def test_regions_are_cleaned_independently_in_the_background(backend):
     async with Wal.open(backend, clean_interval_s=0.01) as wal:
         good = await wal.open_region(1, create=True)
         fenced = await wal.open_region(2, create=True)
@@ -199,7 +199,7 @@ async def test_regions_are_cleaned_in_the_background_each_on_its_own(backend):
         await wait_until(lambda: backend._topics["wal_data_1"].start == 1)
 
 
-async def test_a_mark_that_is_not_durable_writes_nothing(backend, region):
+async def test_non_durable_mark_writes_nothing(backend, region):
     await region.write(3, [b"a", b"b"])
     before = await backend.bounds("ts_meta_1")
 
@@ -211,7 +211,7 @@ async def test_a_mark_that_is_not_durable_writes_nothing(backend, region):
 # --- scans -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_scan_tells_how_far_it_is(region):
+async def test_scan_reports_progress(region):
     await region.write(3, [b"a"] * 10)
     told = []
 
@@ -224,7 +224,7 @@ async def test_a_scan_tells_how_far_it_is(region):
     ]
 
 
-async def test_a_scan_that_is_left_lets_go(region):
+async def test_abandoned_scan_releases_its_position(region):
     await region.write(3, [b"a"] * 10)
     scan = region.scan()
     await anext(scan)
@@ -235,7 +235,7 @@ async def test_a_scan_that_is_left_lets_go(region):
     assert (await region.stats()).reader_offsets == ()
 
 
-async def test_a_scan_ends_at_what_was_there_when_it_began(region):
+async def test_scan_ends_at_its_initial_end(region):
     await region.write(3, [b"a"] * 3)
     scan = region.scan()
     await anext(scan)
@@ -244,7 +244,7 @@ async def test_a_scan_ends_at_what_was_there_when_it_began(region):
     assert [entry.sequence async for entry in scan] == [2, 3]
 
 
-async def test_what_is_marked_during_a_scan_is_passed_over(region):
+async def test_scan_skips_entries_marked_meanwhile(region):
     await region.write(3, [b"a"] * 5)
     scan = region.scan()
     await anext(scan)
@@ -267,13 +267,13 @@ class JsonCodec:
 @pytest.mark.parametrize(
     "payload", [b"a", bytearray(b"a"), memoryview(b"a")], ids=lambda payload: type(payload).__name__
 )
-async def test_payloads_are_buffers(region, payload):
+async def test_payloads_may_be_buffers(region, payload):
     await region.write(3, [payload])
 
     assert [entry async for entry in region.read(3)] == [WalEntry(3, 1, b"a", 0)]
 
 
-async def test_payloads_of_ones_own(backend):
+async def test_custom_codec(backend):
     async with Wal.open(backend, codec=JsonCodec()) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [{"a": 1}, [2]])
@@ -281,7 +281,7 @@ async def test_payloads_of_ones_own(backend):
         assert [entry.payload async for entry in region.scan()] == [{"a": 1}, [2]]
 
 
-async def test_a_payload_that_cannot_be_decoded_is_named(backend, region):
+async def test_undecodable_payload_is_reported(backend, region):
     await region.write(3, [b"1", b"no json"])
     async with Wal.open(backend, namespace="ts", codec=JsonCodec()) as wal:
         seen = await wal.open_region(1, read_only=True)
@@ -291,7 +291,7 @@ async def test_a_payload_that_cannot_be_decoded_is_named(backend, region):
     assert (refused.value.table, refused.value.sequence, refused.value.offset) == (3, 2, 1)
 
 
-async def test_a_directory_has_one_broker(tmp_path):
+async def test_directory_allows_one_broker(tmp_path):
     async with Wal.open(f"embedded:{tmp_path}"):
         with pytest.raises(DirectoryLockedError):
             async with Wal.open(f"embedded:{tmp_path}"):
@@ -301,7 +301,7 @@ async def test_a_directory_has_one_broker(tmp_path):
 # --- the synchronous twin ----------------------------------------------------------------------------------------
 
 
-def test_the_synchronous_twin_does_the_same(tmp_path):
+def test_blocking_api_matches_the_async_one(tmp_path):
     with Wal.open_sync(f"embedded:{tmp_path / 'wal'}", namespace="ts") as wal:
         region = wal.open_region(1, create=True)
         assert region.write(3, [b"a", b"b"]) == 2
@@ -331,7 +331,7 @@ def test_the_synchronous_twin_does_the_same(tmp_path):
         assert [entry.payload for entry in wal.open_region(1).scan()] == [b"c"]
 
 
-def test_the_synchronous_twin_serves_many_threads(backend):
+def test_blocking_api_serves_many_threads(backend):
     with Wal.open_sync(backend) as wal:
         region = wal.open_region(1, create=True)
         threads = [threading.Thread(target=region.write, args=(3, [b"a"] * 10)) for _ in range(8)]
@@ -344,7 +344,7 @@ def test_the_synchronous_twin_serves_many_threads(backend):
         assert [entry.sequence for entry in region.read(3)] == list(range(1, 81))
 
 
-def test_a_synchronous_scan_that_is_left_lets_go(backend):
+def test_abandoned_blocking_scan_releases_its_position(backend):
     with Wal.open_sync(backend) as wal:
         region = wal.open_region(1, create=True)
         region.write(3, [b"a"] * 2_000)
@@ -355,7 +355,7 @@ def test_a_synchronous_scan_that_is_left_lets_go(backend):
         assert region.stats().reader_offsets == ()
 
 
-def test_a_synchronous_log_that_cannot_be_opened_leaves_no_thread():
+def test_failed_blocking_open_leaves_no_thread():
     before = threading.active_count()
 
     with pytest.raises(ClientUrlError), Wal.open_sync("nowhere:"):

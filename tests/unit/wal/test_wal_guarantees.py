@@ -1,7 +1,6 @@
-"""Seed 002, the write-ahead log on Kafka: a test for each of its sentences, in its order.
+"""The WAL's data model, recovery and deletion rules, on the memory backend.
 
-Where ours is otherwise than the seed, docs/differences.md says why. Backends other than memory do the same in
-tests/contract/test_wal_regions.py.
+tests/contract/test_wal_regions.py checks the other backends.
 """
 
 import asyncio
@@ -67,13 +66,13 @@ async def test_a_region_is_two_topics_of_one_partition(backend, region):
 
 
 def test_over_kafka_they_have_one_partition_each(exactlog_broker):
-    """Likewise, asked of a broker."""
-    with Wal.open_sync(f"kafka://{exactlog_broker.bootstrap_servers}", namespace="seed2") as wal:
+    """The same topics exist on a real broker."""
+    with Wal.open_sync(f"kafka://{exactlog_broker.bootstrap_servers}", namespace="layout") as wal:
         wal.open_region(1, create=True)
 
         topics = exactlog_broker.describe()
-        assert "seed2_data_1" in topics
-        assert "seed2_meta_1" in topics
+        assert "layout_data_1" in topics
+        assert "layout_meta_1" in topics
 
 
 # --- data model --------------------------------------------------------------------------------------------------
@@ -195,7 +194,7 @@ def test_the_worked_example_of_recovery():
     table = meta.table(TABLE)
     assert (table.next_seq_num, table.latest_mark_deleted) == (8, 2)
     assert dict(table.seq_offset_mapping) == MAPPING | BEHIND
-    assert table.current_high_watermark == 91  # the drawing leaves 32
+    assert table.current_high_watermark == 91  # the last entry is at offset 90
 
 
 async def test_the_worked_example_over_a_log(backend, wal):
@@ -206,7 +205,7 @@ async def test_the_worked_example_over_a_log(backend, wal):
     others = itertools.count(1)
     for offset in range(101):
         key = keys.get(offset) or LogKey(1, 9, next(others) if offset >= 64 else 1)
-        # Before the snapshot nothing is an entry: whoever read it there would fail.
+        # Before the snapshot the records are invalid, so reading them would fail.
         record = (encode_log_key(key), b"\x00") if offset >= 64 else (None, None)
         assert backend.put(DATA, *record) == offset
     backend.put(META, encode_meta_key(1), encode_snapshot(SNAPSHOT))
@@ -311,7 +310,7 @@ async def test_cleaning_is_done_in_the_background(backend):
         await region.write(1, [b"a"])
         await region.mark_deleted(1, 1)
         async with asyncio.timeout(30):
-            while (await backend.bounds(DATA)).start == 0:  # noqa: ASYNC110  nothing tells of it
+            while (await backend.bounds(DATA)).start == 0:  # noqa: ASYNC110  there is no event to wait for
                 await asyncio.sleep(0.01)
 
 

@@ -1,4 +1,4 @@
-"""Bounds of a read."""
+"""The bounds of a read."""
 
 import pytest
 
@@ -22,7 +22,7 @@ HIGHEST = 2**64 - 1
         (Min, Excluded(1), 0, 0),
     ],
 )
-def test_bounds_say_which_sequences(start, end, first, last):
+def test_bounds_resolve_to_a_range(start, end, first, last):
     assert resolve_bounds(start, end, region=1, table=2) == SequenceRange(first, last)
 
 
@@ -37,7 +37,7 @@ def test_bounds_say_which_sequences(start, end, first, last):
         (Min, Included(2**64), "no sequence"),
     ],
 )
-def test_bounds_that_are_wrong_are_refused_by_name(start, end, told):
+def test_invalid_bounds_are_rejected(start, end, told):
     with pytest.raises(InvalidBoundsError, match=f"region 1, table 2.*{told}") as refused:
         resolve_bounds(start, end, region=1, table=2)
     assert (refused.value.region, refused.value.table) == (1, 2)

@@ -1,4 +1,4 @@
-"""What a region knows of its tables, and what follows from it."""
+"""Region metadata, clean-up decisions and loss detection."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def key(table, sequence, region=REGION):
 # --- tables ------------------------------------------------------------------------------------------------------
 
 
-def test_the_first_entry_of_a_table_has_sequence_1():
+def test_first_entry_has_sequence_1():
     meta = region_of((3, 1, 10))
 
     table = meta.table(3)
@@ -44,7 +44,7 @@ def test_the_first_entry_of_a_table_has_sequence_1():
     assert meta.high_watermark == 11
 
 
-def test_a_mark_prunes_the_mapping():
+def test_mark_prunes_the_mapping():
     meta = region_of(*((3, sequence, 9 + sequence) for sequence in range(1, 6)))
 
     meta.replay_mark(3, 4)
@@ -53,7 +53,7 @@ def test_a_mark_prunes_the_mapping():
     assert meta.table(3).safe_delete_offset == 13
 
 
-def test_a_flushed_table_pins_nothing():
+def test_flushed_table_pins_nothing():
     meta = region_of((3, 1, 10), (4, 1, 11))
     meta.replay_mark(3, 2)
 
@@ -64,7 +64,7 @@ def test_a_flushed_table_pins_nothing():
     assert meta.safe_delete_offset == 12
 
 
-def test_marks_only_rise_and_stay_within_what_was_written():
+def test_mark_must_increase_and_stay_within_the_entries():
     table = region_of(*((3, sequence, sequence) for sequence in range(1, 6))).table(3)
     table.replay_mark(table.decide_mark(3, region=REGION))
 
@@ -80,7 +80,7 @@ def test_marks_only_rise_and_stay_within_what_was_written():
     assert low.value.sequence == 2
 
 
-def test_a_dropped_table_pins_nothing_and_takes_nothing():
+def test_dropped_table_pins_nothing_and_rejects_writes():
     meta = region_of((3, 1, 10))
     meta.replay_drop(3)
 
@@ -90,7 +90,7 @@ def test_a_dropped_table_pins_nothing_and_takes_nothing():
     assert RegionMeta.of_snapshot(REGION, meta.snapshot()).table(3).is_dropped
 
 
-def test_a_table_that_was_never_written_to_is_not_known():
+def test_unwritten_table_is_not_found():
     with pytest.raises(TableNotFoundError) as refused:
         region_of((3, 1, 10)).table(4)
     assert (refused.value.region, refused.value.table) == (REGION, 4)
@@ -99,11 +99,11 @@ def test_a_table_that_was_never_written_to_is_not_known():
 # --- snapshots ---------------------------------------------------------------------------------------------------
 
 
-def test_recovery_goes_on_from_the_high_watermark_of_a_whole_snapshot():
+def test_recovery_starts_at_the_high_watermark_of_a_full_snapshot():
     assert recovery_start(region_of((3, 1, 10)).snapshot()) == 11
 
 
-def test_recovery_reads_what_must_stay_again_after_a_snapshot_of_horaedbs_shape():
+def test_recovery_rereads_unmarked_entries_after_a_horaedb_snapshot():
     meta = region_of((3, 1, 10), (4, 1, 11), (4, 2, 12))
     meta.replay_mark(3, 2)
     snapshot = meta.snapshot(runs_max=0)
@@ -117,12 +117,12 @@ def test_recovery_reads_what_must_stay_again_after_a_snapshot_of_horaedbs_shape(
     assert again.snapshot() == meta.snapshot()
 
 
-def test_recovery_begins_at_the_first_record_where_nothing_is_known():
+def test_recovery_without_snapshot_starts_at_the_log_start():
     assert recovery_start(None) is None
     assert recovery_start(RegionSnapshot((TableSnapshot(1, 5, 5, 9, None),))) is None
 
 
-def test_runs_that_do_not_rise_are_refused():
+def test_unordered_runs_are_rejected():
     snapshot = RegionSnapshot((TableSnapshot(1, 9, 2, 9, 7, (Run(2, 7, 2), Run(5, 3, 1))),), high_watermark=9)
 
     with pytest.raises(ValueError, match="out of order"):
@@ -132,7 +132,7 @@ def test_runs_that_do_not_rise_are_refused():
 # --- cleaning ----------------------------------------------------------------------------------------------------
 
 
-def test_a_clean_up_deletes_up_to_what_a_table_needs():
+def test_cleaning_stops_at_the_first_unmarked_entry():
     meta = region_of((3, 1, 10), (4, 1, 11), (3, 2, 12))
     meta.replay_mark(3, 2)
 
@@ -142,7 +142,7 @@ def test_a_clean_up_deletes_up_to_what_a_table_needs():
     assert cleaning.deleted_count == 1
 
 
-def test_a_clean_up_deletes_everything_where_nothing_is_needed():
+def test_cleaning_deletes_everything_when_all_is_marked():
     meta = region_of((3, 1, 10), (4, 1, 11))
     meta.replay_mark(3, 2)
     meta.replay_mark(4, 2)
@@ -150,7 +150,7 @@ def test_a_clean_up_deletes_everything_where_nothing_is_needed():
     assert decide_cleaning(meta, log_start=10).delete_before == 12
 
 
-def test_a_clean_up_never_passes_a_reader():
+def test_cleaning_never_passes_a_reader():
     meta = region_of((3, 1, 10), (3, 2, 11))
     meta.replay_mark(3, 3)
 
@@ -160,7 +160,7 @@ def test_a_clean_up_never_passes_a_reader():
 
 
 @pytest.mark.parametrize("log_start", [11, 20])
-def test_a_clean_up_never_runs_backwards(log_start):
+def test_cleaning_never_moves_backwards(log_start):
     cleaning = decide_cleaning(region_of((3, 1, 11)), log_start=log_start)
 
     assert cleaning.delete_before is None
@@ -168,7 +168,7 @@ def test_a_clean_up_never_runs_backwards(log_start):
     assert cleaning.deleted_count == 0
 
 
-def test_a_snapshot_is_due_before_anything_is_deleted_and_when_it_is_worth_one():
+def test_snapshot_is_due_before_deletion_and_after_changes():
     assert snapshot_is_due(replayed_since=0, marks_since=0, is_cleaning=True)
     assert snapshot_is_due(replayed_since=0, marks_since=1, is_cleaning=False)
     assert snapshot_is_due(replayed_since=SNAPSHOT_ENTRIES_DUE, marks_since=0, is_cleaning=False)
@@ -189,7 +189,7 @@ def test_a_snapshot_is_due_before_anything_is_deleted_and_when_it_is_worth_one()
         (key(1, 1), b"\x05a", "version 5"),
     ],
 )
-def test_a_foreign_record_is_named_with_its_offset(record_key, value, told):
+def test_foreign_record_error_has_its_offset(record_key, value, told):
     with pytest.raises(UnreadableRecordError, match=f"offset 9 .*{told}") as refused:
         read_log_record(REGION, offset=9, key=record_key, value=value)
 
@@ -197,7 +197,7 @@ def test_a_foreign_record_is_named_with_its_offset(record_key, value, told):
     assert "skip_offsets=[9]" in refused.value.hint
 
 
-def test_a_reader_sees_no_sequence_twice_and_nothing_that_is_marked():
+def test_reader_skips_duplicates_and_marked_entries():
     live = LiveEntries({1: 3}.get)
 
     seen = [live.sees(1, sequence, offset) for offset, sequence in enumerate([1, 2, 3, 3, 4, 2, 5])]
@@ -209,7 +209,7 @@ def test_a_reader_sees_no_sequence_twice_and_nothing_that_is_marked():
 # --- losses ------------------------------------------------------------------------------------------------------
 
 
-def test_what_lies_below_the_first_offset_is_known_to_be_lost():
+def test_entries_below_the_log_start_are_lost():
     meta = region_of(*((3, sequence, 9 + sequence) for sequence in range(1, 6)), (4, 1, 15))
 
     assert known_losses(meta, log_start=10) == {}
@@ -217,7 +217,7 @@ def test_what_lies_below_the_first_offset_is_known_to_be_lost():
     assert known_losses(meta, log_start=99) == {3: (1, 5), 4: (1, 1)}
 
 
-def test_a_loss_is_told_to_the_sequence():
+def test_loss_error_lists_the_sequences():
     meta = region_of(*((3, sequence, 9 + sequence) for sequence in range(1, 6)))
     snapshot = meta.snapshot()
     plan = plan_recovery(snapshot, log_start=20, log_end=10_000)
@@ -232,7 +232,7 @@ def test_a_loss_is_told_to_the_sequence():
     assert (told.value.first_offset, told.value.log_start) == (10, 20)
 
 
-def test_a_loss_of_which_no_sequence_is_known_is_told_too():
+def test_loss_without_known_sequences_is_reported():
     snapshot = region_of((3, 1, 10)).snapshot()
     emptied = RegionMeta.of_snapshot(REGION, snapshot)
     emptied.replay_mark(3, 2)
@@ -244,7 +244,7 @@ def test_a_loss_of_which_no_sequence_is_known_is_told_too():
         recovery.check_nothing_is_lost()
 
 
-def test_an_accepted_loss_moves_the_marks():
+def test_accepted_loss_moves_the_marks():
     meta = region_of(*((3, sequence, 9 + sequence) for sequence in range(1, 6)))
 
     meta.replay_loss({3: (1, 5)})
@@ -253,7 +253,7 @@ def test_an_accepted_loss_moves_the_marks():
     assert meta.table(3).next_seq_num == 6
 
 
-def test_skipped_records_are_passed_over_until_they_are_deleted():
+def test_skipped_offsets_are_kept_until_trimmed():
     meta = region_of((3, 1, 10))
     meta.replay_skip(11)
     recovery = Recovery(REGION, meta.snapshot(), plan=plan_recovery(None, log_start=10, log_end=10_000), log_start=10)

@@ -1,4 +1,4 @@
-"""Snapshots of a region's metadata, in HoraeDB's shape and in the one with the whole mapping."""
+"""The snapshot format, in HoraeDB's form and in the full form."""
 
 import contextlib
 from pathlib import Path
@@ -61,19 +61,19 @@ snapshots = st.builds(
 )
 
 
-def test_the_published_example_of_a_key():
+def test_documented_key_example():
     assert encode_meta_key(42).hex() == "0000000000000000002a"
     assert decode_meta_key(bytes.fromhex("0000000000000000002a")) == 42
 
 
-def test_the_published_example_of_a_value():
+def test_documented_value_example():
     snapshot = RegionSnapshot(HORAEDB_TABLES)
 
     assert encode_snapshot(snapshot).hex() == HORAEDB
     assert decode_snapshot(bytes.fromhex(HORAEDB)) == snapshot
 
 
-def test_our_shape_is_one_that_a_reader_of_horaedbs_passes_over():
+def test_horaedb_reader_ignores_the_added_fields():
     whole = RegionSnapshot(
         (TableSnapshot(1, 5, 2, 32, 16, (Run(2, 16, 1), Run(3, 16, 1), Run(4, 31, 1))),), high_watermark=64
     )
@@ -89,7 +89,7 @@ def test_our_shape_is_one_that_a_reader_of_horaedbs_passes_over():
 EXAMPLE_OF_PAGE = "00121608011005180220202810aa0609021000010000010f00a80640"
 
 
-def test_the_page_shows_both_examples():
+def test_format_page_shows_both_examples():
     page = PAGE.read_text().replace(" ", "")
 
     assert HORAEDB in page
@@ -98,19 +98,19 @@ def test_the_page_shows_both_examples():
 
 
 @given(snapshots)
-def test_a_snapshot_comes_back(snapshot):
+def test_snapshot_round_trips(snapshot):
     assert decode_snapshot(encode_snapshot(snapshot)) == snapshot
 
 
 @given(snapshots)
-def test_fields_that_are_not_known_are_passed_over(snapshot):
+def test_unknown_fields_are_ignored(snapshot):
     unknown = bytes.fromhex("f83f07" + "f93f0102030405060708" + "fa3f0161" + "fd3f01020304")
 
     assert decode_snapshot(encode_snapshot(snapshot) + unknown) == snapshot
 
 
 @given(st.binary())
-def test_any_bytes_are_a_snapshot_or_refused(data):
+def test_arbitrary_bytes_decode_or_raise_decode_error(data):
     for candidate in (data, b"\x00" + data):
         try:
             decoded = decode_snapshot(candidate)
@@ -120,7 +120,7 @@ def test_any_bytes_are_a_snapshot_or_refused(data):
 
 
 @given(snapshots, st.data())
-def test_a_snapshot_that_is_cut_short_is_refused_or_another_one(snapshot, data):
+def test_truncated_snapshot_is_rejected_or_differs(snapshot, data):
     encoded = encode_snapshot(snapshot)
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with contextlib.suppress(DecodeError):
@@ -142,12 +142,12 @@ def test_a_snapshot_that_is_cut_short_is_refused_or_another_one(snapshot, data):
         ("001206aa0603000101", "length 2"),
     ],
 )
-def test_a_damaged_snapshot_is_refused(data, told):
+def test_corrupt_snapshot_is_rejected(data, told):
     with pytest.raises(DecodeError, match=told):
         decode_snapshot(bytes.fromhex(data))
 
 
 @pytest.mark.parametrize("data", ["", "0000000000000000002a00", "0100000000000000002a", "0001000000000000002a"])
-def test_other_bytes_are_no_key(data):
+def test_invalid_key_is_rejected(data):
     with pytest.raises(DecodeError):
         decode_meta_key(bytes.fromhex(data))
