@@ -1,8 +1,8 @@
-"""What `spark-submit` runs: a job of `exactlog pipeline`, on the cluster that it was told.
+"""The script for `spark-submit`. It runs a job of `exactlog pipeline` on the cluster that `spark-submit` names.
 
     spark-submit --master spark://HOST:7077 --py-files exactlog-0.1.0-py3-none-any.whl spark_submit.py export --path ...
 
-The arguments are those of `exactlog pipeline`, and so are output and exit codes; `--master` is for `spark-submit`.
+Its arguments, output and exit codes are those of `exactlog pipeline`. Pass `--master` to `spark-submit`.
 """
 
 import sys

@@ -1,7 +1,7 @@
-"""The log as a table of Apache Spark: read at any version, written exactly once, exported to the lakehouse.
+"""Reads, writes and exports topics with Apache Spark.
 
-Names are imported when they are first asked for: Spark and Arrow are extras (`exactlog[spark]`), and this package can
-be looked at without them.
+Spark and Arrow are optional dependencies (`pip install '.[spark]'` in a clone). Each name is imported on first use, so
+this package can be imported without them.
 """
 
 from typing import TYPE_CHECKING
@@ -75,6 +75,6 @@ _HOMES = {
 def __getattr__(name: str) -> object:
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  only who asks for a name pays for it
+    from importlib import import_module  # noqa: PLC0415  keeps the package import fast
 
     return getattr(import_module(_HOMES[name]), name)

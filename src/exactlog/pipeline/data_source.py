@@ -1,4 +1,4 @@
-"""The data source `exactlog` of Apache Spark: a log read as a table, once or as a stream, and written exactly once."""
+"""The Spark data source `exactlog`: batch reads, streaming reads and exactly-once writes."""
 
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 class ExactlogDataSource(DataSource):
-    """`spark.read`, `spark.readStream`, `df.write` and `df.writeStream` with `format("exactlog")`.
+    """Implements `format("exactlog")` for `spark.read`, `spark.readStream`, `df.write` and `df.writeStream`.
 
-    Each side is imported when it is asked for, in whichever Python of Spark that is.
+    Spark calls each method in a separate Python process, so each method imports only the code that it needs.
     """
 
     def __init__(self, options: Any) -> None:  # noqa: ANN401  Spark passes its own case-insensitive mapping
@@ -30,28 +30,24 @@ class ExactlogDataSource(DataSource):
 
     @classmethod
     def name(cls) -> str:
-        """See `DataSource`."""
         return "exactlog"
 
     def schema(self) -> str:
-        """See `DataSource`: all columns. A schema of the user's that names some of them is read instead."""
+        """Return all columns. If the user passes a schema with a subset of them, Spark uses that instead."""
         return DDL
 
     def reader(self, schema: "StructType") -> DataSourceReader:
-        """See `DataSource`."""
-        from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  what is not asked for stays out
+        from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  imported on demand
 
         return open_batch_reader(schema, self.options, frame_id=self._frame_id)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
-        """See `DataSource`."""
-        from exactlog.pipeline.read.stream_reader import StreamReader  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.read.stream_reader import StreamReader  # noqa: PLC0415  imported on demand
 
         return StreamReader(schema, self.options)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
-        """See `DataSource`."""
-        from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  imported on demand
 
         return BatchWriter(schema, self.options, overwrite)
 
@@ -60,7 +56,6 @@ class ExactlogDataSource(DataSource):
         schema: "StructType",
         overwrite: bool,  # noqa: FBT001  Spark's signature
     ) -> DataSourceStreamWriter:
-        """See `DataSource`."""
-        from exactlog.pipeline.write.stream_writer import StreamWriter  # noqa: PLC0415  what is not asked for is not loaded
+        from exactlog.pipeline.write.stream_writer import StreamWriter  # noqa: PLC0415  imported on demand
 
         return StreamWriter(schema, self.options, overwrite)

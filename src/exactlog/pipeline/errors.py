@@ -1,8 +1,7 @@
-"""What went wrong in Spark, in one sentence: errors of this package found again in what Spark made of them.
+"""Turns the exceptions that Spark raises into one-line exactlog errors.
 
-Spark carries an error of a worker as the text of a traceback, inside an exception of Java, inside one of Python.
-`explain` finds in it the error that was raised, with its class; everything else becomes a sentence with Spark's own
-words in it, and never its stack.
+Spark wraps a worker's error as traceback text inside a Java exception inside a Python exception. `explain` recovers the
+original exactlog error with its class. Any other failure becomes an error with Spark's message and no stack trace.
 """
 
 import re
@@ -15,7 +14,7 @@ from typing import Final
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError
 
-JARS_HINT: Final = "In a checkout, make spark-jars fetches the connectors; session(jars=...) loads them."
+JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
 _HINT_NOTE: Final = "hint: "
 _WORDS_MAX: Final = 500
 _NO_WORDS: Final = (
@@ -26,7 +25,7 @@ _NO_WORDS: Final = (
     "at ",
     "Error occurred during initialization of VM",
 )
-"""How lines begin that Java says without meaning it, or before it says what it means."""
+"""Prefixes of JVM output lines that do not state the cause of a failure."""
 
 _KAFKA_NOTE: Final = "kafka error: "
 _RAISED: Final = re.compile(
@@ -49,53 +48,53 @@ _SQL_STATE: Final = re.compile(r"\s*SQLSTATE: \w+.*$")
 
 
 class SparkFailedError(ExactlogError):
-    """Spark ended a job, for a reason that is not of this package. The message has Spark's own words."""
+    """A Spark job failed for a reason outside exactlog. The message is Spark's."""
 
     code = "spark-failed"
 
 
 class SparkRefusedError(ExactlogError):
-    """Spark refused a query: a column, a table or a path that is not there, a wrong type, wrong SQL."""
+    """Spark rejected a query: a missing column, table or path, a wrong type, or invalid SQL."""
 
     code = "spark-refused"
 
 
 class WorkerFailedError(ExactlogError):
-    """A task failed in its Python, as often as Spark tries it, by an error that is not of this package."""
+    """A task's Python code raised an error outside exactlog on every attempt."""
 
     code = "worker-failed"
 
 
 class ExecutorLostError(ExactlogError):
-    """A program that ran tasks is gone, more often than Spark puts up with."""
+    """An executor or Python worker died more often than Spark tolerates."""
 
     code = "executor-lost"
     retryable = True
 
 
 class SparkGoneError(ExactlogError):
-    """The Java that ran the session has ended."""
+    """The JVM that ran the session has exited."""
 
     code = "spark-gone"
 
 
 class ConnectorMissingError(ExactlogError):
-    """A format is asked for that the session does not know."""
+    """The session does not know the requested format."""
 
     code = "connector-missing"
 
 
 class PackageMissingError(ExactlogError):
-    """The Python of a worker lacks a package that the job needs."""
+    """A worker's Python lacks a package that the job needs."""
 
     code = "package-missing"
 
 
 @contextmanager
 def hints_kept() -> Iterator[None]:
-    """Let an error of this package take its hint and its Kafka error along where Spark carries it as text.
+    """Attach an error's hint and Kafka error code as notes, so that they survive in Spark's traceback text.
 
-    For code that workers run, and for functions of `foreachBatch`.
+    Use it around code that runs in a worker or in a `foreachBatch` function.
     """
     try:
         yield
@@ -114,11 +113,11 @@ def _note(error: ExactlogError) -> None:
 
 
 def explain(error: BaseException) -> ExactlogError:
-    """The error of this package behind an exception that came out of Spark; itself, if it is one already.
+    """Return the exactlog error behind an exception from Spark. An exactlog error is returned unchanged.
 
-    An error that a worker raised comes back in its own class, with its message and, where that was noted
-    (`hints_kept`), its hint and its Kafka error; other attributes of it are lost on the way. What is not known becomes
-    `SparkFailedError` with the class and the first line of the message.
+    An error raised in a worker gets back its class and message. It also gets back its hint and Kafka error code if
+    `hints_kept` attached them. Its other attributes are lost. An unrecognized exception becomes a `SparkFailedError`
+    with the class name and the first line of the message.
     """
     for each in _chain(error):
         if isinstance(each, ExactlogError):
@@ -126,12 +125,12 @@ def explain(error: BaseException) -> ExactlogError:
             return each
     text = "\n".join(dict.fromkeys(_text(each) for each in _chain(error)))
     found = _raised_in_worker(text) or _known(error, text) or _unknown(error, text)
-    _note(found)  # it may have to cross once more, out of a function of `foreachBatch`
+    _note(found)  # It may pass through Spark again, out of a `foreachBatch` function.
     return found
 
 
 def java_words(text: str) -> str:
-    """What the first error in the output of a Java program says, without its class and its stack; empty if nothing."""
+    """Return the first error message in JVM output, without class name and stack trace, or an empty string."""
     for line in text.splitlines():
         stripped = line.strip().removeprefix('Exception in thread "main" ')
         if not stripped or stripped.startswith(_NO_WORDS):
@@ -143,7 +142,7 @@ def java_words(text: str) -> str:
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:
-    """The error, what it names as its cause, and what Spark names as the cause of that."""
+    """Yield the error and its causes, including those that PySpark keeps in `_cause`."""
     seen: set[int] = set()
     each: BaseException | None = error
     while each is not None and id(each) not in seen:
@@ -156,19 +155,19 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
 def _text(error: BaseException) -> str:
     try:
         return str(error)
-    except Exception:  # noqa: BLE001  an exception of Java asks the JVM, which may be gone
+    except Exception:  # noqa: BLE001  a Java exception calls the JVM, which may have exited
         return type(error).__name__
 
 
 def _raised_in_worker(text: str) -> ExactlogError | None:
-    """The last error of this package that a traceback shows: those before it were handled."""
+    """Rebuild the last exactlog error in a traceback. Earlier ones were handled."""
     for match in reversed(list(_RAISED.finditer(text))):
         try:
             kind = getattr(import_module(match["module"]), match["name"], None)
         except ImportError:
             continue
         if isinstance(kind, type) and issubclass(kind, ExactlogError):
-            raised = kind.__new__(kind)  # what its __init__ takes is not in the text
+            raised = kind.__new__(kind)  # The text does not contain the constructor's arguments.
             ExactlogError.__init__(raised, _SQL_STATE.sub("", match["message"]), hint=(match["hint"] or "").strip())
             _restore_kafka_error(raised, match["kafka_error"])
             return raised
@@ -187,7 +186,8 @@ def _restore_kafka_error(raised: ExactlogError, name: str | None) -> None:
 def _known(error: BaseException, text: str) -> ExactlogError | None:
     if _is_jvm_gone(error):
         return SparkGoneError(
-            "the Java that ran this Spark session has ended", hint="Start the program again; it may lack memory."
+            "the JVM of this Spark session has exited",
+            hint="Start the program again. The JVM may have run out of memory.",
         )
     if missing := _MISSING_MODULE.search(text):
         return PackageMissingError(
@@ -195,14 +195,14 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
             hint="Send it with --py-files or addPyFile, or install it on the machines of the cluster.",
         )
     if source := _MISSING_SOURCE.search(text):
-        hint = "exactlog.pipeline.register(spark) makes it known." if source[1] == "exactlog" else JARS_HINT
+        hint = "Call exactlog.pipeline.register(spark) first." if source[1] == "exactlog" else JARS_HINT
         return ConnectorMissingError(f"this Spark session does not know the format {source[1]}", hint=hint)
     if "Python worker exited unexpectedly" in text:
         return ExecutorLostError(
-            "the Python of a Spark worker ended unexpectedly", hint="It may have been killed for want of memory."
+            "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."
         )
     if lost := _EXECUTOR_LOST.search(text):
-        return ExecutorLostError(f"a Spark executor was lost: {_shortened(lost['why'] or 'it does not say why')}")
+        return ExecutorLostError(f"a Spark executor was lost: {_shortened(lost['why'] or 'no reason given')}")
     return None
 
 
@@ -218,7 +218,7 @@ def _unknown(error: BaseException, text: str) -> ExactlogError:
 
 
 def _python_error(text: str) -> str | None:
-    """The last line of a Python traceback: `ValueError: what it says`."""
+    """Return the last line of a Python traceback, such as `ValueError: message`."""
     if "Traceback (most recent call last):" not in text:
         return None
     errors = [match[0] for line in text.splitlines() if (match := _PYTHON_ERROR.match(line))]
@@ -226,7 +226,7 @@ def _python_error(text: str) -> str | None:
 
 
 def _spark_words(text: str) -> str:
-    """The first line that says something, without what only machines read."""
+    """Return the first informative line, without Spark's error condition and SQLSTATE."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if lines and lines[0].startswith("An error occurred while calling") and len(lines) > 1:
         lines = lines[1:]
@@ -247,9 +247,9 @@ def _is_jvm_gone(error: BaseException) -> bool:
 
 
 def _is_session_dead() -> bool:
-    from pyspark import SparkContext  # noqa: PLC0415  an extra
+    from pyspark import SparkContext  # noqa: PLC0415  optional dependency
 
-    gateway = SparkContext._gateway  # noqa: SLF001  nothing public says whether the JVM is there
+    gateway = SparkContext._gateway  # noqa: SLF001  no public API exposes the gateway
     if gateway is None:
         return False
     parameters = gateway.java_parameters if hasattr(gateway, "java_parameters") else gateway.gateway_parameters

@@ -1,13 +1,12 @@
-"""A frame written exactly once, whatever its partitions are: rows go to the task that owns their target partition.
+"""Writes any DataFrame exactly once, by shuffling each row to the task that owns its target partition.
 
     write_exactly_once(df, bootstrap="127.0.0.1:9092", topic="orders", txn_app_id="nightly", txn_version=17)
 
     sink = exactly_once_sink(bootstrap="127.0.0.1:9092", topic="orders", txn_app_id="orders-copy")
     query = df.writeStream.foreachBatch(sink).option("checkpointLocation", ...).start()
 
-Where a row goes is decided by what is in it, and by nothing else: a row that names no partition goes to that of its
-key, as with Kafka's clients; one without a key to that of its value's hash. So it goes there again when a stage of
-Spark is run again.
+A row's partition depends only on its contents, so a stage that Spark reruns routes it the same way. The `partition`
+column decides first, then the hash of the key (as in Kafka's clients), then the hash of the value.
 """
 
 import logging
@@ -47,7 +46,7 @@ _log = logging.getLogger(__name__)
 _OWNER: Final = "__exactlog_owner"
 _FORMAT: Final = "exactlog"
 _HASHES: Final = 2**31
-"""How many there are of the hashes that Kafka's clients find the partition of a key by."""
+"""The number of distinct key hashes in Kafka's default partitioner."""
 
 
 def write_exactly_once(
@@ -62,25 +61,27 @@ def write_exactly_once(
     order_by: Sequence[str] = (),
     tasks_max: int | None = None,
 ) -> bool:
-    """Write the rows of a frame in one transaction, once for each version, however often this is called.
+    """Write a DataFrame in one transaction, at most once for each version and target topic.
 
     Args:
-        df: the columns are those of `write_options.COLUMN_TYPES`.
-        bootstrap: `host:port`s of a broker, exactlog or Apache Kafka, separated by commas.
-        topic: where the rows go; None: the column `topic` says it.
-        txn_app_id: under which the batch is recorded.
-        txn_version: its number; it grows from batch to batch.
-        transaction_timeout_ms: how long the write may take, at most what the broker allows.
+        df: the rows, with columns from `write_options.COLUMN_TYPES`.
+        bootstrap: comma-separated `host:port` addresses of exactlog or Apache Kafka.
+        topic: the target topic. None uses the `topic` column.
+        txn_app_id: the name under which batches are recorded.
+        txn_version: the batch number. It must increase from batch to batch.
+        transaction_timeout_ms: the time limit of the write, at most the broker's `transaction.max.timeout.ms`.
         compression: none, gzip, snappy, lz4 or zstd.
-        order_by: columns by which the rows of each partition are put in order. Without them the rows that one task
-            read keep their order, and those of different tasks mix.
-        tasks_max: how many tasks write, at most; None: one for each core that Spark has, or each partition.
+        order_by: columns that sort the rows of each partition. Without them, rows from one input task keep their order
+            and rows from different tasks interleave.
+        tasks_max: the maximum number of writing tasks. The default is one for each core, or for each partition if there
+            are fewer.
 
     Returns:
-        Whether it was written now; False: it had been recorded before.
+        True if the batch was written now. False if it was skipped because it had already been written.
 
     Raises:
-        ExactlogError: what `BatchWriter` raises, and whatever else ended the job, as one sentence (`explain`).
+        InputChangedError: a streaming query replanned a written micro-batch over other input.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     named = {"topic": topic, "txnAppId": txn_app_id, "txnVersion": str(txn_version), "compression": compression}
     given = {"bootstrap": bootstrap, "transactionTimeoutMs": str(transaction_timeout_ms), **named}
@@ -124,10 +125,10 @@ def exactly_once_sink(
     order_by: Sequence[str] = (),
     tasks_max: int | None = None,
 ) -> "Callable[[DataFrame, int], None]":
-    """The function for `writeStream.foreachBatch` that writes each micro-batch exactly once (`write_exactly_once`).
+    """Return a function for `writeStream.foreachBatch` that calls `write_exactly_once` for each micro-batch.
 
     Raises:
-        InvalidOptionError: an argument is wrong; the columns are looked at with the first micro-batch.
+        InvalidOptionError: an argument is invalid. The columns are checked with the first micro-batch.
     """
     _check_arguments(txn_app_id, order_by, tasks_max)
     sink = partial(
@@ -197,14 +198,14 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, rec
 
 
 def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
-    """How many partitions each topic has that rows may go to, and the newest batch that is recorded."""
+    """Fetch the partition count of each possible target topic, and the sink's record for each topic."""
 
     async def work(client: Client) -> tuple[dict[str, int], dict[str, Recorded]]:
         if options.topic is not None:
             counts = {options.topic: await client.partition_count(options.topic)}
         else:
             counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
-        assert options.group_id is not None, "there is no version without a name"
+        assert options.group_id is not None, "txnVersion requires txnAppId"
         return counts, parse_records(await client.list_committed_offsets(options.group_id))
 
     with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
@@ -212,12 +213,12 @@ def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]
 
 
 def _routed(df: "DataFrame", options: WriteOptions, counts: Mapping[str, int], tasks_max: int) -> "DataFrame":
-    """The rows, each with its target partition, in as many partitions of Spark as there are tasks to write.
+    """Assign each row its target partition, and shuffle the rows so that one task owns each partition.
 
-    Partitions of all topics are numbered through; a row whose topic is not there yet goes with all others of it to one
-    task, which lets the broker create it and chooses partitions itself.
+    The partitions of all topics are numbered consecutively. All rows for a topic that does not exist yet go to one
+    task, which has the broker create the topic and then chooses the partitions itself.
     """
-    from pyspark.sql import functions as sf  # noqa: PLC0415  an extra
+    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
 
     columns = set(df.columns)
     if options.topic is not None:
@@ -238,8 +239,8 @@ def _routed(df: "DataFrame", options: WriteOptions, counts: Mapping[str, int], t
 
 
 def _of_topic(topic: "Column", numbers: Mapping[str, int]) -> "Column":
-    """The number of each row's topic; NULL where there is none."""
-    from pyspark.sql import functions as sf  # noqa: PLC0415  an extra
+    """Look up each row's topic in `numbers`. The result is NULL for a topic that is missing."""
+    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
 
     if not numbers:
         return sf.lit(None).cast("int")
@@ -248,7 +249,7 @@ def _of_topic(topic: "Column", numbers: Mapping[str, int]) -> "Column":
 
 
 def _first_numbers(counts: Mapping[str, int]) -> dict[str, int]:
-    """The number of the first partition of each topic, where those of all topics are numbered through."""
+    """Number the partitions of all topics consecutively, and return each topic's first number."""
     numbers: dict[str, int] = {}
     taken = 0
     for topic, count in counts.items():
@@ -258,22 +259,22 @@ def _first_numbers(counts: Mapping[str, int]) -> dict[str, int]:
 
 
 def _hash_of_key() -> "Callable[[Column], Column]":
-    """A function of Spark's: the hash by which Kafka's clients find the partition of a key."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Return a Spark UDF that computes the key hash of Kafka's default partitioner."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
     from pyspark.sql.pandas.functions import arrow_udf  # noqa: PLC0415
 
     def hashes(keys: pa.Array) -> pa.Array:
         return pa.array(partitions_of_keys(keys, partition_count=_HASHES), pa.int32())
 
-    found: Callable[[Column], Column] = arrow_udf(hashes, "int")  # type: ignore[call-overload]  # hints say which
+    found: Callable[[Column], Column] = arrow_udf(hashes, "int")  # type: ignore[call-overload]  # the type hints select the overload
     return found
 
 
 def _make_known(spark: "SparkSession") -> None:
-    """Let this thread find the data source: it looks in the session that is active in it, a new one has none."""
+    """Make the data source available in this thread. Spark looks in the active session, and a new thread has none."""
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 
-    session, jvm = spark._jsparkSession, spark._jvm  # noqa: SLF001  nothing public makes a session the active one
+    session, jvm = spark._jsparkSession, spark._jvm  # noqa: SLF001  no public API sets the active session
     assert jvm is not None, "a session that has not been stopped has a JVM"
     jvm.SparkSession.setActiveSession(session)
     if not session.sessionState().dataSourceManager().dataSourceExists(_FORMAT):

@@ -1,21 +1,20 @@
-"""The columns of a log as a table: their names, their types in Spark, and which of them a user's schema asks for.
+"""The columns of a topic in Spark, and the validation of a user's schema.
 
-Spark tells a data source of Python nothing of the columns that a query uses; a schema of the user's does:
-`spark.read.format("exactlog").schema("offset bigint, value binary")` reads those two and nothing else.
+Spark does not tell a Python data source which columns a query uses. To prune columns, pass a schema:
+`spark.read.format("exactlog").schema("offset bigint, value binary")` reads only those two.
 
-    key, value        what the producer sent
-    headers           in the order that they were sent
-    topic, partition  where it is
-    offset            where in the partition
-    timestamp         in UTC; NULL where the record has none, or one that Spark's type does not hold
-    timestamp_type    CreateTime, or LogAppendTime where the broker set it
+    key, value        as the producer sent them
+    headers           in the order in which they were sent
+    topic, partition, offset
+    timestamp         in UTC; NULL if the record has none or Spark's type cannot hold it
+    timestamp_type    CreateTime, or LogAppendTime if the broker set the timestamp
     producer_id, producer_epoch, sequence
-                      of an idempotent or transactional producer, else NULL
-    transactional     whether it was written in a transaction
-    control           whether it is a marker, by which a transaction ends
-    delta_version     the version of the partition's table that added it; NULL where that is not known
-    origin_id         the origin of the add that it came by: the writer that supplied a sequence, else the node
-    row_seq           0, 1, 2 ... in each partition, in the order of offsets, over the rows of the read
+                      NULL unless the producer was idempotent or transactional
+    transactional     whether the record was written in a transaction
+    control           whether the row is a transaction marker
+    delta_version     the version of the partition's table that added the record; NULL if unknown
+    origin_id         the writer that supplied a sequence for the append, otherwise the node
+    row_seq           0, 1, 2 ... over the rows that the read returns from each partition, in offset order
 """
 
 from typing import TYPE_CHECKING, Final
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Column(Struct, frozen=True):
-    """A column: its name, its type in Spark's words, whether only records hold it, and whether it may be NULL."""
+    """A column and its Spark type. `is_in_records` means that reading it requires decoding the records."""
 
     name: str
     spark_type: str
@@ -57,30 +56,29 @@ COLUMNS: Final = (
     Column("origin_id", "string", is_nullable=True),
     Column("row_seq", "bigint"),
 )
-"""All columns, in the order in which a read without a schema gives them."""
+"""All columns, in their default order."""
 
 COLUMN_NAMES: Final = tuple(column.name for column in COLUMNS)
 DDL: Final = ", ".join(f"`{column.name}` {column.spark_type}" for column in COLUMNS)
-"""The schema of a read without a schema of the user's, as Spark's DDL."""
+"""The default schema, as Spark DDL."""
 
 VERSION_COLUMNS: Final = frozenset({"delta_version", "origin_id"})
-"""The columns for which the delta commit of each version is read."""
+"""The columns that require reading the delta commit of each version."""
 
 _BY_NAME: Final = {column.name: column for column in COLUMNS}
 
 
 class InvalidSchemaError(ExactlogError):
-    """A schema of the user's that a log cannot be read with."""
+    """The user's schema does not match the columns of a topic."""
 
     code = "invalid-schema"
 
 
 def check_schema(schema: "StructType") -> tuple[str, ...]:
-    """The names of the columns that a schema asks for, in its order.
+    """Validate a schema and return its column names in order.
 
     Raises:
-        InvalidSchemaError: it has no column, one twice, an unknown one, one of another type, or as NOT NULL one that
-            may be NULL.
+        InvalidSchemaError: it is empty, or a column is unknown, repeated, of the wrong type, or wrongly NOT NULL.
     """
     names = tuple(field.name for field in schema.fields)
     if not names:
@@ -97,30 +95,30 @@ def check_schema(schema: "StructType") -> tuple[str, ...]:
         if field.dataType.simpleString() != column.spark_type:
             raise InvalidSchemaError(
                 f"column {field.name} of a log is {column.spark_type}, not {field.dataType.simpleString()}",
-                hint="read it as it is and cast it behind",
+                hint="Read it with its own type and cast it afterwards.",
             )
         if column.is_nullable and not field.nullable:
             raise InvalidSchemaError(
-                f"column {field.name} of a log may be NULL, the schema says it is not",
-                hint="leave NOT NULL out, and filter the rows",
+                f"column {field.name} of a log may be NULL, but the schema declares it NOT NULL",
+                hint="Remove NOT NULL and filter the rows instead.",
             )
         if not _header_values_may_be_null(field.dataType):
-            raise InvalidSchemaError("column headers of a log may hold a NULL value", hint="leave NOT NULL out")
+            raise InvalidSchemaError("column headers of a log may hold a NULL value", hint="Remove NOT NULL.")
         if names.count(field.name) > 1:
             raise InvalidSchemaError(f"the schema has column {field.name} twice")
     return names
 
 
 def arrow_schema(schema: "StructType") -> "pa.Schema":
-    """The schema of the Arrow record batches that Spark takes for a schema of its own."""
-    from pyspark.sql.pandas.types import to_arrow_schema  # noqa: PLC0415  of the extra `spark`
+    """Convert a Spark schema to the Arrow schema in which Spark expects record batches."""
+    from pyspark.sql.pandas.types import to_arrow_schema  # noqa: PLC0415  optional dependency
 
     return to_arrow_schema(schema, timezone="UTC")
 
 
 def _header_values_may_be_null(data_type: "DataType") -> bool:
-    """Whether a type allows the NULL that the value of a header may be; every type but an array does."""
-    from pyspark.sql.types import ArrayType, StructType  # noqa: PLC0415  of the extra `spark`
+    """Return whether the type allows NULL header values. Types other than the header array pass."""
+    from pyspark.sql.types import ArrayType, StructType  # noqa: PLC0415  optional dependency
 
     if not isinstance(data_type, ArrayType) or not isinstance(data_type.elementType, StructType):
         return True

@@ -1,4 +1,4 @@
-"""`exactlog pipeline`: jobs on Apache Spark, in this process or on a cluster."""
+"""`exactlog pipeline`: jobs on Apache Spark, locally or on a cluster."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -45,12 +45,12 @@ _ELSEWHERE: Final = {
     "purge-expired": "exactlog.cli.commands.pipeline_maintenance",
     "verify": "exactlog.cli.commands.pipeline_maintenance",
 }
-"""Jobs of other modules, which are imported when they are called."""
+"""The jobs that other modules define. They are imported on demand."""
 _EXPORT_COLUMNS = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
 
 
 class Job(Struct, frozen=True, kw_only=True):
-    """What every job is told: what it reads, and the session that it runs in."""
+    """The options that all jobs share: the log to read and the session's settings."""
 
     path: str | None
     bootstrap: str | None
@@ -61,26 +61,19 @@ class Job(Struct, frozen=True, kw_only=True):
 
 
 class JobGroup(Group):
-    """The jobs that are defined here, and those of other modules."""
+    """A command group that also loads the jobs of other modules."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all jobs."""
         return sorted({*super().list_commands(ctx), *_ELSEWHERE})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The job, imported now if it is not here."""
         if cmd_name not in _ELSEWHERE:
             return super().get_command(ctx, cmd_name)
         return import_command(_ELSEWHERE[cmd_name], cmd_name)
 
 
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
-    """Gives a command the options that every job takes, and hands them over as a `Job`.
-
-    Args:
-        command: it.
-        reads_path: whether it can read a data directory; else it is for brokers alone.
-    """
+    """Add the shared options to a command, and pass them as a `Job`. `reads_path` adds `--path`."""
 
     @wraps(command)
     def with_job(
@@ -101,13 +94,19 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
         job = Job(path=path, bootstrap=bootstrap, topics=topics, master=master, config=config, jars=jars)
         return command(settings, job=job, **own)
 
-    path_help = "Read a data directory, or one partition; else the broker at -b."
+    path_help = "Data directory or partition directory to read. Default: read the broker at -b."
     options = (
         *((click.option("--path", metavar="DIR", help=path_help),) if reads_path else ()),
-        click.option("--topic", "topics", multiple=True, help="Only this one; all but internal ones by default."),
-        click.option("--master", metavar="URL", help="Where: local[N], spark://HOST:PORT, yarn; here by default."),
-        click.option("--conf", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a property of Spark."),
-        click.option("--jar", "jars", metavar="FILE", multiple=True, help="Load a jar, as a connector's."),
+        click.option(
+            "--topic", "topics", multiple=True, help="Topic to use; repeatable. Default: all but internal topics."
+        ),
+        click.option(
+            "--master", metavar="URL", help="Spark master: local[N], spark://HOST:PORT or yarn. Default: local."
+        ),
+        click.option("--conf", "assignments", metavar="KEY=VALUE", multiple=True, help="Spark property; repeatable."),
+        click.option(
+            "--jar", "jars", metavar="FILE", multiple=True, help="Jar to load, such as a connector; repeatable."
+        ),
     )
     described: Callable[..., object] = with_job
     for option in reversed(options):
@@ -120,24 +119,26 @@ connector_option = click.option(
     type=click.Choice(["exactlog", "kafka"]),
     default="exactlog",
     show_default=True,
-    help="Which source reads the broker; kafka is Spark's own, with its jars.",
+    help="Source that reads the broker. kafka is Spark's own and needs its jars.",
 )
-as_of_option = click.option("--as-of", metavar="VERSION|TIMESTAMP", help="The log as of then; needs --path.")
+as_of_option = click.option(
+    "--as-of", metavar="VERSION|TIMESTAMP", help="Version or time at which to read the log. Requires --path."
+)
 
 
 @click.group(cls=JobGroup)
 def pipeline() -> None:
-    """Run jobs on Apache Spark, in this process or on a cluster: export a log, look at it as tables, copy topics."""
+    """Run Apache Spark jobs that export, inspect, copy, verify or compact logs and event journals."""
 
 
 @pipeline.command()
 @as_of_option
 @connector_option
-@click.option("--target", metavar="DIR", required=True, help="The table or directory that rows are added to.")
+@click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
 @click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
-@click.option("--schema", metavar="DDL", help="The values are JSON of this type, as 'id BIGINT, name STRING'.")
-@click.option("--no-date", is_flag=True, help="Do not part the files by the day of the timestamp.")
-@click.option("--allow-loss", is_flag=True, help="Go on where records went before they were exported.")
+@click.option("--schema", metavar="DDL", help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'.")
+@click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
+@click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
 @click.pass_obj
 @job_options
 def export(
@@ -153,12 +154,12 @@ def export(
     no_date: bool,
     allow_loss: bool,
 ) -> None:
-    """Add the committed records that are not there yet to a Delta table or a directory of Parquet files.
+    """Export new committed records to a Delta table or a directory of Parquet files.
 
-    Every record comes once, however often the job is killed or repeated. The first SIGTERM or Ctrl-C lets it end after
-    the step that it is in, the second at once.
+    Each record is exported once, even if the job is killed or repeated. The first SIGTERM or Ctrl-C stops the job after
+    the current commit, and the second stops it immediately.
     """
-    from exactlog.pipeline import export_delta, export_parquet  # noqa: PLC0415  nothing of Spark before it is needed
+    from exactlog.pipeline import export_delta, export_parquet  # noqa: PLC0415  keeps startup fast
 
     version, timestamp_ms = _version_and_time(as_of)
     with running(settings, job) as (spark, stop):
@@ -186,12 +187,12 @@ def export(
 @click.pass_obj
 @job_options
 def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
-    """Say what is in each partition, and how its topic is called in Spark SQL.
+    """Show the record counts of each partition, and the name of its Spark SQL view.
 
-    Committed, aborted and open records are counted by Spark; `waiting` are committed and stand behind an open
+    Spark counts the committed, aborted and open records. `waiting` records are committed but come after an open
     transaction.
     """
-    from exactlog.pipeline import explain, profile, register_tables  # noqa: PLC0415  as above
+    from exactlog.pipeline import explain, profile, register_tables  # noqa: PLC0415  keeps startup fast
 
     named = zip(("versionAsOf", "timestampAsOf"), _version_and_time(as_of), strict=True)
     options = {name: str(value) for name, value in named if value is not None}
@@ -208,14 +209,12 @@ def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
 
 @pipeline.command()
 @connector_option
-@click.option("--to", metavar="HOST:PORT", required=True, help="The broker that is written to.")
-@click.option("--id", "txn_app_id", required=True, help="The name of this copy; the same when it goes on.")
-@click.option(
-    "--checkpoint", metavar="DIR", required=True, help="Where it keeps how far it is; the same when it goes on."
-)
-@click.option("--target-topic", metavar="TOPIC", help="Where all goes; topics keep their names by default.")
-@click.option("--by-key", is_flag=True, help="Let keys choose the partition; it stays the same by default.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with what comes, until SIGTERM or Ctrl-C.")
+@click.option("--to", metavar="HOST:PORT", required=True, help="Address of the target broker.")
+@click.option("--id", "txn_app_id", required=True, help="Name of this copy job. Reuse it to resume the job.")
+@click.option("--checkpoint", metavar="DIR", required=True, help="Checkpoint directory. Reuse it to resume the job.")
+@click.option("--target-topic", metavar="TOPIC", help="Write all records to this topic. Default: keep the topic names.")
+@click.option("--by-key", is_flag=True, help="Partition by key instead of keeping the partition numbers.")
+@click.option("-f", "--follow", is_flag=True, help="Keep copying new records until SIGTERM or Ctrl-C.")
 @click.pass_obj
 @job_options
 def copy(
@@ -231,12 +230,12 @@ def copy(
     by_key: bool,
     follow: bool,
 ) -> None:
-    """Copy the committed records of topics into a broker, each once, in the order of its partition.
+    """Copy committed records into a broker exactly once, keeping the order of each partition.
 
-    However often it is killed: it goes on where it was, and nothing comes twice. The first SIGTERM or Ctrl-C lets it
-    end after the transaction that it is in, the second at once.
+    A killed job resumes from its checkpoint without duplicates. The first SIGTERM or Ctrl-C stops the job after the
+    current transaction, and the second stops it immediately.
     """
-    from exactlog.pipeline import copy_topics  # noqa: PLC0415  as above
+    from exactlog.pipeline import copy_topics  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = copy_topics(
@@ -259,19 +258,22 @@ def copy(
 
 @contextmanager
 def running(settings: Settings, job: Job) -> "Iterator[tuple[SparkSession, StopOnSignal]]":
-    """A session for a job, and whether it is to stop."""
-    from exactlog.pipeline import session  # noqa: PLC0415  as above
+    """Provide a session for a job, and a signal handler that records stop requests."""
+    from exactlog.pipeline import session  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.spark.signals import StopOnSignal  # noqa: PLC0415
     from exactlog.pipeline.spark.spark_session import is_running  # noqa: PLC0415
 
     was_running = is_running()
     settings.say("starting Spark")
-    with TemporaryDirectory(prefix="exactlog-spark-") as warehouse:  # Spark makes one where it runs, for no table
+    # Otherwise Spark creates an unused warehouse in the working directory.
+    with TemporaryDirectory(prefix="exactlog-spark-") as warehouse:
         own = {} if was_running else {_WAREHOUSE: warehouse}
         spark = session(job.master, app_name="exactlog pipeline", config={**own, **job.config}, jars=job.jars)
         settings.say(f"Spark {spark.version} runs on {spark.sparkContext.master}")
         try:
-            with StopOnSignal(lambda: settings.say("stopping after this step; once more stops at once")) as stop:
+            with StopOnSignal(
+                lambda: settings.say("stopping after this step; a second signal stops immediately")
+            ) as stop:
                 yield spark, stop
         finally:
             if not was_running:
@@ -279,7 +281,7 @@ def running(settings: Settings, job: Job) -> "Iterator[tuple[SparkSession, StopO
 
 
 def write_report(settings: Settings, report: object, *, rows_of: str, columns: tuple[str, ...]) -> None:
-    """Prints a report: as JSON whole, for people its numbers and below them the rows of one of its fields."""
+    """Print a report. Table output shows its scalar fields, then the rows of the field `rows_of`."""
     output = settings.output_of_list()
     metrics = msgspec.to_builtins(report)
     if output != "table":
@@ -292,7 +294,7 @@ def write_report(settings: Settings, report: object, *, rows_of: str, columns: t
 
 
 def _version_and_time(text: str | None) -> tuple[int | None, int | None]:
-    """The version, or the time in milliseconds, that `--as-of` names."""
+    """Parse `--as-of` into either a version or a time in milliseconds."""
     if text is None:
         return None, None
     moment = parse_as_of(text)

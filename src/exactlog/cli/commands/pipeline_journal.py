@@ -1,4 +1,4 @@
-"""`exactlog pipeline replicate-journal`: the replicator of journals as a job of Spark."""
+"""`exactlog pipeline replicate-journal`: event journal replication as a Spark job."""
 
 from typing import TYPE_CHECKING
 
@@ -18,14 +18,12 @@ _PARKED_COLUMNS = ("topic", "partition", "offset", "key_id", "reason")
 @click.command("replicate-journal", cls=Command)
 @store_option
 @connector_option
+@click.option("--checkpoint", metavar="DIR", required=True, help="Checkpoint directory. Reuse it to resume the job.")
+@click.option("--topic-prefix", "prefixes", multiple=True, help="Replicate the topics with this prefix; repeatable.")
 @click.option(
-    "--checkpoint", metavar="DIR", required=True, help="Where it keeps how far it is; the same when it goes on."
+    "--skip", "skipped", multiple=True, metavar="TOPIC:PARTITION:OFFSET", help="Quarantined record to skip; repeatable."
 )
-@click.option("--topic-prefix", "prefixes", multiple=True, help="Topics that begin so; else --topic, or all.")
-@click.option(
-    "--skip", "skipped", multiple=True, metavar="TOPIC:PARTITION:OFFSET", help="Pass over a record that is parked."
-)
-@click.option("-f", "--follow", is_flag=True, help="Go on with what comes, until SIGTERM or Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Keep replicating new records until SIGTERM or Ctrl-C.")
 @click.pass_obj
 @job_options
 def replicate_journal(
@@ -40,13 +38,13 @@ def replicate_journal(
     skipped: tuple[str, ...],
     follow: bool,
 ) -> None:
-    """Replicate the journals of topics into a store, each action once, as `exactlog journal replicate` does.
+    """Replicate event journals into a store, like `exactlog journal replicate`.
 
-    However often it is killed: it goes on where the store is. A record that cannot be replicated is parked: its journal
-    waits, all others go on. The first SIGTERM or Ctrl-C lets it end after the micro-batch that it is in, the second at
-    once.
+    A killed job resumes from the store's pointers and applies each action once. A record that cannot be replicated is
+    quarantined: its journal is blocked and all others continue. The first SIGTERM or Ctrl-C stops the job after the
+    current micro-batch, and the second stops it immediately.
     """
-    from exactlog.pipeline import replicate_journals  # noqa: PLC0415  nothing of Spark before it is needed
+    from exactlog.pipeline import replicate_journals  # noqa: PLC0415  keeps startup fast
 
     to_skip = tuple(map(parse_skipped, skipped))
     with running(settings, job) as (spark, stop):

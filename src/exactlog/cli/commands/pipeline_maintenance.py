@@ -1,4 +1,4 @@
-"""Jobs of `exactlog pipeline` that look after logs and stores of journals."""
+"""The `exactlog pipeline` jobs that maintain logs and event journal stores."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -27,9 +27,13 @@ _EXPORT_COLUMNS = ("topic", "partition", "from_offset", "to_offset", "rows")
 _STORE_COLUMNS = ("topic", "partition", "pointer", "journals", "events", "equal", "moved_on", "unjudged", "damage")
 
 share_option = click.option(
-    "--shares", "share_count", type=click.IntRange(1), metavar="N", help="Look through the store in so many parts."
+    "--shares",
+    "share_count",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Number of key ranges in which to scan the store.",
 )
-dry_run_option = click.option("--dry-run", is_flag=True, help="Only say what would be done.")
+dry_run_option = click.option("--dry-run", is_flag=True, help="Report what would be done, and change nothing.")
 
 
 @click.command("purge-expired", cls=Command)
@@ -39,14 +43,15 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Only say what wou
 @click.pass_obj
 @partial(job_options, reads_path=False)
 def purge_expired(settings: Settings, /, *, job: Job, store: str, share_count: int | None, dry_run: bool) -> None:
-    """Ask for the purge of the journals whose time is over (UTC). An append that comes first wins.
+    """Purge the event journals that have expired (by UTC day).
 
-    The replicator carries the purges out. Run it again whenever it was stopped: what is due is found again. The first
-    SIGTERM or Ctrl-C lets it end after the parts that it is in, the second at once.
+    The job writes purges to the log, and the replicator applies them. An append that reaches the log first wins. A
+    stopped job can be run again. The first SIGTERM or Ctrl-C stops the job after the running tasks, and the second
+    stops it immediately.
     """
-    from exactlog.pipeline import purge_expired as purge  # noqa: PLC0415  nothing of Spark before it is needed
+    from exactlog.pipeline import purge_expired as purge  # noqa: PLC0415  keeps startup fast
 
-    assert job.bootstrap is not None, "there is no path"
+    assert job.bootstrap is not None, "this command has no --path"
     with running(settings, job) as (spark, stop):
         report = purge(
             spark,
@@ -62,26 +67,27 @@ def purge_expired(settings: Settings, /, *, job: Job, store: str, share_count: i
 
 
 @click.command("verify", cls=Command)
-@click.option("-s", "--store", metavar="URL", help="Compare a store of journals with the log of the broker at -b.")
+@click.option("-s", "--store", metavar="URL", help="Event journal store to compare with the broker at -b.")
 @click.option("--deep", is_flag=True, help="Decode every record of the log, too.")
 @click.pass_obj
 @job_options
 def verify(settings: Settings, /, *, job: Job, store: str | None, deep: bool) -> int:
-    """Check that a data directory is as it was written (--path), or a store what the log makes of it (--store).
+    """Verify a data directory (--path), or compare an event journal store with its log (--store).
 
-    Changes nothing; a broker and a replicator may run. Exits with 7 where something is not as it should be.
+    The job changes nothing, so a broker and a replicator may be running. It exits with 7 if it finds corruption.
     """
     if (job.path is None) == (store is None):
         raise InvalidUsageError(
-            "verify what?", hint="--path DIR is a log, --store URL a store of journals: one at a time."
+            "verify needs exactly one of --path and --store",
+            hint="Use --path DIR for a log, or --store URL for an event journal store.",
         )
     damage = _verify_log(settings, job, deep=deep) if store is None else _verify_store(settings, job, store)
     return ExitCode.DAMAGE if damage else ExitCode.OK
 
 
 def _verify_log(settings: Settings, job: Job, *, deep: bool) -> int:
-    """How much damage there is; what was found is printed."""
-    from exactlog.pipeline import verify_log  # noqa: PLC0415  as above
+    """Verify a data directory, print the findings, and return the number that are corruption."""
+    from exactlog.pipeline import verify_log  # noqa: PLC0415  keeps startup fast
 
     path = Path(job.path or "")
     with running(settings, job) as (spark, stop):
@@ -96,8 +102,8 @@ def _verify_log(settings: Settings, job: Job, *, deep: bool) -> int:
 
 
 def _verify_store(settings: Settings, job: Job, store: str) -> int:
-    """How much damage there is; what was found is printed."""
-    from exactlog.pipeline import verify_store  # noqa: PLC0415  as above
+    """Verify a store, print the findings, and return the number that are corruption."""
+    from exactlog.pipeline import verify_store  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = verify_store(
@@ -113,10 +119,14 @@ def _verify_store(settings: Settings, job: Job, store: str) -> int:
 
 
 @click.command("compact", cls=Command)
-@click.option("-s", "--store", metavar="URL", help="Remove the rows of a store of journals that no reader is given.")
-@click.option("--wal", "namespace", metavar="NAMESPACE", help="Clean the regions of a write-ahead log, at -b.")
-@click.option("--region", "regions", multiple=True, type=click.IntRange(0), help="Only this one of the namespace.")
-@click.option("--yes", is_flag=True, help="Yes, take regions from their owners where something can be deleted.")
+@click.option("-s", "--store", metavar="URL", help="Event journal store from which to delete invisible rows.")
+@click.option(
+    "--wal", "namespace", metavar="NAMESPACE", help="Namespace of the write-ahead log to clean, on the broker at -b."
+)
+@click.option(
+    "--region", "regions", multiple=True, type=click.IntRange(0), help="Region to clean; repeatable. Default: all."
+)
+@click.option("--yes", is_flag=True, help="Confirm fencing the owners of regions that have entries to delete.")
 @share_option
 @dry_run_option
 @click.pass_obj
@@ -133,33 +143,34 @@ def compact(
     share_count: int | None,
     dry_run: bool,
 ) -> int:
-    """Delete what nobody needs any more, of topics (--path), a store (--store), or a write-ahead log (--wal).
+    """Delete obsolete data from topics (--path), an event journal store (--store) or a write-ahead log (--wal).
 
-    Of the compacted topics of a data directory that no broker runs on, all but the newest record of each key goes; of a
-    store, rows that no reader is given; of a write-ahead log, entries that no table needs.
+    In the compacted topics of a data directory without a running broker, it keeps only the newest record of each key.
+    In a store, it deletes rows that no reader can see. In a write-ahead log, it deletes entries that no table needs.
 
-    Run it again whenever it was stopped. Exits with 8 where some partitions or regions were left as they were.
+    A stopped job can be run again. It exits with 8 if an error left some partitions or regions unchanged.
     """
     if sum(each is not None for each in (job.path, namespace, store)) != 1:
         raise InvalidUsageError(
-            "compact what?",
-            hint="--path DIR has topics, --store URL is a store of journals, --wal NAMESPACE a log: one at a time.",
+            "compact needs exactly one of --path, --store and --wal",
+            hint="Use --path DIR for topics, --store URL for an event journal store, or --wal NAMESPACE for a "
+            "write-ahead log.",
         )
     if job.path is not None:
         return _compact_log(settings, job, job.path, dry_run=dry_run)
     if namespace is not None:
         if not (yes or dry_run):
             raise InvalidUsageError(
-                "this takes regions from whoever has them open, who cannot write to them any more",
-                hint="Add --yes if that is meant; --dry-run only looks.",
+                "cleaning a region fences its owner, which must then reopen it",
+                hint="Add --yes to confirm, or --dry-run to see what would be deleted.",
             )
         return _clean_regions(settings, job, namespace, regions, dry_run=dry_run)
-    assert store is not None, "one of the three is there"
+    assert store is not None, "exactly one of the three is given"
     return _compact_store(settings, job, store, share_count=share_count, dry_run=dry_run)
 
 
 def _compact_log(settings: Settings, job: Job, path: str, *, dry_run: bool) -> int:
-    from exactlog.pipeline import compact_log  # noqa: PLC0415  as above
+    from exactlog.pipeline import compact_log  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = compact_log(
@@ -170,7 +181,7 @@ def _compact_log(settings: Settings, job: Job, path: str, *, dry_run: bool) -> i
 
 
 def _clean_regions(settings: Settings, job: Job, namespace: str, regions: Sequence[int], *, dry_run: bool) -> int:
-    from exactlog.pipeline import clean_regions  # noqa: PLC0415  as above
+    from exactlog.pipeline import clean_regions  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = clean_regions(
@@ -187,7 +198,7 @@ def _clean_regions(settings: Settings, job: Job, namespace: str, regions: Sequen
 
 
 def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int | None, dry_run: bool) -> int:
-    from exactlog.pipeline import compact_store  # noqa: PLC0415  as above
+    from exactlog.pipeline import compact_store  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = compact_store(
@@ -206,9 +217,9 @@ def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int
 @click.command("export-journals", cls=Command)
 @store_option
 @share_option
-@click.option("--target", metavar="DIR", required=True, help="The table or directory that events are added to.")
+@click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
 @click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
-@click.option("--no-date", is_flag=True, help="Do not part the files by the day of the timestamp.")
+@click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
 @click.pass_obj
 @partial(job_options, reads_path=False)
 def export_journals(
@@ -222,11 +233,12 @@ def export_journals(
     kind: "TargetKind",
     no_date: bool,
 ) -> None:
-    """Add the events of a store that are not there yet to a Delta table or a directory of Parquet files.
+    """Export new events from an event journal store to a Delta table or a directory of Parquet files.
 
-    Every event comes once, however often the job is killed or repeated; it stays there when its journal is purged.
+    Each event is exported once, even if the job is killed or repeated. It stays in the export when its journal is
+    purged.
     """
-    from exactlog.pipeline import export_journals as export  # noqa: PLC0415  as above
+    from exactlog.pipeline import export_journals as export  # noqa: PLC0415  keeps startup fast
 
     with running(settings, job) as (spark, stop):
         report = export(

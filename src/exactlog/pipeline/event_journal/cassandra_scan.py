@@ -1,4 +1,4 @@
-"""A store in Apache Cassandra, of which one task looks through its segments of head rows and no others."""
+"""A Cassandra event journal store in which a task scans only its own segments of head rows."""
 
 from collections.abc import Sequence
 
@@ -9,11 +9,9 @@ from exactlog.journal.stores.cassandra_store import CassandraJournalStore
 
 
 class CassandraShare(CassandraJournalStore):
-    """A store whose `ids` and `due` are those of some segments. Entering its context makes no keyspace.
+    """A store whose `ids` and `due` cover only the given segments. Opening it does not create the keyspace.
 
-    Args:
-        place: of the keyspace.
-        segments: which; a head row counts by the number of the segment that it stands in.
+    A head row belongs to the segment number under which it is stored.
     """
 
     def __init__(self, place: CassandraPlace, segments: frozenset[int]) -> None:
@@ -25,21 +23,21 @@ class CassandraShare(CassandraJournalStore):
 
 
 async def _connect_to_keyspace(place: CassandraPlace) -> CassandraSession:
-    """A session of a keyspace that is there.
+    """Connect to an existing keyspace.
 
     Raises:
-        Retriable: no node answers.
-        NotFoundError: there is no such keyspace.
+        Retriable: no node responds.
+        NotFoundError: the keyspace does not exist.
     """
     session = await CassandraSession.connect(place)
-    name = place.keyspace.lower()  # as it is written without quotes
+    name = place.keyspace.lower()  # Cassandra lower-cases unquoted names.
     try:
         if await session.execute_once(
             "SELECT keyspace_name FROM system_schema.keyspaces WHERE keyspace_name = %s", (name,)
         ):
             return session
         raise NotFoundError(
-            f"there is no store of journals {place}", hint="a replicator makes it: `exactlog journal replicate`"
+            f"there is no event journal store {place}", hint="Create it with `exactlog journal replicate`."
         )
     except BaseException:
         await session.close()

@@ -1,14 +1,12 @@
-"""What the journal replicator keeps beside Spark's own files in its checkpoint, and what it reads of these.
+"""The checkpoint directory of the event journal replication job: Spark's files and the job's own state file.
 
-Spark writes, of each micro-batch, where it ends (`offsets/N`) before it begins, and that it is done (`commits/N`)
-after. From the first the replicator learns which offsets a batch is about: transactions leave offsets without rows, and
-the pointer of a store passes them too.
+Spark writes a micro-batch's end offsets to `offsets/N` before it runs, and `commits/N` afterwards. The job reads the
+end offsets because transactions leave offsets without rows, and the store's pointer must advance over them too.
 
-What Spark does not keep stands in `exactlog-journal.json`, so that the job knows its checkpoint again, whichever
-version of it wrote that:
+The job's own state is in `exactlog-journal.json`:
 
     {"v": 1, "job": "replicate-journal",
-     "source": "broker",                                     path, broker, or kafka for Spark's own source
+     "source": "broker",                                     path, broker, or kafka for Spark's Kafka source
      "topics": {"orders": {"id": "86bb4d19-...", "partitions": 3}}}
 """
 
@@ -33,25 +31,20 @@ JOB: Final = "replicate-journal"
 LAYOUT_VERSION: Final = 1
 PAGE_NAME: Final = "exactlog-journal.json"
 KAFKA_SOURCE: Final = "kafka"
-START_AGAIN: Final = "name another directory with the checkpoint: the job goes on where the store is"
+START_AGAIN: Final = "Use a new checkpoint directory. The job resumes from the store's pointers."
 
 _OFFSETS, _COMMITS = "offsets", "commits"
 _HAS_SCHEME: Final = re.compile(r"[a-zA-Z][\w+.-]*:/")
 
 
 class OtherQueryError(ExactlogError):
-    """A checkpoint is of another query, of another source, or of a later version of the job."""
+    """The checkpoint belongs to another query, another source, or a later version of the job."""
 
     code = "other-query"
 
 
 class TopicIdentity(Struct, frozen=True):
-    """Which topic it is: another one of the same name has another id.
-
-    Attributes:
-        id: None where nobody tells.
-        partitions: how many it has.
-    """
+    """A topic's id and partition count. The id is None if the source reports none."""
 
     id: str | None
     partitions: int
@@ -65,15 +58,14 @@ class _Page(Struct, kw_only=True):
 
 
 class JournalCheckpoint:
-    """The checkpoint of a query, on any file system that Spark knows.
+    """A query's checkpoint, on any file system that Spark supports.
 
     Args:
-        spark: a session.
-        location: the directory; without a scheme it is one of this machine.
-        source: what is read: path, broker or kafka.
+        location: the directory. Without a URL scheme it is a local path.
+        source: path, broker or kafka.
 
     Attributes:
-        location: as Spark is to be told it.
+        location: the directory as a URL, for Spark.
     """
 
     def __init__(self, spark: "SparkSession", location: str | Path, *, source: str) -> None:
@@ -81,18 +73,14 @@ class JournalCheckpoint:
         self.location = text if _HAS_SCHEME.match(text) else Path(text).absolute().as_uri()
         self._source = source
         self._page = _Page(source=source)
-        jvm: Any = spark._jvm  # noqa: SLF001  Spark's files are written by what Spark writes its own with
+        jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
         self._path = jvm.org.apache.hadoop.fs.Path
         configuration = spark._jsc.hadoopConfiguration()  # noqa: SLF001
         files = jvm.org.apache.spark.sql.execution.streaming.checkpointing.CheckpointFileManager
         self._files = files.create(self._path(self.location), configuration)
 
     def open(self) -> None:
-        """Read the page, or begin a new checkpoint.
-
-        Raises:
-            OtherQueryError: another query has used the directory.
-        """
+        """Read the state file, or create it. Raise `OtherQueryError` if another query owns the directory."""
         text = self._read(PAGE_NAME)
         if text is None:
             if self._numbers_in(_OFFSETS):
@@ -103,7 +91,7 @@ class JournalCheckpoint:
             page = msgspec.json.decode(text, type=_Page)
         except msgspec.DecodeError as error:
             raise OtherQueryError(
-                f"{self.location}/{PAGE_NAME} is not a page of this job: {error}", hint=START_AGAIN
+                f"{self.location}/{PAGE_NAME} is not a state file of this job: {error}", hint=START_AGAIN
             ) from None
         if page.v > LAYOUT_VERSION:
             raise OtherQueryError(
@@ -119,11 +107,11 @@ class JournalCheckpoint:
         self._page = page
 
     def check(self, found: Mapping[str, TopicIdentity]) -> None:
-        """Raise where a topic is not what it was.
+        """Verify that the topics are those recorded in the checkpoint.
 
         Raises:
-            OtherLogError: it was deleted and made again, or belongs to another log.
-            Repartitioned: it has another number of partitions.
+            OtherLogError: a topic was recreated, or belongs to another log.
+            Repartitioned: a topic's partition count has changed.
         """
         for name, known in self._page.topics.items():
             now = found.get(name)
@@ -131,19 +119,19 @@ class JournalCheckpoint:
                 continue
             if now.id is not None and known.id is not None and now.id != known.id:
                 raise OtherLogError(
-                    f"topic {name} is not the one that was replicated: it was deleted and made again, or belongs to "
+                    f"topic {name} is not the one that was replicated: it was deleted and recreated, or belongs to "
                     "another log",
                     hint="replicate it into another store, or under another name, with a new checkpoint",
                 )
             if now.partitions != known.partitions:
                 raise Repartitioned(
                     f"topic {name} had {known.partitions} partitions and now has {now.partitions}",
-                    hint="its journals would be looked for where they are not: copy the topic into one of the new "
-                    "number",
+                    hint="Its event journals now hash to other partitions. Copy the topic into a new topic with the "
+                    "new partition count.",
                 )
 
     def note(self, found: Mapping[str, TopicIdentity]) -> None:
-        """Keep in mind which topics these are, before anything of them is in the store."""
+        """Record the identity of new topics. Call this before any of their records reach the store."""
         new = {name: identity for name, identity in found.items() if name not in self._page.topics}
         if new:
             self._page = replace(self._page, topics={**self._page.topics, **new})
@@ -152,15 +140,15 @@ class JournalCheckpoint:
     # --- Spark's files ------------------------------------------------------------------------------------------------
 
     def committed(self) -> dict[TopicPartition, int]:
-        """Where the last micro-batch ends that is done: the next offset of each partition."""
+        """Return each partition's next offset after the last committed micro-batch."""
         done = self._numbers_in(_COMMITS)
         return self.ends_of(max(done)) if done else {}
 
     def ends_of(self, batch_id: int) -> dict[TopicPartition, int]:
-        """Where a micro-batch ends that has begun: the next offset of each partition.
+        """Return each partition's next offset after a micro-batch that has started.
 
         Raises:
-            OtherQueryError: Spark has written no such batch, or one of another source.
+            OtherQueryError: the checkpoint has no such batch, or the batch is from another source.
         """
         text = self._read(f"{_OFFSETS}/{batch_id}")
         if text is None:
@@ -173,13 +161,11 @@ class JournalCheckpoint:
             offset = parse_offset(msgspec.json.decode(of_source))
         except msgspec.DecodeError as error:
             raise OtherQueryError(
-                f"micro-batch {batch_id} of {self.location} is of another source: {error}", hint=START_AGAIN
+                f"micro-batch {batch_id} of {self.location} is from another source: {error}", hint=START_AGAIN
             ) from None
         return {place: position.offset for place, position in offset.positions.items()}
 
-    # ------------------------------------------------------------------------------------------------------------------
-
-    def _at(self, name: str) -> Any:  # noqa: ANN401  an object of Java
+    def _at(self, name: str) -> Any:  # noqa: ANN401  a Java object
         return self._path(f"{self.location}/{name}")
 
     def _read(self, name: str) -> str | None:
@@ -198,9 +184,9 @@ class JournalCheckpoint:
         return [int(each) for each in names if each.isdigit()]
 
     def _write_page(self) -> None:
-        """Written aside and renamed."""
+        """Replace the state file atomically."""
         self._files.mkdirs(self._path(self.location))
-        stream = self._files.createAtomic(self._at(PAGE_NAME), True)  # noqa: FBT003  it may be there already
+        stream = self._files.createAtomic(self._at(PAGE_NAME), True)  # noqa: FBT003  overwrite
         stream.write(msgspec.json.encode(self._page))
         stream.close()
 

@@ -1,12 +1,12 @@
-"""Compacting a store of journals on Spark: rows of events that no reader is ever given go.
+"""A Spark job that deletes the event rows that no reader can see from an event journal store.
 
-Such rows are those at or below the `delete_to` of their journal, those of another life than its present one, and those
-of journals that there are not. exactlog's own replicator leaves none; other programs, and older ones, have. In a file
-each journal is judged and cleared in one transaction, head row and rows together, so that a replicator may run beside.
-What is free in the file afterwards is used again by SQLite; the file stays as large as it is.
+These are rows at or below their journal's `delete_to`, rows of an earlier incarnation, and rows of journals that do not
+exist. exactlog's replicator leaves none, but other and older programs do. Each journal's head row is read and its rows
+are deleted in one SQLite transaction, so a replicator may run concurrently. SQLite reuses the freed space, and the file
+does not shrink.
 
-A store in Apache Cassandra is refused: there nothing holds head row and rows together, and a purge between the look at
-the one and the deletion of the others would take events of the next life along.
+Cassandra stores are rejected, because they have no such transaction. A purge between reading the head row and deleting
+the rows could delete events of the next incarnation.
 """
 
 import sqlite3
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 _IDS_PER_PAGE: Final = 200
-"""Journals that are cleared in one transaction: a replicator waits no longer than that takes."""
+"""The number of journals in one transaction. This bounds how long a replicator has to wait."""
 
 _NO_JOURNAL: Final = "m.id IS NULL"
 _DELETED: Final = "m.id IS NOT NULL AND j.seq_nr <= coalesce(m.delete_to, 0)"
@@ -33,26 +33,28 @@ _OTHER_LIFE: Final = (
     "m.record_id IS NOT NULL AND j.meta_record_id IS NOT m.record_id AND j.seq_nr > coalesce(m.delete_to, 0)"
 )
 _COUNT: Final = (
-    f"SELECT count(*) FILTER (WHERE {_NO_JOURNAL}), count(*) FILTER (WHERE {_DELETED}), "  # noqa: S608  all ours
+    f"SELECT count(*) FILTER (WHERE {_NO_JOURNAL}), count(*) FILTER (WHERE {_DELETED}), "  # noqa: S608  built from constants
     f"count(*) FILTER (WHERE {_OTHER_LIFE}) FROM journal j "
     "LEFT JOIN metajournal m ON m.topic = j.topic AND m.id = j.id WHERE j.topic = ? AND j.id = ?"
 )
 _DELETE: Final = (
-    "DELETE FROM journal WHERE (topic, id, seq_nr, timestamp) IN ("  # noqa: S608  all ours
+    "DELETE FROM journal WHERE (topic, id, seq_nr, timestamp) IN ("  # noqa: S608  built from constants
     "SELECT j.topic, j.id, j.seq_nr, j.timestamp FROM journal j "
     "LEFT JOIN metajournal m ON m.topic = j.topic AND m.id = j.id WHERE j.topic = ? AND j.id = ? "
     f"AND ({_NO_JOURNAL} OR {_DELETED} OR {_OTHER_LIFE}))"
 )
 _NEXT_ID: Final = "SELECT min(id) FROM journal WHERE topic = ? AND id > ?"
-"""One after the other: to list them all would be to read all rows."""
+"""Seeks to one id at a time, because listing all ids would read every row."""
 
 
 class CompactedTopic(Struct, frozen=True):
-    """What was found in a topic.
+    """The outcome for one topic.
 
     Attributes:
-        journals: how many have rows.
-        of_no_journal, deleted, of_other_lives: rows that were removed, or would be, by why nobody reads them.
+        journals: the number of journals that have rows.
+        of_no_journal: removed rows whose journal does not exist.
+        deleted: removed rows at or below their journal's `delete_to`.
+        of_other_lives: removed rows of an earlier incarnation of their journal.
     """
 
     topic: str
@@ -63,21 +65,18 @@ class CompactedTopic(Struct, frozen=True):
 
     @property
     def rows(self) -> int:
-        """How many rows were removed, or would be."""
         return self.of_no_journal + self.deleted + self.of_other_lives
 
 
 class CompactReport(Struct, frozen=True, kw_only=True):
-    """What a run compacted.
+    """The outcome of a run. In a dry run, the numbers say what would happen.
 
     Attributes:
-        rows: how many rows were removed, or would be.
-        journals: how many have rows.
-        shares: how many parts of the store were looked through.
-        shares_left: how many were not, for the run was told to stop.
-        is_stopped: whether it was told to stop before all was done.
-        is_dry_run: whether nothing was to be removed.
-        topics: those that were looked through.
+        rows: the number of rows removed.
+        journals: the number of journals that have rows.
+        shares: the number of key ranges scanned.
+        shares_left: the number of key ranges not scanned because of a stop request.
+        is_stopped: whether a stop request ended the run early.
     """
 
     rows: int
@@ -99,31 +98,32 @@ def compact_store(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> CompactReport:
-    """Removes the rows of a store that no reader is ever given.
+    """Delete the rows that no reader can see from an event journal store.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        store: the url of the store, `sqlite:///FILE`, which all tasks must be able to open.
-        topics: to look through; all that are replicated by default.
-        dry_run: only say how many there are.
-        share_count: in how many parts the store is looked through; four for each core by default.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was removed is.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        store: the store's URL, `sqlite:///FILE`. All tasks must be able to open the file.
+        topics: the topics to scan. The default is all replicated topics.
+        dry_run: count the rows, and delete nothing.
+        share_count: the number of key ranges to scan the store in. The default is four for each core.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves.
 
     Raises:
-        StoreUrlError, NotFoundError: there is no such store, or no such topic in it.
-        UnsupportedError: it is in Apache Cassandra.
-        ConfigError: it is a file, and tasks run on other machines.
-        NewerSchemaError: a newer version made the store; nothing is done.
-        Retriable: the store cannot be written to for now; what was removed is. Run it again.
-        ExactlogError: `explain` gives what Spark raises.
+        StoreUrlError, NotFoundError: the store or a topic does not exist.
+        UnsupportedError: the store is in Apache Cassandra.
+        ConfigError: the store is a file, and tasks run on other machines.
+        NewerSchemaError: a newer version created the store. Nothing was changed.
+        Retriable: the store is temporarily unwritable. Earlier deletions remain, and the job can be run again.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     url = reachable_url(store, master=spark.sparkContext.master)
     scheme, _, path = url.partition(":")
     if scheme != "sqlite":
         raise UnsupportedError(
-            "the rows of a store in Apache Cassandra are not compacted: nothing holds head row and rows together there",
-            hint="`exactlog pipeline verify --store` says what is in it that should not be",
+            "a store in Apache Cassandra cannot be compacted, because it cannot read a head row and delete its event "
+            "rows atomically",
+            hint="Run `exactlog pipeline verify --store` to list unexpected rows.",
         )
     named = wait_for(_topics(path, topics))
     shares = shares_for(spark, share_count)
@@ -132,7 +132,7 @@ def compact_store(
     for told_of_round in carry_out(spark, shares, work, list[CompactedTopic], is_stopping=is_stopping):
         done += told_of_round
         rows = sum(topic.rows for told in done for topic in told)
-        progress(f"share {len(done)} of {len(shares)}: {rows} rows {'to remove' if dry_run else 'removed'} so far")
+        progress(f"key range {len(done)} of {len(shares)}: {rows} rows {'to remove' if dry_run else 'removed'} so far")
     found = tuple(_total(topic, [each for told in done for each in told if each.topic == topic]) for topic in named)
     return CompactReport(
         rows=sum(topic.rows for topic in found),
@@ -155,7 +155,7 @@ async def _topics(path: str, wanted: Sequence[str]) -> tuple[str, ...]:
         return await replicated_topics(store, wanted)
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _compact_share(share: Share, *, path: str, topics: Sequence[str], is_dry_run: bool) -> list[CompactedTopic]:
@@ -167,10 +167,10 @@ def _compact_share(share: Share, *, path: str, topics: Sequence[str], is_dry_run
 
 
 class _ClearedShare(SqliteShare):
-    """A store in a file, of whose journals one share is cleared of rows that nobody reads."""
+    """A SQLite store that deletes the invisible rows of one key range."""
 
     async def clear(self, topic: str, *, is_dry_run: bool) -> CompactedTopic:
-        """Clears the journals of a topic, some at a time."""
+        """Clear a topic's journals, one page of them in each transaction."""
         counts = [0, 0, 0, 0]
         thread = self._reader if is_dry_run else self._writer
         after: str | None = ""
@@ -182,7 +182,7 @@ class _ClearedShare(SqliteShare):
     def _clear_page(
         self, connection: sqlite3.Connection, *, topic: str, after: str, is_dry_run: bool
     ) -> tuple[str | None, list[int]]:
-        """Where to go on (None: that was all), and what was found: journals, and rows by why nobody reads them."""
+        """Clear one page. Return the id to resume after (None at the end) and the `CompactedTopic` counts."""
         counts = [0, 0, 0, 0]
         for _ in range(_IDS_PER_PAGE):
             (key_id,) = connection.execute(_NEXT_ID, (topic, after)).fetchone()

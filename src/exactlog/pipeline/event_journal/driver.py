@@ -1,8 +1,8 @@
-"""The part of the journal replicator that the driver does: it knows where each partition stands, and orders the rest.
+"""The driver's side of event journal replication: tracks each partition's position and assigns work to tasks.
 
-Before a query starts, the store is brought up to where the checkpoint is: a store is ahead of it or behind it, as when
-the job has died, when records were parked, or when it is another store. Then each micro-batch is an order to tasks,
-and what they tell of it is what the next order begins with.
+Before a query starts, the driver brings the store up to the checkpoint. The two can differ after a crash, after records
+were quarantined, or with a new store. Each micro-batch then becomes an assignment for the tasks, and their outcomes are
+the starting point of the next one.
 """
 
 import logging
@@ -52,29 +52,29 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 Notify = Callable[[TopicPartition, int], None]
-"""Told of a partition and an offset: everything up to there is in the store. After a restart it may be told again."""
+"""Called with a partition and the offset up to which the store is complete. A restart may repeat a call."""
 
 BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
-"""Of the log, for one micro-batch: 64 MiB."""
+"""The amount of the log in one micro-batch."""
 LOOKS: Final = 4
 LOOK_AGAIN_S: Final = 0.5
-"""A directory may lag behind its broker, from which a store was replicated, for a moment."""
+"""A data directory can briefly lag behind the broker from which the store was replicated, so it is polled again."""
 
 
 def _tell_nobody(_place: TopicPartition, _offset: int) -> None:
-    """See `Notify`."""
+    """Ignore the notification."""
 
 
 class ReplicationSettings(Struct, frozen=True, kw_only=True):
-    """How the job behaves.
+    """The settings of the replication job.
 
     Attributes:
-        bytes_per_batch: how much of the log one micro-batch takes, about; Spark's own source for Kafka does not know
-            bytes, and takes a million offsets.
-        segment_size: of journals that begin now.
-        clock: for the times in the store; those of a micro-batch are all the same.
-        metrics: what is counted, for whoever shows it.
-        notify: told of a partition and an offset up to which everything is in the store.
+        bytes_per_batch: the approximate amount of the log in one micro-batch. Spark's Kafka source has no byte limit
+            and takes a million offsets instead.
+        segment_size: the segment size of new journals.
+        clock: supplies the times in the store. All rows of a micro-batch get the same time.
+        metrics: the counters that the job updates.
+        notify: called with a partition and the offset up to which the store is complete.
     """
 
     bytes_per_batch: int = BYTES_PER_BATCH_DEFAULT
@@ -84,25 +84,23 @@ class ReplicationSettings(Struct, frozen=True, kw_only=True):
     notify: Notify = _tell_nobody
 
 
-class NotBegun(Exception):  # noqa: N818  no error: nothing of the batch has begun
-    """Told to stop before a micro-batch began."""
+class NotBegun(Exception):  # noqa: N818  control flow, not an error
+    """Ends the query after a stop request, before a micro-batch has written anything."""
 
 
 class JournalDriver:
     """One run of the job.
 
     Args:
-        checkpoint: of the query, open.
-        topics: of the log.
-        options: of the log.
-        store: to write to, as the driver has it open.
-        skipped: records that an operator has decided to pass over.
-        settings: how it behaves.
+        checkpoint: the query's open checkpoint.
+        options: the read options of the log.
+        store: the driver's own connection to the store.
+        skipped: the records that an operator has decided to skip.
 
     Attributes:
-        rows: how many were seen to.
-        batches: how many micro-batches had any.
-        is_held: set, no further micro-batch begins.
+        rows: the number of records processed.
+        batches: the number of micro-batches that had any.
+        is_held: if set, no further micro-batch starts.
     """
 
     def __init__(
@@ -135,41 +133,42 @@ class JournalDriver:
         self._parked: dict[TopicPartition, tuple[ParkedRecord, ...]] = {}
         self._extents: Mapping[TopicPartition, Extent] = {}
 
-    # --- what is known ------------------------------------------------------------------------------------------------
+    # --- State --------------------------------------------------------------------------------------------------------
 
     @property
     def pointers(self) -> dict[TopicPartition, int]:
-        """How far each partition is replicated."""
+        """Return the last replicated offset of each partition."""
         return {place: pointer for place, pointer in sorted(self._pointers.items()) if pointer is not None}
 
     @property
     def parked(self) -> tuple[ParkedRecord, ...]:
-        """What cannot be replicated."""
+        """Return the quarantined records."""
         return tuple(record for _, records in sorted(self._parked.items()) for record in records)
 
     def lag(self) -> int:
-        """How many offsets are left to replicate, as of now."""
+        """Poll the log and return the number of offsets left to replicate."""
         self._extents = self._topics.look().extents
         return self.lag_then()
 
     def lag_then(self) -> int:
-        """How many offsets are left of what there was when the last micro-batch began."""
+        """Return the number of offsets left, as of the start of the last micro-batch."""
         return sum(max(0, extent.end_offset - self._position(place)) for place, extent in self._extents.items())
 
     def _position(self, place: TopicPartition) -> int:
-        """The next offset that is to be seen to."""
+        """Return the next offset to process."""
         pointer = self._pointers.get(place)
         return max(self._positions.get(place, 0), 0 if pointer is None else pointer + 1)
 
     # --- before a query -----------------------------------------------------------------------------------------------
 
     def begin(self, names: Sequence[str]) -> None:
-        """Bring the store up to where the checkpoint is.
+        """Bring the store up to the checkpoint.
 
         Raises:
-            HeadLost: retention took what is not replicated.
-            OtherLogError, Repartitioned, OtherQueryError: as `JournalCheckpoint.check` and `check_places`.
-            Retriable: the store or the log cannot be asked.
+            HeadLost: retention deleted records that were not replicated.
+            StoreMismatch: the store was filled from another topic of the same name.
+            OtherLogError, Repartitioned, OtherQueryError: see `JournalCheckpoint.check` and `check_positions`.
+            Retriable: the store or the log is temporarily unavailable.
         """
         self._names = tuple(names)
         self._topics.narrow(names)
@@ -207,7 +206,11 @@ class JournalDriver:
                 return looked
 
     def _check(self, looked: LookedAt) -> None:
-        """Where something is parked the pointer waits, and what this run has in mind of it need not be in the log."""
+        """Verify that the run can continue.
+
+        A quarantined record holds the pointer back, but this run has already read past it. So retention may have
+        deleted those offsets without harm.
+        """
         self._checkpoint.check(looked.topics)
         seen_to = {place: self._positions[place] - 1 for place, parked in self._parked.items() if parked}
         pointers = {**self._pointers, **seen_to}
@@ -218,7 +221,7 @@ class JournalDriver:
         return (0 if pointer is None else pointer + 1) < position
 
     async def _catch_up(self, places: Sequence[TopicPartition]) -> None:
-        """What lies between the store and the checkpoint is read from the log, and finds again what is parked."""
+        """Replicate the gap between the store and the checkpoint. This finds the quarantined records again."""
         async with self._log_of_gaps() as log:
             for place in places:
                 journal = self._opened.store.topic(place.topic).partition(place.partition)
@@ -242,11 +245,11 @@ class JournalDriver:
     # --- a micro-batch ------------------------------------------------------------------------------------------------
 
     def write(self, batch: "DataFrame", batch_id: int) -> None:
-        """The function of `foreachBatch`. What of it an earlier attempt has written is passed over.
+        """Replicate one micro-batch, as the `foreachBatch` function. Records already in the store are skipped.
 
         Raises:
-            NotBegun: the job is to stop; nothing was begun.
-            ExactlogError: as `begin`, and as the tasks raise.
+            NotBegun: the job is stopping, and nothing was written.
+            ExactlogError: an error of `begin` or of a task.
         """
         if self.is_held:
             raise NotBegun
@@ -279,7 +282,7 @@ class JournalDriver:
         )
 
     def _without_rows(self, order: BatchOrder, seen: Collection[TopicPartition]) -> list[PartitionOutcome]:
-        """Partitions that had nothing but what no reader sees: their pointers pass it."""
+        """Advance the pointers of partitions that had only markers and aborted records."""
 
         async def passed_over(place: TopicPartition) -> PartitionOutcome:
             task = PartitionTask(
@@ -306,7 +309,13 @@ class JournalDriver:
         known = {record.offset for record in self._parked.get(place, ())}
         for record in parked:
             if record.offset not in known:
-                _log.error("%s offset %d, journal %s: parked: %s", place, record.offset, record.key_id, record.reason)
+                _log.error(
+                    "%s offset %d, event journal %s: quarantined: %s",
+                    place,
+                    record.offset,
+                    record.key_id,
+                    record.reason,
+                )
         before = self._pointers.get(place)
         self._pointers[place] = pointer
         self._parked[place] = tuple(parked)
@@ -316,7 +325,7 @@ class JournalDriver:
     # --- when a query has failed --------------------------------------------------------------------------------------
 
     def check_again(self) -> None:
-        """Raise what is wrong with the log, where that is why a query has failed."""
+        """Check the log after a query has failed, and raise the cause if it is there."""
         self._check(self._topics.look())
 
 

@@ -1,9 +1,8 @@
-"""The events of journals as a table of the lake, as a store has them: each once, run after run.
+"""Exports the events in an event journal store to a Delta table or to Parquet files, exactly once.
 
-A run goes by the store's pointers: it adds the events that stand behind the offset at which the run before ended, up to
-the pointer at which the store is when it begins. Both become part of the target in the commit that makes the rows seen,
-by the targets of the log's own export, so that no event comes twice, however often a run is killed or repeated. The
-table only grows: events that are deleted later stay in it; those that were deleted before a run never come into it.
+A run exports the events between the offset at which the previous run ended and the store's pointer. The new offset is
+committed together with the rows, through the targets of the log export, so a killed or repeated run duplicates nothing.
+The table only grows: events that are deleted after an export stay in it, and events deleted before never reach it.
 """
 
 from collections import Counter
@@ -65,20 +64,14 @@ COLUMNS: Final = (
     ("origin", "string"),
     ("version", "string"),
 )
-"""Name and type in Spark's words: the columns of a store's `journal`, with the life of the journal as `record_id`."""
+"""The columns of the store's `journal` table with their Spark types. `record_id` identifies the incarnation."""
 
 _ROWS_PER_BATCH: Final = 1_000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class ExportedJournals(Struct, frozen=True):
-    """What a run exported of a partition.
-
-    Attributes:
-        from_offset: the first offset of which events were taken.
-        to_offset: the one behind the last.
-        rows: how many events there are.
-    """
+    """What a run exported from one partition. `to_offset` is exclusive, and `rows` counts events."""
 
     topic: str
     partition: int
@@ -91,13 +84,12 @@ class JournalExportReport(Struct, frozen=True, kw_only=True):
     """What a run exported.
 
     Attributes:
-        rows: how many events there are.
-        files: how many hold them.
-        bytes: the size of these files.
-        target_version: of the Delta table, or the number of the last batch of files; None: there is none yet.
-        topics_left: how many have something to export yet, for the run was told to stop.
-        is_stopped: whether it was told to stop before all was done.
-        partitions: those of which there was something to export.
+        rows: the number of events.
+        bytes: the total size of the files.
+        target_version: the Delta table's version or the last Parquet batch number. None if there is none yet.
+        topics_left: the number of topics not exported because of a stop request.
+        is_stopped: whether a stop request ended the run early.
+        partitions: the partitions that had something to export.
     """
 
     rows: int
@@ -110,7 +102,7 @@ class JournalExportReport(Struct, frozen=True, kw_only=True):
 
 
 class _Part(Struct, frozen=True):
-    """What is to be exported of a topic: of each partition the offsets from the first on, below the second."""
+    """The offsets to export from each partition of a topic, as inclusive start and exclusive end."""
 
     topic: str
     offsets: dict[int, tuple[int, int]]
@@ -118,7 +110,7 @@ class _Part(Struct, frozen=True):
 
     @property
     def target_id(self) -> str:
-        """By which the target knows the topic; a log of the same name is another thing."""
+        """Return the topic's key in the target. It differs from that of a log export of the same topic."""
         return f"journals-of-{self.topic}"
 
 
@@ -134,31 +126,29 @@ def export_journals(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> JournalExportReport:
-    """Adds the events of a store that are not there yet to a Delta table, or to a directory of Parquet files.
-
-    Each topic becomes seen in one commit.
+    """Append the events that a Delta table or a Parquet directory lacks, with one commit for each topic.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        store: the url of the store: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
-        target: the directory of the table, on a file system that all machines have mounted.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        target: the table's directory, on a file system that all machines have mounted.
         kind: `delta` or `parquet`.
-        topics: whose journals are exported; all that are replicated by default.
-        partition_by_date: part the files by `date`, the day of the timestamp in UTC.
-        share_count: in how many parts the store is read; four for each core by default.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; topics that were committed stay, of the one under way nothing is seen.
+        topics: the topics to export. The default is all replicated topics.
+        partition_by_date: whether to partition the files by `date`, the UTC day of the timestamp.
+        share_count: the number of key ranges to read the store in. The default is four for each core.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves. Committed topics remain, and nothing of the current topic becomes visible.
 
     Raises:
-        StoreUrlError, NotFoundError: there is no such store, or no such topic in it.
-        ConfigError: it is a file, and tasks run on other machines.
-        NewerSchemaError: a newer version made the store.
-        Retriable: the store cannot be read for now.
-        DecodeError: an event cannot be read; names the journal.
-        TargetError, SchemaDiffersError: the target is no table for it.
-        LogReplacedError: the store has come less far than what was exported: it is another one.
-        ExportConflictError: another run was there first; nothing of this one's last topic was added.
-        ExactlogError: `explain` gives what Spark raises.
+        StoreUrlError, NotFoundError: the store or a topic does not exist.
+        ConfigError: the store is a file, and tasks run on other machines.
+        NewerSchemaError: a newer version created the store.
+        Retriable: the store is temporarily unavailable.
+        DecodeError: an event is corrupt. The message names its journal.
+        TargetError, SchemaDiffersError: the target is not a table with these columns.
+        LogReplacedError: the store is behind the export, so it is another store or an older copy.
+        ExportConflictError: another run committed first, so this run's last topic was discarded.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
@@ -178,8 +168,6 @@ def export_journals(
 
 
 class _Run:
-    """One run, topic after topic."""
-
     def __init__(
         self,
         spark: "SparkSession",
@@ -202,7 +190,7 @@ class _Run:
         self._done: list[_Part] = []
 
     def export(self, part: _Part, name: str) -> bool:
-        """Exports a topic; whether it did: it does not where the run is to stop."""
+        """Export one topic. Return False if a stop request interrupted it."""
         work = partial(
             _write_share,
             store=self._store,
@@ -220,7 +208,9 @@ class _Run:
                 files += written
             done += len(told_of_round)
             rows = sum(file.row_count for file in files)
-            self._progress(f"{name}: share {done} of {len(self._shares)}: {rows} events in {len(files)} files so far")
+            self._progress(
+                f"{name}: key range {done} of {len(self._shares)}: {rows} events in {len(files)} files so far"
+            )
         if done < len(self._shares):
             self._discard(files)
             return False
@@ -234,7 +224,6 @@ class _Run:
         return True
 
     def report(self, parts: Sequence[_Part]) -> JournalExportReport:
-        """What was exported of what was to be."""
         counts: Counter[str] = Counter()
         for file in self._files:
             counts.update(file.row_counts)
@@ -257,31 +246,27 @@ class _Run:
             (self._target.root() / file.path).unlink(missing_ok=True)
 
 
-# --- before tasks -----------------------------------------------------------------------------------------------------
+# --- These functions run in the driver --------------------------------------------------------------------------------
 
 
 async def _pointers(url: str, topics: Sequence[str]) -> dict[str, dict[int, int]]:
-    """How far each topic is replicated: by partition, the offset behind the pointer."""
+    """Return the offset after the store's pointer, by topic and partition."""
     async with open_share(url) as store:
         found = {topic: await store.pointers(topic) for topic in await replicated_topics(store, topics)}
     return {topic: {number: each.offset + 1 for number, each in rows.items()} for topic, rows in found.items()}
 
 
 def _part(target: ExportTarget, topic: str, ends: Mapping[int, int]) -> _Part:
-    """What of a topic is not exported yet.
-
-    Raises:
-        LogReplacedError: more was exported than there is.
-    """
+    """Find the unexported offsets of a topic. Raise `LogReplacedError` if the store is behind the export."""
     part = _Part(topic, {}, {})
     for partition, end in sorted(ends.items()):
         done = target.exported(part.target_id, partition)
         start = 0 if done is None else done.offset
         if start > end:
             raise LogReplacedError(
-                f"topic {topic}, partition {partition}: the store has come to offset {end - 1}, and was exported up to "
+                f"topic {topic}, partition {partition}: the store is at offset {end - 1}, but was exported up to "
                 f"offset {start - 1}; it is another store, or an older copy",
-                hint="Export it into another directory, or bring the store back that was exported.",
+                hint="Export into another directory, or restore the store that was exported.",
             )
         if start < end:
             part.offsets[partition] = (start, end)
@@ -290,7 +275,7 @@ def _part(target: ExportTarget, topic: str, ends: Mapping[int, int]) -> _Part:
 
 
 def _columns(*, is_by_date: bool) -> ExportColumns:
-    from pyspark.sql.types import DateType, StructField, StructType  # noqa: PLC0415  an extra
+    from pyspark.sql.types import DateType, StructField, StructType  # noqa: PLC0415  optional dependency
 
     read_type = StructType.fromDDL(", ".join(f"`{name}` {kind}" for name, kind in COLUMNS))
     assert isinstance(read_type, StructType), "several columns"
@@ -298,7 +283,7 @@ def _columns(*, is_by_date: bool) -> ExportColumns:
     return ExportColumns(arrow_schema(read_type), read_type, StructType([*read_type.fields, *dated]), None)
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _write_share(
@@ -309,7 +294,7 @@ def _write_share(
 
 
 def _batches(share: Share, store: str, part: _Part, schema: "pa.Schema") -> Iterator["pa.RecordBatch"]:
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     with (
         closing(BlockingLoop("exactlog-journal-export", closed=_closed)) as loop,
@@ -326,16 +311,12 @@ def _batches(share: Share, store: str, part: _Part, schema: "pa.Schema") -> Iter
 
 
 async def _rows(store: JournalStore, part: _Part) -> AsyncIterator[dict[str, Any]]:
-    """The events of a share that are to be exported, journal after journal.
-
-    Raises:
-        DecodeError: one cannot be read; names the journal.
-    """
+    """Yield the events to export from one key range, journal by journal. Raises `DecodeError` for a corrupt event."""
     async for key_id in store.ids(part.topic):
         key = JournalKey(part.topic, key_id)
         head = await store.head(key)
         if head is None or head.offset < part.offsets.get(head.place.partition, (0, 0))[0]:
-            continue  # purged meanwhile, or nothing of it is new
+            continue  # It was purged concurrently, or has no new events.
         try:
             async for row in store.rows(key, head, EVERY_EVENT):
                 start, end = part.offsets.get(row.place.partition, (0, 0))
@@ -343,7 +324,7 @@ async def _rows(store: JournalStore, part: _Part) -> AsyncIterator[dict[str, Any
                     yield _columns_of(key, row)
         except DecodeError as error:
             raise DecodeError(
-                f"journal {key} cannot be read: {error}", hint="`exactlog pipeline verify --store` says what is wrong"
+                f"journal {key} cannot be read: {error}", hint="Run `exactlog pipeline verify --store` for details."
             ) from error
 
 
@@ -370,4 +351,4 @@ def _columns_of(key: JournalKey, row: EventRow) -> dict[str, Any]:
 
 
 def _closed() -> InvariantError:
-    return InvariantError("the thread of a store is used outside of its context")
+    return InvariantError("a store's thread was used outside its context")

@@ -1,9 +1,8 @@
-"""Purging journals whose time is over, on Spark: the store is looked through in shares, each by a task.
+"""A Spark job that purges expired event journals, with one task for each key range of the store.
 
-What a task does is `exactlog.journal.purge_expired`, on its share: each purge says how the journal stood when it was
-found due, so an append that comes into the log first wins. Nothing is deleted by the job itself: the purges go into the
-log, and the replicator carries them out. A run that was stopped, or killed, is run again: what it has not asked for is
-due still, and what it has asked for twice happens once.
+Each task runs `exactlog.journal.purge_expired`. A purge names the state in which the journal was found, so an append
+that reaches the log first wins. The job deletes nothing itself: it writes purges to the log, and the replicator applies
+them. A stopped or killed run can be repeated, because unpurged journals are still due and a second purge has no effect.
 """
 
 from collections import Counter
@@ -32,13 +31,13 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 CLIENT: Final = ClientSettings()
-"""Of the log: how long it is tried to be reached."""
+"""The settings for connections to the log."""
 SHOWN_MAX: Final = 100
-"""Journals that a report names; of the others it counts how many there are."""
+"""The number of journals that a report lists. The others are only counted."""
 
 
 class ShownJournal(Struct, frozen=True):
-    """A journal that is due, as a report shows it."""
+    """An expired event journal in a report."""
 
     topic: str
     id: str
@@ -47,12 +46,7 @@ class ShownJournal(Struct, frozen=True):
 
 
 class PurgedTopic(Struct, frozen=True):
-    """What was found in a topic.
-
-    Attributes:
-        due: how many journals are due, as the store has them.
-        purges: of how many the purge was asked for; 0 in a dry run.
-    """
+    """The number of expired journals in a topic, and of purges written (0 in a dry run)."""
 
     topic: str
     due: int
@@ -60,18 +54,16 @@ class PurgedTopic(Struct, frozen=True):
 
 
 class PurgeReport(Struct, frozen=True, kw_only=True):
-    """What a run purged.
+    """The outcome of a run.
 
     Attributes:
-        through: journals were due whose day this is, or was before (UTC).
-        due: how many journals are due, as the store has them; an append that is not replicated yet may say otherwise.
-        purges: of how many the purge was asked for; 0 in a dry run.
-        shares: how many parts of the store were looked through.
-        shares_left: how many were not, for the run was told to stop.
-        is_stopped: whether it was told to stop before all was done.
-        is_dry_run: whether nothing was to be written.
-        topics: those that were looked through.
-        shown: some of the journals.
+        through: the last expiry day (UTC) that counted as expired.
+        due: the number of expired journals in the store. An unreplicated append may have renewed some.
+        purges: the number of purges written. It is 0 in a dry run.
+        shares: the number of key ranges scanned.
+        shares_left: the number of key ranges not scanned because of a stop request.
+        is_stopped: whether a stop request ended the run early.
+        shown: up to `SHOWN_MAX` of the expired journals.
     """
 
     through: date
@@ -86,7 +78,7 @@ class PurgeReport(Struct, frozen=True, kw_only=True):
 
 
 class _Order(Struct, frozen=True, kw_only=True):
-    """What all tasks of a run are told."""
+    """The arguments that all tasks of a run share."""
 
     store: str
     bootstrap: str
@@ -96,8 +88,6 @@ class _Order(Struct, frozen=True, kw_only=True):
 
 
 class _Told(Struct, frozen=True):
-    """What a task has done."""
-
     topics: tuple[PurgedTopic, ...]
     shown: tuple[ShownJournal, ...]
 
@@ -114,27 +104,28 @@ def purge_expired(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> PurgeReport:
-    """Asks for the purge of every journal whose time is over.
+    """Write a purge for every expired event journal.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        store: the url of the store: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
-        bootstrap: `host:port` of the broker with the journals' topics, of any make.
-        topics: to look through; all that are replicated by default.
-        through: journals are due whose day this is, or was before; the present day (UTC) by default.
-        dry_run: only say which are due.
-        share_count: in how many parts the store is looked through; four for each core by default.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was asked for stays so.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        bootstrap: the `host:port` of the Kafka-compatible broker that has the journals' topics.
+        topics: the topics to scan. The default is all replicated topics.
+        through: purge journals that expire on or before this day. The default is today (UTC).
+        dry_run: report the expired journals, and write nothing.
+        share_count: the number of key ranges to scan the store in. The default is four for each core.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves.
 
     Raises:
-        StoreUrlError, NotFoundError: there is no such store, or no such topic.
-        ConfigError: it is a file, and tasks run on other machines.
-        NewerSchemaError: a newer version made the store; nothing is done.
-        Retriable: the store cannot be asked for now. What was asked for so far stays so; run it again.
-        UnavailableError: the log cannot be written to; likewise.
-        LogReplacedError, Repartitioned: the topic is not the one that was replicated; nothing of it is purged.
-        ExactlogError: `explain` gives what Spark raises.
+        StoreUrlError, NotFoundError: the store or a topic does not exist.
+        ConfigError: the store is a file, and tasks run on other machines.
+        NewerSchemaError: a newer version created the store. Nothing was written.
+        Retriable, UnavailableError: the store or the log is unavailable. Earlier purges remain, and the job can be run
+            again.
+        LogReplacedError, Repartitioned, StoreMismatch: the topic is not the one that was replicated. Nothing of it was
+            purged.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     url = reachable_url(store, master=spark.sparkContext.master)
     day = through or datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).date()
@@ -146,7 +137,7 @@ def purge_expired(
         done += told_of_round
         found = sum(topic.due for told in done for topic in told.topics)
         asked = sum(topic.purges for told in done for topic in told.topics)
-        progress(f"share {len(done)} of {len(shares)}: {found} journals due so far, {asked} purges asked for")
+        progress(f"key range {len(done)} of {len(shares)}: {found} journals due so far, {asked} purges written")
     return _report(order, done, share_count=len(shares))
 
 
@@ -169,30 +160,31 @@ def _report(order: _Order, done: Sequence[_Told], *, share_count: int) -> PurgeR
     )
 
 
-# --- before tasks -----------------------------------------------------------------------------------------------------
+# --- These functions run in the driver --------------------------------------------------------------------------------
 
 
 async def _partition_counts(url: str, bootstrap: str, topics: Sequence[str]) -> dict[str, int]:
-    """How many partitions each topic has that is to be looked through; all of them are what was replicated."""
+    """Verify that each topic to scan is the one that was replicated, and return its partition count."""
     async with open_share(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
         named = await replicated_topics(store, topics)
         return {topic: await require_same_topic(store, client, topic) for topic in named}
 
 
 async def require_same_topic(store: JournalStore, client: Client, topic: str) -> int:
-    """How many partitions a topic has, which is the one that the store was filled from, as far as its pointers tell.
+    """Verify that the store was filled from this topic, and return the topic's partition count.
 
     Raises:
-        NotFoundError: there is no such topic.
+        NotFoundError: the topic does not exist.
         Repartitioned: it has fewer partitions than were replicated.
-        LogReplacedError: it ends before what was replicated.
+        LogReplacedError: it ends before the store's pointer.
+        StoreMismatch: the store records another topic id.
     """
     count = len((await client.describe_topic(topic)).partitions)
     pointers = await store.pointers(topic)
     if any(partition >= count for partition in pointers):
         raise Repartitioned(
             f"topic {topic} has {count} partitions, and partition {max(pointers)} of it was replicated",
-            hint="the topic was made anew: its journals are others; give it a store of its own",
+            hint="The topic was recreated. Replicate it into a new store.",
         )
     places = [TopicPartition(topic, partition) for partition in pointers]
     ends = await client.list_offsets(dict.fromkeys(places, LATEST)) if places else {}
@@ -201,12 +193,12 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
         if end <= offset:
             raise LogReplacedError(
                 f"{place} ends at offset {end}, and is replicated up to offset {offset}: it is another log",
-                hint="the topic was made anew, or is an older copy of itself: give it a store of its own",
+                hint="The topic was recreated or restored from an older copy. Replicate it into a new store.",
             )
     return count
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _purge_share(order: _Order, share: Share) -> _Told:
@@ -231,7 +223,7 @@ async def _purge(order: _Order, share: Share) -> _Told:
                 due += 1
                 if len(shown) < SHOWN_MAX:
                     shown.append(ShownJournal(topic, found.key.id, found.expire_on, found.seq_nr))
-            # Written only now: where one journal of the share is not where it should be, none of the topic is purged.
+            # Purge only after the scan, so that a repartitioned topic fails before anything is written.
             purges = 0 if order.is_dry_run or not due else await journals.purge_expired([topic], today=order.through)
             topics.append(PurgedTopic(topic, due, purges))
     return _Told(tuple(topics), tuple(shown))
@@ -240,11 +232,7 @@ async def _purge(order: _Order, share: Share) -> _Told:
 async def _due_in_place(
     store: JournalStore, topic: str, *, partition_count: int, through: date
 ) -> AsyncIterator[DueJournal]:
-    """The journals that are due; each stands in the partition that its purge will go to.
-
-    Raises:
-        Repartitioned: one does not.
-    """
+    """Yield the expired journals. Raise `Repartitioned` if one's purge would go to another partition."""
     async for found in store.due(topic, through=through):
         head = await store.head(found.key)
         if head is not None:
@@ -253,15 +241,12 @@ async def _due_in_place(
 
 
 def require_its_partition(key: JournalKey, head: HeadRow, *, partition_count: int) -> None:
-    """Check that what is written for a journal now goes where its actions are.
-
-    Raises:
-        Repartitioned: it would go elsewhere.
-    """
+    """Raise `Repartitioned` if new actions of a journal would go to another partition than its old ones."""
     partition = partition_of_key(key.id.encode(), partition_count=partition_count)
     if head.place.partition != partition:
         raise Repartitioned(
             f"journal {key} is in partition {head.place.partition}, and would be in {partition} of the "
             f"{partition_count} that the topic has now",
-            hint="its actions would stand in two partitions: copy the topic into one of the new number",
+            hint="Its actions would be split over two partitions. Copy the topic into a new topic with the new "
+            "partition count.",
         )

@@ -1,10 +1,10 @@
-"""Replicating journals by Spark: a stream of actions goes into a store, as the replicator in one process would do it.
+"""A Spark job that replicates event journals into a store, with the same result as the single-process replicator.
 
     replicate_journals(spark, bootstrap="127.0.0.1:9092", topic_prefixes=["orders"],
                        store="cassandra://127.0.0.1:9042/journal", checkpoint="checkpoints/orders", follow=True)
 
-Each partition of a micro-batch is one task's, which writes it to the store in the order of the log and moves the
-pointer last. Spark may do a micro-batch again; what of it is in the store is passed over, by offset.
+In each micro-batch, one task writes a partition to the store in log order and then advances its pointer. If Spark
+replays a micro-batch, the offsets that the store already has are skipped.
 """
 
 import time
@@ -39,25 +39,25 @@ if TYPE_CHECKING:
     from pyspark.sql.streaming.query import StreamingQuery
 
 DISCOVERY_S: Final = 3.0
-"""Between two looks for new topics."""
+"""The interval between polls for new topics."""
 
 _LOOK_S: Final = 0.2
-_TRIGGER: Final = "100 milliseconds"  # between two looks for new records
+_TRIGGER: Final = "100 milliseconds"  # The interval between polls for new records.
 
 
 class ReplicationReport(Struct, frozen=True, kw_only=True):
-    """What a run has replicated.
+    """The outcome of a run.
 
     Attributes:
-        rows: records that were seen to.
-        batches: how many micro-batches had any.
-        actions: that were carried out.
-        refused: actions whose expectation failed.
-        forks: appends with numbers that were given already.
-        parked: what cannot be replicated; its journals wait.
-        pointers: how far each partition is replicated, as `topic/number`.
-        lag: how many offsets have come meanwhile.
-        is_stopped: whether it was told to stop.
+        rows: the number of records processed.
+        batches: the number of micro-batches that had any.
+        actions: the number of actions applied.
+        refused: the number of actions whose expectation failed.
+        forks: the number of appends whose sequence numbers were already taken.
+        parked: the quarantined records. Their journals are blocked until they are skipped.
+        pointers: the last replicated offset of each partition, keyed by `topic/number`.
+        lag: the number of offsets left to replicate.
+        is_stopped: whether a stop request ended the run.
     """
 
     rows: int
@@ -87,34 +87,35 @@ def replicate_journals(
     progress: Callable[[str], None] = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ReplicationReport:
-    """Replicate the journals of topics into a store.
+    """Replicate the event journals of topics into a store.
 
-    The same log leaves the same store as `Replicator` does. One replicator writes to a store at a time.
+    The store ends up the same as with `Replicator`. Only one replicator may write to a store at a time.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        store: the URL of a store, `sqlite:FILE` on one machine, or `cassandra://HOST:PORT/KEYSPACE`.
-        checkpoint: the directory in which Spark keeps how far it is; the same when it goes on. A new one goes on where
-            the store is, and reads the log from its start to find out.
-        path: a data directory of the log that is read; or else:
-        bootstrap: `host:port` of a broker that is read, of any make.
-        topics: what is replicated; or else:
-        topic_prefixes: topics with names that begin so are; all but internal ones by default.
-        connector: `kafka`: Spark's own source reads the broker, with its jars.
-        skipped: records that an operator has decided to pass over.
-        follow: whether to go on with what comes, new topics too; else the run ends with what is there when it begins.
-        settings: how it behaves.
-        progress: told of what is done in a line.
-        is_stopping: asked all the time; a micro-batch that has begun is brought to its end.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        store: the store's URL: `sqlite:FILE` on one machine, or `cassandra://HOST:PORT/KEYSPACE`.
+        checkpoint: Spark's checkpoint directory. Reuse it to resume. With a new one, the job reads the log from its
+            start and skips what the store has.
+        path: the data directory to read. Give this or `bootstrap`.
+        bootstrap: the `host:port` of a Kafka-compatible broker to read.
+        topics: the topics to replicate.
+        topic_prefixes: replicate the topics whose names start with one of these. The default is all except internal
+            topics.
+        connector: `kafka` reads the broker through Spark's Kafka source, which needs its jars.
+        skipped: the quarantined records that an operator has decided to skip.
+        follow: whether to keep replicating new records and topics. Otherwise the run ends at the current end of the
+            log.
+        progress: called with one line for each micro-batch.
+        is_stopping: polled continuously. A micro-batch that has started finishes first.
 
     Raises:
-        HeadLost: retention took what was not replicated yet.
-        OtherLogError: a topic was deleted and made again, or is of another log.
-        Repartitioned: a topic has another number of partitions.
-        OtherQueryError: the checkpoint is of another query.
-        OtherReplicatorError: somebody else replicates into the store.
-        Retriable: the store cannot be written to; the next run goes on.
-        ExactlogError: what else cannot be read or written; `explain` gives what Spark raises.
+        HeadLost: retention deleted records that were not replicated.
+        OtherLogError, StoreMismatch: a topic was recreated, or belongs to another log.
+        Repartitioned: a topic's partition count has changed.
+        OtherQueryError: the checkpoint belongs to another query.
+        OtherReplicatorError: another replicator writes to the store.
+        Retriable: the store is temporarily unwritable. The next run resumes.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     settings = settings or ReplicationSettings()
     options = parse_read_options(options_of_log(path, bootstrap, topics))
@@ -134,7 +135,7 @@ def replicate_journals(
 
 
 class _Stream:
-    """The stream of some topics, and how it is started."""
+    """Starts the streaming query for a list of topics."""
 
     def __init__(
         self,
@@ -168,7 +169,7 @@ class _Stream:
 
 
 class _Run:
-    """Query after query, until all is done or the job is to stop: a new topic is a query of its own."""
+    """Runs one query after another until the job ends. A change in the list of topics restarts the query."""
 
     def __init__(
         self,
@@ -187,7 +188,7 @@ class _Run:
         self._names: list[str] = []
 
     def to_the_end(self) -> bool:
-        """Whether it was told to stop."""
+        """Run the job, and return whether a stop request ended it."""
         while not self._is_stopping():
             self._names = self._topics.found()
             if self._names:
@@ -203,18 +204,17 @@ class _Run:
         return self._is_stopping()
 
     def lag(self) -> int:
-        """How many offsets are left."""
         return self._driver.lag() if self._names else 0
 
     def _one_query(self) -> None:
-        """One query, until it ends, the job is to stop, or there are other topics."""
+        """Run one query until it ends, a stop is requested, or the list of topics changes."""
         driver = self._driver
         driver.is_held = False
         query = None
         try:
             query = self._stream.start(self._names, self._write)
             discovery_at = time.monotonic() + DISCOVERY_S
-            while not query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # seconds, with a fraction
+            while not query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # accepts fractional seconds
                 if self._stream.is_endless and time.monotonic() >= discovery_at:
                     discovery_at = time.monotonic() + DISCOVERY_S
                     driver.is_held = driver.is_held or self._has_other_topics()
@@ -229,7 +229,7 @@ class _Run:
                 _end(query)
 
     def _has_other_topics(self) -> bool:
-        """For now it has not, where the brokers cannot be asked."""
+        """Return whether the list of topics has changed. An unreachable broker counts as no change."""
         try:
             return self._topics.found() != self._names
         except ExactlogError as error:
@@ -242,11 +242,11 @@ class _Run:
         driver = self._driver
         driver.is_held = driver.is_held or self._is_stopping()
         driver.write(batch, batch_id)
-        parked = f", {len(driver.parked)} parked" if driver.parked else ""
+        parked = f", {len(driver.parked)} quarantined" if driver.parked else ""
         self._progress(f"batch {batch_id}: {driver.rows} rows so far, {driver.lag_then()} offsets to go{parked}")
 
     def _told(self, error: Exception) -> ExactlogError:
-        """What is wrong with the log, where that is why; else what Spark says."""
+        """Return the cause of a failed query: a problem with the log if there is one, otherwise Spark's error."""
         explained = explain(error)
         try:
             self._driver.check_again()
@@ -261,7 +261,7 @@ class _Run:
 
 
 def _end(query: "StreamingQuery") -> None:
-    """Stop a query, unless it has ended. Raises `SparkGoneError`."""
+    """Stop a query if it is still running. Raises `SparkGoneError`."""
     try:
         query.stop()
     except Exception as error:
@@ -283,7 +283,7 @@ def _report(driver: JournalDriver, metrics: ReplicationMetrics, *, lag: int, is_
 
 
 def _checked(spark: "SparkSession", options: ReadOptions, connector: Connector, store: str) -> str:
-    """The URL of the store, where nothing is wrong with what was asked for. Raises what is."""
+    """Validate the arguments, and return the store's URL for the tasks."""
     require_broker(options, connector)
     speculation = str(spark.conf.get("spark.speculation", "false"))
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")

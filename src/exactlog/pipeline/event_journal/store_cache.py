@@ -1,7 +1,7 @@
-"""The store that the tasks of one worker share: opening one takes longer than a small micro-batch.
+"""Keeps an event journal store open between the tasks of a worker, because opening it outlasts a small micro-batch.
 
-A worker of Spark's does one task after the other and lives on. It keeps the store that it had last, of the same run
-of the same job, and lets go of it when a task fails: the next one finds it as if new.
+A Spark worker runs one task at a time. It keeps the last store of the current run, and closes it when a task fails, so
+that the next task starts from a clean state.
 """
 
 from collections.abc import Iterator
@@ -16,12 +16,12 @@ from exactlog.journal.stores.store_url import journal_store
 
 
 class StoreAddress(Struct, frozen=True, kw_only=True):
-    """Which store tasks open.
+    """Identifies the store that tasks open.
 
     Attributes:
-        url: where it is, from whatever folder.
-        segment_size: of journals that begin in it.
-        run_id: of the run of the job: one that comes later opens the store anew.
+        url: the store's URL, independent of the working directory.
+        segment_size: the segment size of new journals.
+        run_id: identifies the run. A later run reopens the store.
     """
 
     url: str
@@ -30,10 +30,9 @@ class StoreAddress(Struct, frozen=True, kw_only=True):
 
 
 class OpenedStore:
-    """A store that is open, and the loop that it lives in. It is closed by `close`."""
+    """An open store and its event loop. The owner must call `close`."""
 
     def __init__(self, address: StoreAddress) -> None:
-        """Opens it. Raises as entering the context of a store does."""
         self.address = address
         self.loop = BlockingLoop("exactlog-journal-store", closed=_closed)
         self._stack = AsyncExitStack()
@@ -45,7 +44,6 @@ class OpenedStore:
             raise
 
     def close(self) -> None:
-        """Give back its files and connections."""
         try:
             self.loop.wait(self._stack.aclose())
         finally:
@@ -57,11 +55,7 @@ _kept: list[OpenedStore] = []
 
 @contextmanager
 def store_of_worker(address: StoreAddress) -> Iterator[tuple[BlockingLoop, JournalStore]]:
-    """The store for one task, which is the only one of its worker; after it has failed nothing is kept.
-
-    Raises:
-        ExactlogError: as entering the context of a store does.
-    """
+    """Provide the worker's store for one task, and close it if the task fails."""
     if _kept and _kept[0].loop.is_inherited:
         _kept.clear()  # The store belongs to the parent of this forked process, so it must not be closed here.
     if _kept and _kept[0].address != address:
@@ -76,4 +70,4 @@ def store_of_worker(address: StoreAddress) -> Iterator[tuple[BlockingLoop, Journ
 
 
 def _closed() -> InvariantError:
-    return InvariantError("the store of a worker is used when it has been let go of")
+    return InvariantError("a worker's store was used after it was closed")

@@ -1,9 +1,9 @@
-"""A store of journals as tasks share it: each looks through the journals of its own segments, all leave none out.
+"""Divides an event journal store into key ranges that tasks scan independently. Together they cover every journal.
 
-A journal's head row is in one of `SEGMENTS` segments by the hash of its id. Share i of n has the segments i, i + n,
-i + 2n, ... (`segments_of_partition`), as the nodes of kafka-journal's purge job have them. In Apache Cassandra a task
-asks for nothing but its segments; rows of the older, coarser segments count by the number that they have there. A file
-has no segments: a task passes over what another one sees to.
+The hash of a journal's id puts its head row in one of `SEGMENTS` segments. Key range i of n has the segments i, i + n,
+i + 2n, and so on (`segments_of_partition`), as in kafka-journal's purge job. In Cassandra a task queries only its
+segments, and rows in the older, coarser segments belong to the segment number that they have there. SQLite has no
+segments, so a task scans all ids and skips those of other ranges.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 EVERY_EVENT: Final = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
 _SHARES_PER_CORE: Final = 4
-"""A job ends, says how far it is, and may be stopped, after each quarter."""
+"""Four waves let a job report progress, and stop, after each quarter."""
 
 _SQLITE: Final = "sqlite"
 _CASSANDRA: Final = "cassandra"
@@ -35,18 +35,12 @@ _LOCAL: Final = "local"
 
 
 class Share(Struct, frozen=True):
-    """One part of the journals of a store.
-
-    Attributes:
-        index: from 0 on.
-        count: of all shares; with 1 it is the whole store.
-    """
+    """Key range `index` of `count`, counting from 0. A count of 1 covers the whole store."""
 
     index: int
     count: int
 
     def segments(self) -> frozenset[int]:
-        """Those whose journals it has."""
         return frozenset(segments_of_partition(self.index, partitions=self.count, segments=SEGMENTS))
 
 
@@ -54,103 +48,90 @@ WHOLE: Final = Share(0, 1)
 
 
 def shares_of(count: int) -> tuple[Share, ...]:
-    """So many shares; no more than there are segments, or two would have the same journals."""
+    """Divide a store into `count` key ranges, but at most one for each segment, so that none overlap."""
     count = max(1, min(count, SEGMENTS))
     return tuple(Share(index, count) for index in range(count))
 
 
 def shares_for(spark: "SparkSession", count: int | None) -> tuple[Share, ...]:
-    """So many shares, or as many as are right for the cores of a session."""
+    """Divide a store into `count` key ranges, or into a number that suits the session's cores."""
     return shares_of(count or spark.sparkContext.defaultParallelism * _SHARES_PER_CORE)
 
 
 def reachable_url(url: str, *, master: str | None, must_exist: bool = True) -> str:
-    """The url of a store as tasks may open it, from whatever folder they run in.
+    """Return a store URL that tasks can open from any working directory.
 
     Args:
-        url: of the store.
-        master: of the session: whether tasks run on this machine.
-        must_exist: whether a file has to be there; a job of upkeep makes none.
+        master: the session's master, which determines whether tasks run on this machine.
+        must_exist: whether a SQLite file must already exist. Maintenance jobs never create one.
 
     Raises:
-        StoreUrlError: it names no store, or one in the memory of a program.
-        ConfigError: it is a file, and tasks run on other machines.
-        DriverMissingError: the package for Apache Cassandra is not installed.
-        NotFoundError: there is no such file.
+        StoreUrlError: the URL is invalid, or names an in-memory store.
+        ConfigError: the store is a file, and tasks run on other machines.
+        DriverMissingError: the Cassandra driver is not installed.
+        NotFoundError: the file does not exist.
     """
-    journal_store(url)  # says what is wrong with it
+    journal_store(url)  # Validates the URL.
     scheme, _, rest = url.partition(":")
     if scheme == _CASSANDRA:
         return url
     if scheme != _SQLITE:
         raise StoreUrlError(
-            f"a store in {url!r} is in the memory of one program, where no task reaches it",
+            f"the store {url!r} is in the memory of one process, so Spark tasks cannot reach it",
             hint="for example sqlite:journals.db or cassandra://127.0.0.1:9042/journal",
         )
     if not (master or _LOCAL).startswith(_LOCAL):
         raise ConfigError(
-            f"{url} is a file of one machine, and tasks run on those of {master}",
+            f"{url} is a local file, but tasks run on the machines of {master}",
             hint="run the job with a local master, or keep the journals in Apache Cassandra",
         )
     named = rest[2:].partition("/")[2] if rest.startswith("//") else rest
     path = Path(named).absolute()
     if must_exist and not path.is_file():
         raise NotFoundError(
-            f"there is no store of journals {path}", hint="a replicator makes it: `exactlog journal replicate`"
+            f"there is no event journal store {path}", hint="Create it with `exactlog journal replicate`."
         )
     return f"{_SQLITE}:{path}"
 
 
 def open_share(url: str, share: Share = WHOLE) -> JournalStore:
-    """A store whose `ids` and `due` are those of one share. Entering its context opens it.
-
-    Args:
-        url: as `reachable_url` gave it.
-        share: which part.
-    """
+    """Return a store whose `ids` and `due` cover one key range. The URL must come from `reachable_url`."""
     if url.startswith(_CASSANDRA):
-        from exactlog.pipeline.event_journal.cassandra_scan import CassandraShare  # noqa: PLC0415  an extra
+        from exactlog.pipeline.event_journal.cassandra_scan import CassandraShare  # noqa: PLC0415  optional dependency
 
         return CassandraShare(cassandra_place(url), share.segments())
     return SqliteShare(url.partition(":")[2], share.segments())
 
 
 async def replicated_topics(store: JournalStore, wanted: Sequence[str]) -> tuple[str, ...]:
-    """The topics that a job is for, by name: those that are wanted; none: all that the store has something of.
+    """Return the requested topics in name order, or all the store's topics if none are requested.
 
     Raises:
-        NotFoundError: it has nothing of one that is wanted.
+        NotFoundError: the store has nothing from a requested topic.
     """
     there = await store.topics()
     missing = sorted(set(wanted) - there)
     if missing:
         raise NotFoundError(
             f"nothing of topic {', '.join(missing)} is replicated into the store",
-            hint=f"there is something of {', '.join(sorted(there)) or 'no topic'}",
+            hint=f"The store has {', '.join(sorted(there)) or 'no topic'}.",
         )
     return tuple(sorted(set(wanted) or there))
 
 
 class SqliteShare(SqliteJournalStore):
-    """A store in a file, of which one task sees its share of the journals.
-
-    Args:
-        path: of the file.
-        segments: whose journals it has.
-    """
+    """A SQLite store whose `ids` and `due` cover only the given segments."""
 
     def __init__(self, path: str | Path, segments: frozenset[int]) -> None:
         super().__init__(path)
         self._segments = segments
 
     async def ids(self, topic: str) -> AsyncIterator[str]:
-        """The ids of the journals of a topic that are in the share."""
         async for key_id in super().ids(topic):
             if self._has(key_id):
                 yield key_id
 
     async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        """The journals of a topic that are in the share and due."""
         async for found in super().due(topic, through=through):
             if self._has(found.key.id):
                 yield found

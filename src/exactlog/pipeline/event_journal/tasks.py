@@ -1,8 +1,8 @@
-"""What a task of the journal replicator does: rows of a partition, in their order, into the store.
+"""The tasks' side of event journal replication: writes a partition's rows to the store in order.
 
-The rules are those of the replicator that runs in one process (`journal.partition_replicator`). What such a one keeps
-in mind between two polls, the driver keeps between two micro-batches, and gives along as an order: where the partition
-stands, and what is parked in it.
+It uses the rules of the single-process replicator (`journal.replication.partition_replicator`). The state that this
+replicator keeps between polls, the position and the quarantined records, is kept by the driver and sent with each
+assignment.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
@@ -25,27 +25,27 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 COLUMNS: Final = ("topic", "partition", "offset", "timestamp", "key", "value", "headers")
-"""What a task wants of a row."""
+"""The columns that a task reads."""
 OUTCOMES: Final = "outcome string"
-"""What it gives back, as Spark's DDL: a `PartitionOutcome` in JSON for each partition that it has had rows of."""
+"""The schema of a task's result, as Spark DDL. Each row is a `PartitionOutcome` in JSON."""
 _MICROS_PER_MS: Final = 1_000
 
 
 class OtherReplicatorError(ExactlogError):
-    """Somebody else replicates into the same store, or has put it back to what it was."""
+    """Another replicator writes to the same store, or the store was restored to an earlier state."""
 
     code = "other-replicator"
 
 
 class PartitionOrder(Struct, frozen=True, kw_only=True):
-    """What there is to do in one partition.
+    """The work for one partition in a micro-batch.
 
     Attributes:
-        start: rows before this offset have been seen to.
-        end: behind the last offset of the micro-batch; what has no row there is no action.
-        pointer: how far the store was when the driver last looked.
-        parked: what is parked before `start`.
-        skipped: offsets that an operator has decided to pass over.
+        start: the first offset that has not been processed.
+        end: the exclusive end of the micro-batch. Offsets without a row are not actions.
+        pointer: the store's pointer when the driver last read it.
+        parked: the quarantined records before `start`.
+        skipped: the offsets that an operator has decided to skip.
     """
 
     start: int
@@ -56,12 +56,11 @@ class PartitionOrder(Struct, frozen=True, kw_only=True):
 
 
 class BatchOrder(Struct, frozen=True, kw_only=True):
-    """What there is to do in one micro-batch.
+    """The work of one micro-batch.
 
     Attributes:
-        store: where rows go.
-        now_ms: the time of the batch, for the times in the store.
-        partitions: those that have something new.
+        now_ms: the time written to the store for this batch.
+        partitions: the partitions that have new offsets.
     """
 
     store: StoreAddress
@@ -70,15 +69,15 @@ class BatchOrder(Struct, frozen=True, kw_only=True):
 
 
 class PartitionOutcome(Struct, frozen=True, kw_only=True):
-    """What has become of an order.
+    """The result for one partition.
 
     Attributes:
-        pointer: how far the store is now.
-        parked: what is parked in the partition.
-        records: rows that were seen to now; those that had been before do not count.
-        actions: that were carried out, or had been before.
-        refused: actions whose expectation failed.
-        forks: appends with numbers that were given already.
+        pointer: the store's pointer afterwards.
+        parked: the partition's quarantined records.
+        records: the number of rows processed, excluding those that the store already had.
+        actions: the number of actions applied, now or by an earlier attempt.
+        refused: the number of actions whose expectation failed.
+        forks: the number of appends whose sequence numbers were already taken.
     """
 
     place: TopicPartition
@@ -91,30 +90,20 @@ class PartitionOutcome(Struct, frozen=True, kw_only=True):
 
 
 class TimeOfBatch:
-    """A clock that stands still: all that a micro-batch writes has its time."""
+    """A `Clock` that is frozen, so that all rows of a micro-batch get the same time."""
 
     def __init__(self, now_ms: int) -> None:
         self._now_ms = TimestampMs(now_ms)
 
     def now_ms(self) -> TimestampMs:
-        """See `Clock`."""
         return self._now_ms
 
     def monotonic_ms(self) -> int:
-        """See `Clock`: no time goes by."""
         return 0
 
 
 class PartitionTask:
-    """One partition of a micro-batch.
-
-    Args:
-        place: the partition.
-        order: what to do.
-        store: to write to.
-        now_ms: the time of the batch.
-        is_retried: whether an earlier attempt may have written some of it.
-    """
+    """Replicates one partition of a micro-batch. `is_retried` means that an earlier attempt may have written."""
 
     def __init__(
         self, place: TopicPartition, order: PartitionOrder, store: JournalStore, *, now_ms: int, is_retried: bool
@@ -129,29 +118,30 @@ class PartitionTask:
             self._applier.parking.skip(offset)
 
     async def begin(self) -> None:
-        """Stand where the store does.
+        """Resume from the store's pointer.
 
         Raises:
-            OtherReplicatorError: that is not where this job has left it.
-            Retriable: the store cannot be asked.
+            OtherReplicatorError: the pointer is not where this job left it.
+            Retriable: the store is temporarily unavailable.
         """
         order, pointer = self._order, await self._applier.read_pointer()
         if pointer != order.pointer and not (self._is_retried and self._is_between(pointer)):
             raise OtherReplicatorError(
-                f"{self._place} was replicated up to {_told(order.pointer)} when this job last looked, and is now up "
-                f"to {_told(pointer)}: another replicator writes to the same store, or the store was put back",
-                hint="let one replicator write to a store, and start this one again: it goes on where the store is",
+                f"this job left {self._place} replicated up to {_told(order.pointer)}, but it is now at "
+                f"{_told(pointer)}: another replicator writes to the same store, or the store was restored",
+                hint="Run only one replicator for each store. Restart this job, and it resumes from the store's "
+                "pointers.",
             )
         self._applier.stand_at(max(order.start, 0 if pointer is None else pointer + 1), order.parked)
 
     async def apply(self, records: list[Record]) -> None:
-        """Carry out what rows say that follow each other. Raises `Retriable`."""
+        """Apply the actions in consecutive records. Raises `Retriable`."""
         if records and records[-1].offset >= self._applier.position:
             await self._applier.apply(records)
             await self._applier.move_to(records[-1].offset + 1)
 
     async def end(self) -> PartitionOutcome:
-        """All rows were there. Raises `Retriable`."""
+        """Advance the pointer to the end of the micro-batch and return the outcome. Raises `Retriable`."""
         await self._applier.move_to(self._order.end)
         counted = self._metrics
         return PartitionOutcome(
@@ -165,19 +155,19 @@ class PartitionTask:
         )
 
     def _is_between(self, pointer: int | None) -> bool:
-        """Whether an earlier attempt of this order can have left the pointer there."""
+        """Return whether an earlier attempt of this task could have left the pointer there."""
         before = -1 if self._order.pointer is None else self._order.pointer
         return pointer is not None and before < pointer < self._order.end
 
 
 def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, order: BatchOrder) -> "Iterator[pa.RecordBatch]":
-    """The function of `mapInArrow`: rows with `COLUMNS` in, `OUTCOMES` out. All rows of a partition come to one task.
+    """Map rows with `COLUMNS` to `OUTCOMES`, for `mapInArrow`. One task must get all rows of a partition.
 
     Raises:
-        OtherReplicatorError: somebody else writes to the store.
-        Retriable: the store cannot be written to; the same rows may come again.
+        OtherReplicatorError: another replicator writes to the store.
+        Retriable: the store is temporarily unwritable. The task can be retried with the same rows.
     """
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
     from pyspark import TaskContext  # noqa: PLC0415
 
     context = TaskContext.get()
@@ -189,7 +179,6 @@ def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, order: BatchOrder) ->
 
 
 def decode_outcome(text: str) -> PartitionOutcome:
-    """The outcome of a row of `OUTCOMES`."""
     return msgspec.json.decode(text, type=PartitionOutcome)
 
 
@@ -200,7 +189,7 @@ async def _replicate(
     async for place, records in _by_partition(batches):
         if place not in tasks:
             if place not in order.partitions:
-                raise InvariantError(f"rows of {place} come in a micro-batch that has none of them")
+                raise InvariantError(f"rows of {place} arrived in a micro-batch that has no offsets of it")
             tasks[place] = PartitionTask(
                 place, order.partitions[place], store, now_ms=order.now_ms, is_retried=is_retried
             )
@@ -210,7 +199,7 @@ async def _replicate(
 
 
 async def _by_partition(batches: "Iterable[pa.RecordBatch]") -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
-    """The rows as records, those together that stand together."""
+    """Convert rows to records, grouping consecutive rows of the same partition."""
     for batch in batches:
         columns: dict[str, list[Any]] = {name: batch.column(name).to_pylist() for name in ("topic", "partition")}
         places = list(zip(columns["topic"], columns["partition"], strict=True))
@@ -223,8 +212,8 @@ async def _by_partition(batches: "Iterable[pa.RecordBatch]") -> AsyncIterator[tu
 
 
 def records_of(batch: "pa.RecordBatch") -> list[Record]:
-    """The rows as records; a time that Spark does not hold is none."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Convert rows to records. A NULL timestamp becomes `NO_TIMESTAMP`."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     micros = batch.column("timestamp").cast(pa.timestamp("us", "UTC")).cast(pa.int64()).to_pylist()
     named = (batch.column(name).to_pylist() for name in ("offset", "key", "value", "headers"))

@@ -1,4 +1,4 @@
-"""The topics of journals in a log, and whether a store can go on from where it is in them."""
+"""Finds the event journal topics of a log, and checks that a store can resume from its position in them."""
 
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
@@ -29,25 +29,18 @@ if TYPE_CHECKING:
 
 
 class LookedAt(Struct, frozen=True):
-    """What a look at a log has found.
-
-    Attributes:
-        extents: what there is of each partition.
-        topics: which topics these are.
-    """
+    """The extents and topic identities from one poll of a log."""
 
     extents: Mapping[TopicPartition, Extent]
     topics: Mapping[str, TopicIdentity]
 
 
 class JournalTopics:
-    """Topics of a log that are replicated: those that are named, or all whose names begin so.
-
-    Used by one thread at a time.
+    """The replicated topics of a log. Only one thread may use it at a time.
 
     Args:
-        options: of the log.
-        prefixes: without any, and without names in the options, all but internal ones.
+        options: the read options, which may name the topics.
+        prefixes: the prefixes of the topic names. With no prefixes and no names, all except internal topics match.
     """
 
     def __init__(self, options: ReadOptions, prefixes: Collection[str] = ()) -> None:
@@ -56,43 +49,40 @@ class JournalTopics:
         self._source: BrokerSource | PathSource | None = None
 
     def found(self) -> list[str]:
-        """The names of the topics that are to be replicated and are there. Raises `NotFoundError`."""
+        """List the existing topics that should be replicated. Raises `NotFoundError`."""
         with closing(open_source(self._options, COLUMNS)) as source:
             names = {place.topic for place in source.extents()}
         return sorted(name for name in names if name.startswith(self._prefixes))
 
     def narrow(self, names: Sequence[str]) -> None:
-        """Look at these from now on."""
+        """Set the topics for later polls."""
         self.close()
         self._source = open_source(replace(self._options, topics=tuple(names)), COLUMNS)
 
     def look(self) -> LookedAt:
-        """What there is of those now."""
-        assert self._source is not None, "narrowed before"
+        """Poll the topics that `narrow` set."""
+        assert self._source is not None, "narrow was called first"
         extents = self._source.extents()
         counts = Counter(place.topic for place in extents)
         ids = self._source.topic_ids
         return LookedAt(extents, {name: TopicIdentity(ids.get(name), count) for name, count in counts.items()})
 
     def close(self) -> None:
-        """Let go of files and connections."""
         if self._source is not None:
             self._source.close()
             self._source = None
 
 
 class DirectoryLog:
-    """The log in a data directory, for a replicator that lacks a part of it (`PartitionLog`)."""
+    """Reads a data directory for a replicator that has to fill a gap between the store and the checkpoint."""
 
     def __init__(self, options: ReadOptions) -> None:
         self._source = PathSource(options, COLUMNS)
 
     async def start(self, place: TopicPartition) -> int:
-        """See `PartitionLog`."""
         return self._source.extents()[place].start_offset
 
     async def records(self, place: TopicPartition, stretch: Stretch) -> AsyncIterator[Record]:
-        """See `PartitionLog`."""
         version = self._source.extents()[place].version
         piece = Slice(*place, stretch.start, stretch.end, version=version)
         for batch in read_rows(self._source, [piece], _schema()):
@@ -100,7 +90,6 @@ class DirectoryLog:
                 yield record
 
     def close(self) -> None:
-        """Let go of files."""
         self._source.close()
 
 
@@ -111,19 +100,19 @@ def check_places(
     pointers: Mapping[TopicPartition, int | None],
     names: Iterable[str],
 ) -> None:
-    """Raise where a store cannot go on in a log.
+    """Verify that a store and a checkpoint can resume in a log.
 
     Args:
-        extents: what there is of the log.
-        positions: where the checkpoint stands, as next offsets.
-        pointers: where the store stands, as last offsets.
-        names: of the topics that are replicated.
+        extents: the log's readable ranges.
+        positions: the checkpoint's next offsets.
+        pointers: the store's last replicated offsets.
+        names: the replicated topics.
 
     Raises:
-        HeadLost: retention took what is not replicated.
-        OtherLogError: the log ends before where it was replicated to.
-        Repartitioned: a partition is not there any more.
-        OtherQueryError: the store has gone on without the checkpoint, and the log does not have what lies between.
+        HeadLost: retention deleted records that were not replicated.
+        OtherLogError: the log ends before the replicated offset.
+        Repartitioned: a partition no longer exists.
+        OtherQueryError: the checkpoint is before the log start, although the store has advanced past it.
     """
     wanted = set(names)
     for place in sorted(positions.keys() | pointers.keys() | extents.keys()):
@@ -134,13 +123,13 @@ def check_places(
         position = positions.get(place)
         if extent is None:
             raise Repartitioned(
-                f"{place} was replicated, and is not there any more",
+                f"{place} was replicated, but no longer exists",
                 hint="copy the topic into one of the new number of partitions",
             )
         if max(next_offset, position or 0) > extent.end_offset:
             raise OtherLogError(
-                f"{place} was replicated up to offset {max(next_offset, position or 0) - 1}, and ends before offset "
-                f"{extent.end_offset}: it was deleted and made again, or belongs to another log",
+                f"{place} was replicated up to offset {max(next_offset, position or 0) - 1}, but ends before offset "
+                f"{extent.end_offset}: it was deleted and recreated, or belongs to another log",
                 hint="replicate it into another store, or under another name, with a new checkpoint",
             )
         if next_offset < extent.start_offset and (pointer is not None or position is not None):
@@ -151,19 +140,19 @@ def check_places(
             )
         if position is not None and position < extent.start_offset:
             raise OtherQueryError(
-                f"the checkpoint stands at offset {position} of {place}, which is gone from the log; the store has it",
+                f"the checkpoint is at offset {position} of {place}, which the store has but the log has deleted",
                 hint=START_AGAIN,
             )
 
 
 def columns_ddl() -> str:
-    """The schema of a read of `COLUMNS` alone, as Spark's DDL: other columns would cost more."""
+    """Return the Spark DDL of `COLUMNS` alone, because reading other columns would cost more."""
     types = {column.name: column.spark_type for column in LOG_COLUMNS}
     return ", ".join(f"`{name}` {types[name]}" for name in COLUMNS)
 
 
 def _schema() -> "pa.Schema":
-    from pyspark.sql.types import StructType  # noqa: PLC0415  an extra
+    from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
 
     schema = StructType.fromDDL(columns_ddl())
     assert isinstance(schema, StructType), "of several columns"

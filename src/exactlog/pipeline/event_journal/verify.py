@@ -1,9 +1,9 @@
-"""Verifying a store of journals against its log on Spark: whether it is what a replicator makes of the log.
+"""A Spark job that verifies an event journal store against its log.
 
-A task takes a partition, replicates it into a file of its own up to the pointer of the store, by the replicator's own
-code, and compares: head rows and events of every journal, and which journals there are. What the store's replicator has
-done since is seen by the offset in a head row, and not judged. Where retention took the beginning of the log, a journal
-that began there is judged by its newest actions alone. Disk: as much as the store has of the partition.
+A task replicates one partition into a temporary SQLite file, up to the store's pointer, with the replicator's own code.
+It then compares the set of journals, their head rows and their events. A journal that the store's replicator has
+changed since is recognized by the offset in its head row and is not compared. Neither is a journal whose start
+retention has deleted. A task needs as much disk space as the store uses for the partition.
 """
 
 import tempfile
@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 FINDINGS_MAX: Final = 1_000
-"""Of one partition; the rest is counted."""
+"""The number of findings listed for one partition. The others are only counted."""
 
 
 class StoreFault(StrEnum):
-    """What can be wrong with a journal in a store."""
+    """The kinds of findings."""
 
     MISSING = "journal-missing"
     UNEXPECTED = "journal-unexpected"
@@ -60,13 +60,13 @@ class StoreFault(StrEnum):
 
 
 class StoreFinding(Struct, frozen=True):
-    """One thing that was found.
+    """One finding.
 
     Attributes:
-        kind: what; `SKIPPED` is no damage: somebody had the replicator pass over a record.
-        id: the journal; None: a record of which not even the id can be read.
-        seq_nr: the event; None: the journal as a whole.
-        message: what is there, and what should be.
+        kind: the kind. `SKIPPED` is not corruption: an operator had the replicator skip a record.
+        id: the journal's id, or None if the record's key is unreadable.
+        seq_nr: the event's sequence number, or None for the journal as a whole.
+        message: what was found, and what was expected.
     """
 
     kind: StoreFault
@@ -78,21 +78,21 @@ class StoreFinding(Struct, frozen=True):
 
     @property
     def is_damage(self) -> bool:
-        """Whether the store is not what the log makes of it."""
+        """Return whether the finding means that the store differs from the log."""
         return self.kind is not StoreFault.SKIPPED
 
 
 class VerifiedPartition(Struct, frozen=True, kw_only=True):
-    """What was compared of a partition.
+    """The result for one partition.
 
     Attributes:
-        from_offset: the first that the log still has; above 0, journals may have begun before it.
-        pointer: up to which offset the two were compared.
-        journals, events: how many the log makes, up to there.
-        equal: how many journals are the same in both.
-        moved_on: how many the store's replicator has changed since; they were not judged.
-        unjudged: how many began before what is left of the log.
-        damage: how many findings are damage.
+        from_offset: the log start. If it is above 0, journals may have started before it.
+        pointer: the last offset compared.
+        journals, events: the numbers that the log produces up to that offset.
+        equal: the number of journals that match.
+        moved_on: the number of journals not compared because the replicator has changed them since.
+        unjudged: the number of journals not compared because they started before the log start.
+        damage: the number of findings of corruption.
     """
 
     topic: str
@@ -109,13 +109,11 @@ class VerifiedPartition(Struct, frozen=True, kw_only=True):
 
 
 class StoreReport(Struct, frozen=True, kw_only=True):
-    """What was compared of a store.
+    """The result for a store. The counts are totals of those in `VerifiedPartition`.
 
     Attributes:
-        partitions_left: how many were not, for the run was told to stop.
-        journals, events, equal, moved_on, unjudged, damage: of all partitions together.
-        is_stopped: whether it was told to stop before all was done.
-        partitions: one by one.
+        partitions_left: the number of partitions not compared because of a stop request.
+        is_stopped: whether a stop request ended the run early.
     """
 
     journals: int
@@ -138,23 +136,23 @@ def verify_store(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> StoreReport:
-    """Compares a store with the log that it was replicated from.
+    """Compare an event journal store with the log that it was replicated from.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        store: the url of the store: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
-        bootstrap: `host:port` of the broker with the journals' topics, of any make.
-        topics: to compare; all that are replicated by default.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was compared so far is told.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        bootstrap: the `host:port` of the Kafka-compatible broker that has the journals' topics.
+        topics: the topics to compare. The default is all replicated topics.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves. The report then covers the partitions compared so far.
 
     Raises:
-        StoreUrlError, NotFoundError: there is no such store, or no such topic.
-        ConfigError: it is a file, and tasks run on other machines.
-        NewerSchemaError: a newer version made the store.
-        Retriable: the store or the log cannot be read for now.
-        LogReplacedError, Repartitioned: the topic is not the one that was replicated.
-        ExactlogError: `explain` gives what Spark raises.
+        StoreUrlError, NotFoundError: the store or a topic does not exist.
+        ConfigError: the store is a file, and tasks run on other machines.
+        NewerSchemaError: a newer version created the store.
+        Retriable: the store or the log is temporarily unavailable.
+        LogReplacedError, Repartitioned, StoreMismatch: the topic is not the one that was replicated.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     url = reachable_url(store, master=spark.sparkContext.master)
     places = wait_for(_replicated(url, bootstrap, topics))
@@ -165,7 +163,7 @@ def verify_store(
         total = _total(done)
         progress(
             f"partition {len(done)} of {len(places)}: {total['journals']} journals so far, {total['equal']} of them "
-            f"equal, findings of damage: {total['damage']}"
+            f"equal, findings of corruption: {total['damage']}"
         )
     left = len(places) - len(done)
     return StoreReport(**_total(done), partitions_left=left, is_stopped=left > 0, partitions=tuple(done))
@@ -177,7 +175,7 @@ def _total(partitions: Sequence[VerifiedPartition]) -> Counter[str]:
 
 
 async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[tuple[str, int]]:
-    """The partitions that have a pointer."""
+    """List the partitions that have a pointer."""
     found = []
     async with open_share(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
         for topic in await replicated_topics(store, topics):
@@ -186,7 +184,7 @@ async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[t
     return found
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _compare_partition(place: tuple[str, int], *, store: str, bootstrap: str) -> VerifiedPartition:
@@ -208,7 +206,7 @@ async def _compare(place: TopicPartition, store: str, bootstrap: str) -> Verifie
 
 
 class Comparison:
-    """One partition of a store beside what the log makes of it."""
+    """Compares one partition of a store with a store rebuilt from the log."""
 
     def __init__(self, place: TopicPartition, stored: JournalStore, made: JournalStore, *, end: int) -> None:
         self._place = place
@@ -220,21 +218,21 @@ class Comparison:
         self._counts: Counter[str] = Counter()
 
     async def make_from_log(self, client: Client) -> None:
-        """Replicates what the store has replicated; records that cannot be are passed over, as somebody has decided."""
+        """Rebuild the partition up to the pointer. An operator must have skipped any bad record before it."""
         clock = SystemClock()
         log = ActionLog(client, clock, no_progress_ms=JournalSettings().no_progress_ms, metrics=JournalMetrics())
-        await log.place_of(JournalKey(self._place.topic, ""))  # learns the number of partitions
+        await log.place_of(JournalKey(self._place.topic, ""))  # Loads the partition count.
         self._start = await log.start(self._place)
         journal = self._made.topic(self._place.topic).partition(self._place.partition)
         replicator = PartitionReplicator(self._place, journal, log, clock, ReplicationMetrics())
         await replicator.catch_up(self._end)
         while parked := replicator.parking.parked:
             first = parked[0]
-            self._tell(StoreFault.SKIPPED, first.key_id, None, f"offset {first.offset} was passed over: {first.reason}")
+            self._tell(StoreFault.SKIPPED, first.key_id, None, f"offset {first.offset} was skipped: {first.reason}")
             await replicator.skip(first.offset)
 
     async def run(self, partition_count: int) -> VerifiedPartition:
-        """Compares every journal that there is in one of the two."""
+        """Compare every journal that exists in either store."""
         async for key in self._keys_made():
             await self._compare_journal(key)
         async for key_id in self._stored.ids(self._place.topic):
@@ -268,7 +266,7 @@ class Comparison:
             if await self._is_purged_since(key):
                 self._counts["moved_on"] += 1
             else:
-                self._tell(StoreFault.MISSING, key.id, None, f"the log has come to event {made.seq_nr} of it")
+                self._tell(StoreFault.MISSING, key.id, None, f"the log has its events up to {made.seq_nr}")
             return
         if made.record_id != stored.record_id and self._start > 0:
             self._counts["unjudged"] += 1
@@ -285,7 +283,7 @@ class Comparison:
             self._tell(StoreFault.UNREADABLE, key.id, None, str(error))
         if self._counts["damage"] == before:
             self._counts["equal"] += 1
-        elif self._has_moved_on(await self._stored.head(key)):  # while it was being compared
+        elif self._has_moved_on(await self._stored.head(key)):  # It changed during the comparison.
             self._take_back(key, before)
 
     async def _compare_events(self, key: JournalKey, stored: HeadRow, made: HeadRow) -> None:
@@ -293,7 +291,7 @@ class Comparison:
         row, wanted = await anext(theirs, None), await anext(ours, None)
         while row is not None or wanted is not None:
             if wanted is None or (row is not None and row.seq_nr < wanted.seq_nr):
-                assert row is not None, "one of the two is there"
+                assert row is not None, "the loop condition ensures one of the two"
                 self._tell(StoreFault.EVENT_UNEXPECTED, key.id, row.seq_nr, f"it is from {_shown(row)}, not in the log")
                 row = await anext(theirs, None)
                 continue
@@ -303,29 +301,29 @@ class Comparison:
             else:
                 if row != wanted:
                     names = [name for name in row.__struct_fields__ if getattr(row, name) != getattr(wanted, name)]
-                    message = f"the log at {_shown(wanted)} says otherwise of its {', '.join(names)}"
+                    message = f"the event differs from the log at {_shown(wanted)} in {', '.join(names)}"
                     self._tell(StoreFault.EVENT_DIFFERS, key.id, row.seq_nr, message)
                 row = await anext(theirs, None)
             wanted = await anext(ours, None)
 
     async def _judge_unexpected(self, key: JournalKey) -> None:
-        """A journal that the log makes none of."""
+        """Classify a journal that the store has and the log does not produce."""
         stored = await self._stored.head(key)
         if stored is None:
-            return  # purged since it was listed
+            return  # It was purged after it was listed.
         if self._has_moved_on(stored):
             self._counts["moved_on"] += 1
         elif stored.offset < self._start:
             self._counts["unjudged"] += 1
         else:
-            message = f"it is there up to event {stored.seq_nr}, and the log makes no such journal"
+            message = f"the store has its events up to {stored.seq_nr}, but the log produces no such journal"
             self._tell(StoreFault.UNEXPECTED, key.id, None, message)
 
     def _has_moved_on(self, stored: HeadRow | None) -> bool:
         return stored is not None and stored.offset >= self._end
 
     async def _is_purged_since(self, key: JournalKey) -> bool:
-        """Whether the store has gone on, so that a journal may have been purged: then it is not judged."""
+        """Return whether the store has advanced, so that a missing journal may have been purged since."""
         pointer = await self._stored.pointer(self._place)
         return pointer is not None and pointer.offset >= self._end and await self._stored.head(key) is None
 
@@ -342,7 +340,7 @@ class Comparison:
 
 
 def _difference(stored: HeadRow, made: HeadRow) -> str:
-    """What of a head row differs, but for times and the segments that rows are spread over: those are the store's."""
+    """Describe how two head rows differ. Times and the segment size are chosen by the store, so they are ignored."""
     alike = replace(made, created_ms=stored.created_ms, updated_ms=stored.updated_ms, segment_size=stored.segment_size)
     names = [name for name in stored.__struct_fields__ if getattr(stored, name) != getattr(alike, name)]
     return "; ".join(f"{name} is {getattr(stored, name)}, not {getattr(alike, name)}" for name in names)

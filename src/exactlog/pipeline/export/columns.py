@@ -1,4 +1,4 @@
-"""The columns of what is exported: those of the log, the value parsed as JSON if a schema is given, the date."""
+"""The columns of an export: those of the log, optionally with the value parsed as JSON, and the date."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from pyspark.sql.types import DataType, StructType
 
 CORRUPT: Final = "_corrupt_record"
-"""Holds the value where it is not JSON of the schema; what Spark calls it by default."""
+"""The column that holds a value that does not parse. This is Spark's default name for it."""
 
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
-"""`row_seq` counts the rows of one read, and an export is many; markers are not exported, so `control` says nothing."""
+"""Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
 
 _UNFIT: Final = ("interval", "void", "variant", "char(", "varchar(")
 
 
 class ValueSchemaError(ExactlogError):
-    """A schema of values that values cannot have."""
+    """The schema for JSON values is invalid or unsupported."""
 
     code = "invalid-schema"
 
@@ -33,10 +33,10 @@ class ExportColumns(Struct, frozen=True):
     """The columns of an export.
 
     Attributes:
-        read_schema: what is read of the log, for Arrow.
-        read_type: the same, for Spark.
-        written_type: what is written, the date included if files are parted by it.
-        value_type: what values are parsed as; None: they stay bytes.
+        read_schema: the columns read from the log, for Arrow.
+        read_type: the same columns, for Spark.
+        written_type: the columns written, including `date` if files are partitioned by it.
+        value_type: the type that values are parsed into. None keeps them as bytes.
     """
 
     read_schema: "pa.Schema"
@@ -46,22 +46,21 @@ class ExportColumns(Struct, frozen=True):
 
     @property
     def partition_by(self) -> list[str]:
-        """The columns that files are parted by."""
         return [DATE] if DATE in self.written_type.fieldNames() else []
 
 
 def export_columns(spark: "SparkSession", schema: str | None, *, is_by_date: bool) -> ExportColumns:
-    """The columns of an export.
+    """Build the columns of an export.
 
     Args:
-        spark: a session; it parses the schema.
-        schema: the type of the values, which are JSON, as DDL; None: values stay bytes.
-        is_by_date: whether there is a column for the date.
+        spark: the session that parses the schema.
+        schema: the type of the JSON values, as DDL. None keeps values as bytes.
+        is_by_date: whether to add the `date` column.
 
     Raises:
-        ValueSchemaError: the schema is none, or names `_corrupt_record`.
+        ValueSchemaError: the schema is invalid, or contains `_corrupt_record`.
     """
-    from pyspark.sql.types import BinaryType, DateType, StructField, StructType  # noqa: PLC0415  an extra
+    from pyspark.sql.types import BinaryType, DateType, StructField, StructType  # noqa: PLC0415  optional dependency
 
     ddl = ", ".join(f"`{column.name}` {column.spark_type}" for column in COLUMNS if column.name not in LEFT_OUT)
     read_type = _parse(spark, ddl)
@@ -78,12 +77,12 @@ def export_columns(spark: "SparkSession", schema: str | None, *, is_by_date: boo
 
 
 def parse_json_values(rows: "DataFrame", columns: ExportColumns) -> "DataFrame":
-    """The rows with their values parsed, and the bytes of those that are not JSON of the schema.
+    """Parse the values as JSON in Spark's PERMISSIVE mode.
 
-    Spark's PERMISSIVE mode: what can be read of a value is, the rest is NULL, and `_corrupt_record` has all of it. A
-    value that is NULL stays NULL and is not corrupt.
+    Fields that do not parse become NULL, and `_corrupt_record` then holds the whole value. A NULL value stays NULL and
+    is not corrupt.
     """
-    from pyspark.sql import functions as f  # noqa: PLC0415  an extra
+    from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
     from pyspark.sql.types import StringType, StructField, StructType  # noqa: PLC0415
 
     assert columns.value_type is not None, "else there is nothing to parse"
@@ -98,25 +97,25 @@ def parse_json_values(rows: "DataFrame", columns: ExportColumns) -> "DataFrame":
 
 
 def _value_type(spark: "SparkSession", schema: str) -> "StructType":
-    value_type = _parse(spark, schema).toNullable()  # what is not in a value is NULL, whatever a schema says
+    value_type = _parse(spark, schema).toNullable()  # A field that a value lacks is always NULL.
     if not value_type.fields:
         raise ValueSchemaError(f"the schema {schema!r} of the values names no field")
     if CORRUPT in value_type.fieldNames():
         raise ValueSchemaError(
-            f"the schema of the values names {CORRUPT}, which the export gives beside the value",
+            f"the value schema contains {CORRUPT}, which the export adds as a separate column",
             hint="Leave it out of the schema.",
         )
     unfit = next((kind for kind in _types_in(value_type) if kind.startswith(_UNFIT)), None)
     if unfit is not None:
         raise ValueSchemaError(
-            f"a field of the schema of the values is {unfit}, which tables of a lake do not have",
+            f"the value schema has a field of type {unfit}, which Delta and Parquet tables do not support",
             hint="Read it as STRING.",
         )
     return value_type
 
 
 def _types_in(data_type: "DataType") -> Iterator[str]:
-    from pyspark.sql.types import ArrayType, MapType, StructType  # noqa: PLC0415  an extra
+    from pyspark.sql.types import ArrayType, MapType, StructType  # noqa: PLC0415  optional dependency
 
     match data_type:
         case StructType():
@@ -132,16 +131,17 @@ def _types_in(data_type: "DataType") -> Iterator[str]:
 
 
 def _parse(spark: "SparkSession", ddl: str) -> "StructType":
-    from pyspark.errors import PySparkException  # noqa: PLC0415  an extra
+    from pyspark.errors import PySparkException  # noqa: PLC0415  optional dependency
     from pyspark.sql.types import StructType  # noqa: PLC0415
 
-    assert spark is not None, "DDL is parsed by the session that runs"
+    assert spark is not None, "parsing DDL needs a running session"
     try:
         parsed = StructType.fromDDL(ddl)
     except PySparkException:
         parsed = None
     if not isinstance(parsed, StructType):
         raise ValueSchemaError(
-            f"the schema {ddl!r} is no DDL of Spark", hint='Write it as "id BIGINT, name STRING, tags ARRAY<STRING>".'
+            f"the schema {ddl!r} is not valid Spark DDL",
+            hint='Write it as "id BIGINT, name STRING, tags ARRAY<STRING>".',
         )
     return parsed

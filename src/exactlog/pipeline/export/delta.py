@@ -1,13 +1,8 @@
-"""The log as a Delta Lake table, exactly once: rows and how far they reach become part of it in one commit.
+"""Exports a log to a Delta Lake table exactly once.
 
-Tasks write the files, delta-rs the commit; no jar is needed. A commit holds, beside the files, two transaction
-identifiers of Delta ("Transaction Identifiers") for each partition of the log that it goes over:
-
-    exactlog-export/<topic id>/<partition>          the delta version of the log as of which it is complete
-    exactlog-export-offset/<topic id>/<partition>   the offset at which the next run goes on
-
-A run reads them from the snapshot that it commits on top of. When another run has committed the same identifiers in
-the meantime, Delta refuses the commit, and nothing of it is seen.
+Tasks write the Parquet files and delta-rs writes the commit, so no jar is needed. The commit contains both the files
+and the export's progress (see `delta_progress`). A run reads the progress from the snapshot on which it commits. If
+another run has committed the same transaction identifiers since, Delta rejects the commit.
 """
 
 import tempfile
@@ -48,7 +43,7 @@ _CONFLICTS: Final = "Concurrent transaction"
 
 
 class DeltaError(ExactlogError):
-    """The Delta library refuses something. The message has its words."""
+    """The Delta library reported an error. The message includes the library's own."""
 
     code = "delta-failed"
 
@@ -71,36 +66,38 @@ def export_delta(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
-    """Adds the committed records that are not in a Delta table yet to it; makes the table, if there is none.
+    """Append the committed records that a Delta table lacks. Create the table if it does not exist.
 
-    Every record comes once, however often a run is killed, repeated, or run beside another one. Several topics may go
-    into one table. A run that is killed leaves files that the table does not know; Delta's vacuum removes them.
+    Each record is exported once, even if runs are killed, repeated or concurrent. Several topics may share a table. A
+    killed run leaves unreferenced files, which Delta's vacuum deletes.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        target: the directory of the table, on a file system that all machines have mounted.
-        path: a data directory of the log, or the directory of one partition; or else:
-        bootstrap: `host:port` of a broker, of any make.
-        topics: what to export; all but internal ones by default.
-        connector: `kafka`: Spark's own source reads the broker, with its jars.
-        schema: the type of the values, which are JSON, as DDL: `value` becomes a struct, and `_corrupt_record` holds
-            the bytes of those that do not parse. None: values stay bytes.
-        partition_by_date: part the table by `date`, the day of the timestamp in UTC.
-        version_as_of: up to that version of each partition; the newest by default. Only with `path`.
-        timestamp_as_of: up to the version of that time, in ISO 8601 or milliseconds. Only with `path`.
-        fail_on_data_loss: whether records that went before they were exported are an error; else they are left out.
-        bytes_per_task: how much of the log a task reads; 64 MiB by default.
-        bytes_per_commit: how much of the log becomes rows in one commit; 4 GiB by default.
-        progress: told of each commit in a line.
-        is_stopping: asked between commits; what has been committed stays.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        target: the table's directory, on a file system that all machines have mounted.
+        path: the data directory or partition directory to read. Give this or `bootstrap`.
+        bootstrap: the `host:port` of a Kafka-compatible broker to read.
+        topics: the topics to export. The default is all except internal topics.
+        connector: `kafka` reads the broker through Spark's Kafka source, which needs its jars.
+        schema: the type of the JSON values, as DDL. `value` becomes a struct, and `_corrupt_record` holds the bytes of
+            values that do not parse. None keeps values as bytes.
+        partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
+        version_as_of: export up to this version of each partition. Requires `path`.
+        timestamp_as_of: export up to this time, in ISO 8601 or epoch milliseconds. Requires `path`.
+        fail_on_data_loss: whether to fail if records were deleted before they were exported. Otherwise they are
+            skipped.
+        bytes_per_task: the amount of the log that one task reads. The default is 64 MiB.
+        bytes_per_commit: the amount of the log in one commit. The default is 4 GiB.
+        progress: called with one line for each commit.
+        is_stopping: polled between commits. Earlier commits remain.
 
     Raises:
         SparkMissingError: the Delta library is not installed.
-        InvalidOptionError, ValueSchemaError: what was asked for does not go together.
-        TargetError, SchemaDiffersError: the target is no table for it.
-        LogReplacedError, RecordsLostError: the log is not the one that was exported, or lacks records of it.
-        ExportConflictError: another run was there first; nothing of this one's last commit was written.
-        ExactlogError: the log cannot be read; `explain` gives what Spark raises.
+        InvalidOptionError, ValueSchemaError: the arguments are invalid.
+        TargetError, SchemaDiffersError: the target is not a table with these columns.
+        TargetRestoredError: the table was restored to a version that cannot be identified.
+        LogReplacedError, RecordsLostError: the log was replaced, or unexported records were deleted.
+        ExportConflictError: another run committed first, so this run's last commit was discarded.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     require_lakehouse()
     moment = {"version": version_as_of, "time": timestamp_as_of}
@@ -116,18 +113,18 @@ def export_delta(
 
 
 def delta_target(target: str | Path) -> ExportTarget:
-    """A Delta table as the target of an export. Nothing of it is touched before it is opened.
+    """Return a Delta table as an export target, without opening it.
 
     Raises:
         SparkMissingError: the Delta library is not installed.
-        InvalidOptionError, TargetError: it is no directory for it.
+        InvalidOptionError, TargetError: the directory cannot be a target.
     """
     require_lakehouse()
     return _Table(local_target(target))
 
 
 class _Table:
-    """A Delta table as the target of an export."""
+    """An `ExportTarget` that is a Delta table."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -142,8 +139,8 @@ class _Table:
         if not any((self._path / _LOG).glob("*")):  # It is empty while another run creates the table, or died doing so.
             if self._path.exists() and any(not each.name.startswith((".", "_")) for each in self._path.iterdir()):
                 raise TargetError(
-                    f"target {self._path} has files in it and is no Delta table",
-                    hint="Export into an empty directory, or one that is not there yet.",
+                    f"target {self._path} is not empty and is not a Delta table",
+                    hint="Export into an empty or new directory.",
                 )
             self._create()
         self._load()
@@ -162,13 +159,13 @@ class _Table:
         *,
         before: Mapping[tuple[str, int], int | None],
     ) -> None:
-        from deltalake.exceptions import CommitFailedError  # noqa: PLC0415  an extra
+        from deltalake.exceptions import CommitFailedError  # noqa: PLC0415  optional dependency
         from deltalake.transaction import CommitProperties  # noqa: PLC0415
 
         if any(_offset(self.exported(*key)) != offset for key, offset in before.items()):
             self._discard(files)
             raise conflict_at(self._path)
-        assert self._schema is not None, "it was opened"
+        assert self._schema is not None, "the target is open"
         version = self._opened.version()
         try:
             self._opened.create_write_transaction(
@@ -194,23 +191,23 @@ class _Table:
 
     @property
     def _opened(self) -> "DeltaTable":
-        assert self._table is not None, "open comes first"
+        assert self._table is not None, "the target is open"
         return self._table
 
     def _load(self) -> None:
-        from deltalake import DeltaTable  # noqa: PLC0415  an extra
+        from deltalake import DeltaTable  # noqa: PLC0415  optional dependency
         from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415
 
         try:
             self._table = DeltaTable(self._path)
         except LibraryError as error:
-            raise TargetError(f"target {self._path} is no Delta table: {_first_line(error)}") from error
+            raise TargetError(f"target {self._path} is not a Delta table: {_first_line(error)}") from error
 
     def _create(self) -> None:
-        """Makes version 0, in a directory aside, and gives it its name unless another run has been quicker."""
-        from deltalake.transaction import create_table_with_add_actions  # noqa: PLC0415  an extra
+        """Write version 0 in a temporary directory and link it into the log, unless another run was first."""
+        from deltalake.transaction import create_table_with_add_actions  # noqa: PLC0415  optional dependency
 
-        assert self._schema is not None, "it comes first"
+        assert self._schema is not None, "open sets the schema first"
         log = self._path / _LOG
         make_directory(log)
         with tempfile.TemporaryDirectory(prefix=".creating-", dir=self._path) as aside:
@@ -225,15 +222,15 @@ class _Table:
             sync_path(directory)
 
     def _make_durable(self, first: int, last: int) -> None:
-        """delta-rs does not flush what it writes: a commit that is told of must outlast a power cut."""
+        """Sync the commits, because delta-rs does not, and a reported commit must survive a power failure."""
         for version in range(first, last + 1):
             commit = self._path / _LOG / _commit_name(version)
-            if commit.exists():  # else a checkpoint has taken its place
+            if commit.exists():  # Otherwise a checkpoint has replaced it.
                 sync_path(commit)
         sync_path(self._path / _LOG)
 
     def _adds(self, files: Sequence[WrittenFile]) -> "list[AddAction | RemoveAction]":
-        from deltalake.transaction import AddAction  # noqa: PLC0415  an extra
+        from deltalake.transaction import AddAction  # noqa: PLC0415  optional dependency
 
         return [
             AddAction(
@@ -248,21 +245,21 @@ class _Table:
         ]
 
     def _discard(self, files: Sequence[WrittenFile]) -> None:
-        """Removes files that no commit will name."""
+        """Delete files that no commit will reference."""
         for file in files:
             (self._path / file.path).unlink(missing_ok=True)
 
     def _require_same_columns(self) -> None:
-        assert self._schema is not None, "it was opened"
+        assert self._schema is not None, "the target is open"
         there = {field.name: str(field.type) for field in self._opened.schema().fields}
         wanted = {field.name: str(field.type) for field in self._schema.fields}
         parted_by = self._opened.metadata().partition_columns
         if there != wanted or parted_by != self._partition_by:
             differing = sorted(name for name in there | wanted if there.get(name) != wanted.get(name))
-            what = f"in {', '.join(differing)}" if differing else f"in what it is parted by ({parted_by or 'nothing'})"
+            what = f"in {', '.join(differing)}" if differing else f"in its partition columns ({parted_by or 'none'})"
             raise SchemaDiffersError(
                 f"the table {self._path} differs from what is exported {what}",
-                hint="Export with the schema and the parting of the runs before, or into another directory.",
+                hint="Use the schema and partitioning of the earlier runs, or export into another directory.",
             )
 
 
@@ -271,7 +268,7 @@ def _offset(done: ExportedUpTo | None) -> int | None:
 
 
 def _delta_schema(columns: ExportColumns) -> "Schema":
-    from deltalake import Schema  # noqa: PLC0415  an extra
+    from deltalake import Schema  # noqa: PLC0415  optional dependency
 
     try:
         return Schema.from_json(columns.written_type.json())

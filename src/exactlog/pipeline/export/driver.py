@@ -1,6 +1,6 @@
-"""The part of an export that the driver does, whatever the rows are written to: plan, let tasks write, commit, report.
+"""The driver's side of an export, for any target: plan, run the writing tasks, commit, and report.
 
-Nothing of a log comes to the driver but the names and sizes of files.
+The driver receives only the names and statistics of files, never records.
 """
 
 from collections import Counter
@@ -40,33 +40,32 @@ if TYPE_CHECKING:
     from exactlog.pipeline.read.path_source import PathSource
 
 Progress = Callable[[str], None]
-"""Told what has been done, a line at a time."""
+"""A callback that receives one line of progress at a time."""
 
 
 class TargetError(ExactlogError):
-    """A directory that an export cannot write to: it is part of a log, or has other things in it."""
+    """The target directory is inside a log, cannot be created, or contains unrelated files."""
 
     code = "invalid-target"
 
 
 class SchemaDiffersError(ExactlogError):
-    """What earlier runs exported to the same place has other columns."""
+    """Earlier runs exported different columns to the same target."""
 
     code = "schema-differs"
 
 
 class ExportConflictError(ExactlogError):
-    """Another export wrote to the same place at the same time, and was first; nothing was written twice."""
+    """A concurrent export to the same target committed first. Nothing was written twice."""
 
     code = "export-conflict"
     retryable = True
 
 
 def conflict_at(path: Path) -> ExportConflictError:
-    """Another run was quicker."""
     return ExportConflictError(
         f"another export has written to {path} in the meantime; nothing of this step was added",
-        hint="Run it again: it goes on where the other one ended.",
+        hint="Run the export again. It resumes where the other one ended.",
     )
 
 
@@ -74,12 +73,12 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     """What to export, and in which form.
 
     Attributes:
-        options: what to read.
-        connector: which source reads it.
-        schema: the type of the values, which are JSON, as DDL of Spark; None: values stay the bytes they are.
-        is_by_date: whether files are parted by the day of the timestamp.
-        bytes_per_round_max: how much of the log becomes rows in one step.
-        fail_on_data_loss: whether records that went before they were exported are an error.
+        options: the read options.
+        connector: the source that reads the log.
+        schema: the type of the JSON values, as Spark DDL. None keeps values as bytes.
+        is_by_date: whether files are partitioned by the day of the timestamp.
+        bytes_per_wave_max: the amount of the log in one commit.
+        fail_on_data_loss: whether to fail if records were deleted before they were exported.
     """
 
     options: ReadOptions
@@ -91,19 +90,18 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
 
     @property
     def is_newest(self) -> bool:
-        """Whether the log is read as it is now."""
+        """Return whether the current log is read, rather than a past version."""
         return self.options.version_as_of is None and self.options.timestamp_as_of_ms is None
 
 
 class ExportedPartition(Struct, frozen=True):
-    """What a run exported of a partition.
+    """What a run exported from one partition.
 
     Attributes:
-        from_offset: the first offset that it went over.
-        to_offset: the one behind the last.
-        version: the delta version as of which it was read; None where a broker was read.
-        rows: how many there are.
-        lag: how many offsets have come behind in the meantime, decided ones.
+        from_offset: the first offset covered.
+        to_offset: the offset after the last one covered.
+        version: the delta version that was read, or None for a broker.
+        lag: the number of stable offsets that remain to be exported.
     """
 
     topic: str
@@ -119,14 +117,12 @@ class ExportReport(Struct, frozen=True):
     """What a run exported.
 
     Attributes:
-        rows: how many there are.
-        batches: in how many steps they became part of the target.
-        files: how many hold them.
-        bytes: the size of these files.
-        lag: how many offsets have come behind in the meantime, in all partitions.
-        target_version: of the Delta table, or the number of the last batch of files; None: there is none yet.
-        is_stopped: whether it was told to stop before all was done.
-        partitions: those of which there was something to export.
+        batches: the number of commits.
+        bytes: the total size of the files.
+        lag: the number of stable offsets that remain to be exported, over all partitions.
+        target_version: the Delta table's version or the last Parquet batch number. None if there is none yet.
+        is_stopped: whether a stop request ended the run early.
+        partitions: the partitions that had something to export.
     """
 
     rows: int
@@ -140,16 +136,16 @@ class ExportReport(Struct, frozen=True):
 
 
 class ExportTarget(Protocol):
-    """Where rows become part of something that others read."""
+    """A destination that makes files and export progress visible atomically."""
 
     def open(self, columns: ExportColumns) -> None:
-        """Makes ready what is not there yet, and puts right what a run left that was killed."""
+        """Create the target if necessary, and recover from a killed run."""
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
-        """How far a partition has been exported; None: not at all."""
+        """Return how far a partition has been exported, or None if it never was."""
 
     def root(self) -> Path:
-        """Where tasks write the files of the next round."""
+        """Return the directory in which tasks write the files of the next commit."""
 
     def commit(
         self,
@@ -158,22 +154,22 @@ class ExportTarget(Protocol):
         *,
         before: Mapping[tuple[str, int], int | None],
     ) -> None:
-        """Makes files part of the target and notes how far each (topic id, partition) is exported, in one step.
+        """Add files to the target and record the progress of each (topic id, partition), atomically.
 
         Args:
-            files: what tasks wrote.
-            reached: how far each is exported with them.
-            before: at which offset each of them was when the files were planned; None: nothing was exported.
+            files: the files that the tasks wrote.
+            reached: the progress including these files.
+            before: the offsets from which the files were planned. None means that nothing had been exported.
 
         Raises:
-            ExportConflictError: another run was there first; nothing has changed.
+            ExportConflictError: another run committed first. The target is unchanged.
         """
 
     def version(self) -> int | None:
-        """The version or number of what others read now."""
+        """Return the version or batch number that readers currently see."""
 
     def close(self) -> None:
-        """Lets go of it."""
+        """Release the target."""
 
 
 def read_options_of(
@@ -185,23 +181,20 @@ def read_options_of(
     version: str | int | None = None,
     time: str | int | None = None,
 ) -> ReadOptions:
-    """What an export reads, checked as the options of `spark.read` are.
-
-    Raises:
-        InvalidOptionError: it does not go together.
-    """
-    where = None if path is None else Path(str(path).removeprefix("file://")).absolute()  # workers may run elsewhere
+    """Build the read options of an export, validated like those of `spark.read`."""
+    # Workers may have another working directory.
+    where = None if path is None else Path(str(path).removeprefix("file://")).absolute()
     named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics), "versionAsOf": version}
     named |= {"timestampAsOf": time, "maxBytesPerPartition": task_bytes}
     return parse_read_options({name: str(value) for name, value in named.items() if value is not None})
 
 
 def local_target(target: str | Path) -> Path:
-    """The directory that is meant, as a path from the root.
+    """Resolve a target to an absolute local path.
 
     Raises:
-        InvalidOptionError: it is not one that this machine can open.
-        TargetError: it is part of a log.
+        InvalidOptionError: it is not a local path.
+        TargetError: it is inside a log.
     """
     text = str(target).removeprefix("file://")
     if "://" in text or not text:
@@ -213,22 +206,19 @@ def local_target(target: str | Path) -> Path:
     for each in (path, *path.parents):
         if (each / CATALOG_NAME).is_file() or parse_partition_directory_name(each.name) is not None:
             raise TargetError(
-                f"target {path} is part of the log in {each}", hint="Export into a directory of its own, outside."
+                f"target {path} is part of the log in {each}",
+                hint="Export into a directory outside the data directory.",
             )
     return path
 
 
 def make_directory(path: Path) -> None:
-    """Makes a directory of a target, and its parents.
-
-    Raises:
-        TargetError: it cannot be made.
-    """
+    """Create a directory and its parents. Raise `TargetError` on failure."""
     try:
         path.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise TargetError(
-            f"target {path} cannot be made: {error.strerror}", hint="Export into a directory that can be written to."
+            f"cannot create target {path}: {error.strerror}", hint="Export into a directory that can be written to."
         ) from error
 
 
@@ -240,18 +230,15 @@ def run_export(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
-    """Exports what is new, round after round.
+    """Export the new records in waves of tasks, with one commit for each wave.
 
     Args:
-        spark: a session.
-        target: where to.
-        settings: what, and how.
-        progress: told of each round.
-        is_stopping: asked between rounds; what has been committed stays.
+        progress: called after each wave.
+        is_stopping: polled between waves.
 
     Raises:
-        ExactlogError: as sources and targets do; what Spark raises comes as `explain` gives it. What earlier rounds
-            wrote stays; of the round that failed nothing is seen.
+        ExactlogError: the source, the target or Spark failed. Earlier waves stay committed, and nothing of the failed
+            wave is visible.
     """
     require_broker(settings.options, settings.connector)
     if settings.bytes_per_round_max < 1:
@@ -261,7 +248,7 @@ def run_export(
     try:
         columns = export_columns(spark, settings.schema, is_by_date=settings.is_by_date)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):
-            source.extents()  # nothing is made where there is nothing to read
+            source.extents()  # Fail on an unreadable source before creating the target.
             target.open(columns)
             return _Export(spark, source, target, settings, columns).run(progress, is_stopping)
     except ExactlogError:
@@ -284,7 +271,7 @@ class _Export:
         self._target = target
         self._settings = settings
         self._columns = columns
-        self._exported: dict[tuple[str, int], int | None] = {}  # where each partition is, as far as this run knows
+        self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._rows: Counter[TopicPartition] = Counter()
         self._reached: dict[TopicPartition, int] = {}
         self._rounds = self._files = self._bytes = 0
@@ -298,17 +285,17 @@ class _Export:
         rounds = list(cut_into_rounds(parts, slices, bytes_max=self._settings.bytes_per_round_max))
         topic_ids = {part.place: part.topic_id for part in parts}
         size = sum(part.size_bytes for part in parts)
-        progress(f"to export: {_shown_size(size)} of the log, about, in {len(parts)} partition(s)")
+        progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
         is_stopped = False
         for number, work in enumerate(rounds, start=1):
             is_stopped = is_stopping()
             if is_stopped:
-                progress(f"stopped before round {number} of {len(rounds)}; the next run goes on from there")
+                progress(f"stopped before wave {number} of {len(rounds)}; the next run resumes there")
                 break
             self._carry_out(work, topic_ids)
             progress(
-                f"round {number} of {len(rounds)}: {self._rows.total()} rows in {self._files} files so far, "
-                f"target at version {self._target.version()}"
+                f"wave {number} of {len(rounds)}: {self._rows.total()} rows in {self._files} files so far, target at "
+                f"version {self._target.version()}"
             )
         return self._report(parts, is_stopped=is_stopped)
 
@@ -347,7 +334,7 @@ class _Export:
                 self._rows[TopicPartition(topic, int(number))] += count
 
     def _write(self, slices: Sequence[Slice]) -> list[WrittenFile]:
-        """Lets tasks write the rows of the slices, one task for each few; only what they tell of comes back."""
+        """Write the slices with Spark tasks, and return the descriptions of their files."""
         settings, columns = self._settings, self._columns
         cores = self._spark.sparkContext.defaultParallelism
         tasks = pack_into_tasks(slices, bytes_max=settings.options.bytes_per_partition_max, tasks_min=cores)

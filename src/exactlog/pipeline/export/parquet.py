@@ -1,18 +1,22 @@
-"""The log as a directory of Parquet files, exactly once, without a table format.
+"""Exports a log to a directory of Parquet files exactly once, without a table format.
 
     TARGET/
-      batch=0/date=2026-11-27/part-*.parquet    the rows of one step of one run, all of them or none
+      batch=0/date=2026-11-27/part-*.parquet    the rows of one commit
       batch=1/...
-      _exactlog/0.json                          its manifest: how far the log is exported, and where its files were
+      _exactlog/0.json                          its manifest: the export's progress and the batch's ready directory
       _exactlog/staging-*/                      where tasks write
-      _exactlog/ready-*/                        the files of a step, before they have their name
-      _exactlog/lock                            one export at a time
+      _exactlog/ready-*/                        the files of a batch before they are published
+      _exactlog/lock                            allows one export at a time
 
-Tasks write aside, and make durable what they wrote. The files that they tell of are moved into a directory that no task
-knows: an attempt that was given up may still be writing. The manifest is written aside, made durable and given its
-name, which is free or the step fails; with that the step is decided. Then the directory of the files is given its own
-name, in one rename. A run that finds a manifest whose files have no name yet gives it to them, and removes what no
-manifest names. Readers leave out what begins with `_`, so they see whole steps alone.
+A commit has four steps:
+
+- Tasks write and sync their files in a staging directory.
+- The driver moves the reported files to a ready directory, because an abandoned task may still be writing in staging.
+- The driver syncs the manifest and links it to its name, which must be free. This is the commit point.
+- The driver renames the ready directory to `batch=N`.
+
+The next run completes the rename if it is missing, and deletes directories that no manifest names. Readers ignore names
+that start with `_`, so they see only whole batches.
 """
 
 import shutil
@@ -55,7 +59,7 @@ _LAYOUT: Final = 1
 
 
 class _Reached(Struct, frozen=True):
-    """How far a partition is exported."""
+    """The export progress of one partition."""
 
     topic_id: str
     partition: int
@@ -64,7 +68,7 @@ class _Reached(Struct, frozen=True):
 
 
 class _Manifest(Struct, frozen=True):
-    """What decides a batch. Each one has the state of all partitions: the newest is enough to go on."""
+    """The commit record of a batch. It lists all partitions, so the newest manifest is enough to resume."""
 
     layout: int
     batch: int
@@ -93,15 +97,15 @@ def export_parquet(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
-    """Adds the committed records that are not in a directory of Parquet files yet to it.
+    """Append the committed records that a directory of Parquet files lacks.
 
-    As `export_delta`, whose arguments it has. Each step becomes a directory `batch=N`, which readers see whole or not
-    at all; `batch` is a column to them, as `date` is.
+    The arguments are those of `export_delta`. Each commit becomes a directory `batch=N`, which appears atomically.
+    Readers see `batch` as a column, like `date`.
 
     Raises:
-        DirectoryLockedError: another export is writing there.
-        SchemaDiffersError: the runs before had another schema.
-        DamageError: a manifest cannot be read, or its files are gone. Others as `export_delta`.
+        DirectoryLockedError: another export is writing to the target.
+        SchemaDiffersError: earlier runs used another schema.
+        DamageError: a manifest is corrupt or its files are missing. See `export_delta` for other errors.
     """
     moment = {"version": version_as_of, "time": timestamp_as_of}
     settings = ExportSettings(
@@ -116,16 +120,12 @@ def export_parquet(
 
 
 def parquet_target(target: str | Path) -> ExportTarget:
-    """A directory of Parquet files as the target of an export. Nothing of it is touched before it is opened.
-
-    Raises:
-        InvalidOptionError, TargetError: it is no directory for it.
-    """
+    """Return a directory as an export target, without opening it. Raises `InvalidOptionError` or `TargetError`."""
     return _Directory(local_target(target))
 
 
 class _Directory:
-    """A directory of Parquet files as the target of an export."""
+    """An `ExportTarget` that is a directory of Parquet files."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -141,7 +141,7 @@ class _Directory:
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):
             raise TargetError(
                 f"target {self._path} has files in it that no export wrote",
-                hint="Export into an empty directory, or one that is not there yet.",
+                hint="Export into an empty or new directory.",
             )
         make_directory(self._state)
         self._lock = DirectoryLock(str(self._state))
@@ -150,8 +150,8 @@ class _Directory:
         self._recover()
         if self._last is not None and self._last.schema != self._schema:
             raise SchemaDiffersError(
-                f"what is exported to {self._path} has other columns than the runs before gave it",
-                hint="Export with the schema and the parting of the runs before, or into another directory.",
+                f"the export to {self._path} has different columns than earlier runs wrote",
+                hint="Use the schema and partitioning of the earlier runs, or export into another directory.",
             )
         self._begin()
 
@@ -203,14 +203,14 @@ class _Directory:
             self._lock.release()
 
     def _begin(self) -> None:
-        """A place for the files of the next batch, of which no task knows that is still at work on another one."""
+        """Create a new staging directory, so that leftover tasks of an earlier batch cannot write into it."""
         if self._staging:
             shutil.rmtree(self.root(), ignore_errors=True)
         self._staging = f"{_STAGING}{uuid.uuid4().hex}"
         self.root().mkdir()
 
     def _gather(self, files: Sequence[WrittenFile], ready: Path) -> None:
-        """Moves the files that tasks told of into a directory of their own."""
+        """Move the reported files from staging into the ready directory."""
         ready.mkdir()
         for file in files:
             final = ready / file.path
@@ -221,7 +221,7 @@ class _Directory:
         sync_path(self._state)
 
     def _publish(self, manifest: _Manifest) -> None:
-        """Gives the manifest its name; with that the batch is decided."""
+        """Link the manifest to its name. This commits the batch."""
         aside = self.root() / "manifest.json"
         aside.write_bytes(msgspec.json.encode(manifest) + b"\n")
         sync_path(aside)
@@ -233,7 +233,7 @@ class _Directory:
         sync_path(self._state)
 
     def _finish(self, manifest: _Manifest) -> None:
-        """Gives the files of a decided batch their name; doing it again changes nothing."""
+        """Rename a committed batch's ready directory to `batch=N`. This is idempotent."""
         ready = self._state / manifest.ready
         final = self._path / f"{BATCH}={manifest.batch}"
         if ready.is_dir():
@@ -246,11 +246,11 @@ class _Directory:
         elif manifest.rows and not final.is_dir():
             raise DamageError(
                 f"the files of batch {manifest.batch} in {self._path} are gone: there is no {final.name}",
-                hint="Bring the directory back from a copy, or export into another one.",
+                hint="Restore the directory from a backup, or export into another one.",
             )
 
     def _recover(self) -> None:
-        """Takes the state from the newest manifest, completes its batch, and removes what none names."""
+        """Load the newest manifest, complete its batch, and delete uncommitted directories."""
         numbers = sorted(
             int(name.stem) for name in self._state.iterdir() if name.suffix == ".json" and name.stem.isdecimal()
         )
@@ -269,7 +269,7 @@ class _Directory:
             manifest = msgspec.json.decode(path.read_bytes(), type=_Manifest)
         except msgspec.MsgspecError as error:
             raise DamageError(
-                f"{path} is no manifest of an export: {error}", hint="Export into another directory."
+                f"{path} is not a valid export manifest: {error}", hint="Export into another directory."
             ) from error
         if manifest.layout != _LAYOUT or manifest.batch != number:
             raise DamageError(f"{path} is a manifest of another layout or batch", hint="Export into another directory.")

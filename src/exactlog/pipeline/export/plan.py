@@ -1,15 +1,11 @@
-"""What an export has done, and what it has to do next: which offsets of which partition, in which order, by whom.
+"""Plans an export: which offsets of each partition remain, and how they are divided into commits and tasks.
 
-An export goes by offsets. All that lies below the last stable offset of a partition is decided for ever, so the
-committed records between two offsets are the same whenever they are read; and what was open at the end of one run lies
-at or behind the offset that the run went up to, and comes with a later one. A run therefore writes
+All transactions below the last stable offset have ended, so the committed records between two such offsets never
+change. A transaction that is open during a run starts at or after that offset, and a later run exports it. So each run
+exports from the end of the previous run, or from the log start, up to the last stable offset.
 
-    from   the offset at which the one before ended, or the log start if there was none,
-    up to  the last stable offset of the version that it reads,
-
-and records both, the offset and the version, in the step that makes its rows seen. The offset decides where the next
-run goes on; the version says up to which state of the log the rows are complete, and that the log has not been replaced
-by an older copy of itself.
+A commit records that offset and the delta version that was read. The offset is where the next run resumes. The version
+reveals a log that has been replaced by an older copy of itself.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,27 +18,27 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice
 
 BYTES_PER_ROUND_DEFAULT = 4 * 1024 * 1024 * 1024
-"""How much of the log becomes rows in one step: what is lost of the work when an export is killed."""
+"""The amount of the log in one commit. A killed export loses at most this much work."""
 
 
 class LogReplacedError(ExactlogError):
-    """A log ends before what was exported of it: it is another one, or an older copy of itself."""
+    """The log ends before the exported offset, so it is another log or an older copy."""
 
     code = "log-replaced"
 
 
 class RecordsLostError(ExactlogError):
-    """Records went by retention, or were deleted, before they were exported."""
+    """Records were deleted, by retention or by request, before they were exported."""
 
     code = "records-lost"
 
 
 class ExportedUpTo(Struct, frozen=True):
-    """How far a partition has been exported.
+    """The export progress of one partition.
 
     Attributes:
-        offset: of the next record.
-        version: the delta version as of which all below it was read; None: a broker was read, which tells of none.
+        offset: the next offset to export.
+        version: the delta version at which the earlier offsets were read, or None for a broker.
     """
 
     offset: int
@@ -50,14 +46,13 @@ class ExportedUpTo(Struct, frozen=True):
 
 
 class LogPart(Struct, frozen=True):
-    """What is to be exported of a partition.
+    """The range that remains to be exported from one partition.
 
     Attributes:
-        topic_id: tells a topic from one of the same name that was deleted before; the name where there are no ids.
-        start_offset: of the first record.
+        topic_id: distinguishes a recreated topic from its predecessor. It is the name if the source has no ids.
         end_offset: exclusive.
-        version: the delta version as of which it is read; None: the source has no versions.
-        size_bytes: of its batches; 0 where it is not known.
+        version: the delta version to read, or None for a broker.
+        size_bytes: the size of the range, or 0 if unknown.
     """
 
     topic: str
@@ -70,11 +65,9 @@ class LogPart(Struct, frozen=True):
 
     @property
     def place(self) -> TopicPartition:
-        """The partition."""
         return TopicPartition(self.topic, self.partition)
 
     def as_slice(self) -> Slice:
-        """As a source reads it."""
         return Slice(
             topic=self.topic,
             partition=self.partition,
@@ -94,19 +87,17 @@ def remaining_part(
     is_newest: bool,
     fail_on_data_loss: bool = True,
 ) -> LogPart | None:
-    """What of a partition is still to be exported; None: nothing is.
+    """Return the range that remains to be exported from a partition, or None if there is none.
 
     Args:
-        place: the partition.
-        topic_id: its topic's.
-        extent: what can be read of it.
-        done: how far it has been exported; None: not at all.
-        is_newest: whether it is read as it is now; not as of a version or a time that was asked for.
-        fail_on_data_loss: whether records that went before they were exported are an error.
+        extent: the partition's readable range.
+        done: its export progress, or None if it was never exported.
+        is_newest: whether the current log is read, rather than a past version.
+        fail_on_data_loss: whether to fail if records were deleted before they were exported.
 
     Raises:
-        LogReplacedError: the log, as it is now, ends before what was exported.
-        RecordsLostError: there is a hole between what was exported and what is left.
+        LogReplacedError: the current log ends before the exported offset.
+        RecordsLostError: there is a gap between the exported offset and the log start.
     """
     start = extent.start_offset if done is None else done.offset
     if done is not None:
@@ -115,14 +106,15 @@ def remaining_part(
             raise LogReplacedError(
                 f"topic {place.topic}, partition {place.partition}: the log {_end_of(extent)}, and has been exported "
                 f"{_up_to(done)}; it is another log, or an older copy",
-                hint="Export it into another directory, or bring the log back that was exported.",
+                hint="Export into another directory, or restore the log that was exported.",
             )
         if start < extent.start_offset:
             if fail_on_data_loss:
                 raise RecordsLostError(
                     f"topic {place.topic}, partition {place.partition}: offsets {start} to {extent.start_offset - 1} "
                     f"were removed before they were exported",
-                    hint="Export more often than retention removes, or go on without them (failOnDataLoss=false).",
+                    hint="Export more often than retention deletes. To continue without these records, pass "
+                    "--allow-loss or fail_on_data_loss=False.",
                 )
             start = extent.start_offset
     if start >= extent.end_offset:
@@ -140,11 +132,11 @@ def remaining_part(
 
 
 class Round(Struct, frozen=True):
-    """What becomes rows in one step: of each partition in it a contiguous piece, behind that of the round before.
+    """The work of one commit. Each partition's range continues that of the previous wave.
 
     Attributes:
-        slices: what is read, those of a partition in order.
-        reached: how far each partition is exported when it is done. The version is told with the last piece alone.
+        slices: the slices to read, in offset order within each partition.
+        reached: each partition's progress afterwards. It includes the version only with the partition's last slice.
     """
 
     slices: tuple[Slice, ...]
@@ -154,12 +146,11 @@ class Round(Struct, frozen=True):
 def cut_into_rounds(
     parts: Sequence[LogPart], slices: Mapping[TopicPartition, Sequence[Slice]], *, bytes_max: int
 ) -> Iterator[Round]:
-    """The rounds of an export, each of about so many bytes or less; one slice at least, partition after partition.
+    """Divide an export into waves of about `bytes_max` or less, each with at least one slice.
 
     Args:
-        parts: what is to be exported.
-        slices: the same, cut into what one task reads, in order.
-        bytes_max: of a round.
+        parts: the ranges to export.
+        slices: the same ranges, split into task-sized slices in offset order.
     """
     taken: list[Slice] = []
     taken_bytes = 0
@@ -175,7 +166,7 @@ def cut_into_rounds(
 
 
 def pack_into_tasks(slices: Sequence[Slice], *, bytes_max: int, tasks_min: int) -> list[tuple[Slice, ...]]:
-    """The slices of a round for its tasks: small ones together, as long as there is work for `tasks_min` of them."""
+    """Group a wave's slices into tasks. Small slices are combined as long as `tasks_min` tasks have work."""
     total = sum(piece.size_bytes for piece in slices)
     target = max(1, min(bytes_max, total // max(1, tasks_min)))
     tasks: list[tuple[Slice, ...]] = []

@@ -1,8 +1,7 @@
-"""The part of an export that tasks do: pieces of the log, or rows that Spark made of them, into Parquet files.
+"""The tasks' side of an export: writes rows to Parquet files.
 
-A task gives its files names that no other one has, an earlier attempt of it included, makes them durable, and tells of
-them. They count only when the driver has said so; what an attempt wrote that failed, or that was killed, is never
-looked at.
+Each attempt of a task uses unique file names, syncs its files and reports them. A file becomes part of the target only
+when the driver commits it, so the files of a failed or killed attempt are never read.
 """
 
 import os
@@ -28,17 +27,17 @@ if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
 DATE: Final = "date"
-"""The column that files are parted by: the day of the timestamp, in UTC."""
+"""The partition column: the UTC day of the timestamp."""
 
 NO_DATE: Final = "__HIVE_DEFAULT_PARTITION__"
-"""How a directory calls a date that is NULL; what Hive, Spark and Delta agree on."""
+"""The directory name for a NULL date in Hive, Spark and Delta."""
 
 WRITTEN: Final = "written string"
-"""The schema in which tasks tell of their files, as Spark's DDL: one in JSON a row."""
+"""The schema of a task's result, as Spark DDL. Each row is a `WrittenFile` in JSON."""
 
 ROW_GROUP_BYTES: Final = 32 * 1024 * 1024
 OPEN_FILES_MAX: Final = 64
-"""Records of so many days at a time; with more, a day gets several files."""
+"""The number of dates that a task keeps open. Beyond it, a date can get several files."""
 
 _MEASURED: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
 
@@ -47,10 +46,10 @@ class WrittenFile(Struct, frozen=True):
     """A file that a task wrote.
 
     Attributes:
-        path: relative to where it was told to write.
-        date: of all its rows; None: they have none, or files are not parted.
-        stats: what is known of its columns, in the words of Delta Lake ("Per-file Statistics").
-        row_counts: of each partition of the log, as `topic/number`.
+        path: relative to the task's root directory.
+        date: the date of all its rows. None if they have none, or if files are not partitioned.
+        stats: column statistics in Delta Lake's format.
+        row_counts: the number of rows from each partition, keyed by `topic/number`.
     """
 
     path: str
@@ -65,12 +64,12 @@ class WrittenFile(Struct, frozen=True):
 def write_slices(
     indexes: "Iterable[pa.RecordBatch]", *, read: Callable[..., Any], write: Callable[..., Any]
 ) -> "Iterator[pa.RecordBatch]":
-    """Reads and writes in one go, so that no row leaves the worker. For `mapInArrow`.
+    """Read and write in one `mapInArrow` function, so that no row leaves the worker.
 
     Args:
-        indexes: those of the tasks.
-        read: `read_slices`, told what to read.
-        write: `write_rows`, told where to.
+        indexes: the task numbers.
+        read: `read_slices` with its keyword arguments bound.
+        write: `write_rows` with its keyword arguments bound.
     """
     yield from write(read(indexes))
 
@@ -78,8 +77,8 @@ def write_slices(
 def read_slices(
     indexes: "Iterable[pa.RecordBatch]", *, tasks: Sequence[Sequence[Slice]], options: ReadOptions, schema: "pa.Schema"
 ) -> "Iterator[pa.RecordBatch]":
-    """The rows of the slices of the tasks with these indexes. For `mapInArrow`."""
-    from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  it opens files and connections
+    """Yield the rows of the tasks with the given numbers. This is a `mapInArrow` function."""
+    from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  imported only in workers that read
 
     with hints_kept():
         for index in (number.as_py() for batch in indexes for number in batch.column(0)):
@@ -88,8 +87,8 @@ def read_slices(
 
 
 def write_rows(rows: "Iterable[pa.RecordBatch]", *, root: str, is_by_date: bool) -> "Iterator[pa.RecordBatch]":
-    """Writes rows into files below `root`; tells of the files. For `mapInArrow`."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Write rows to files under `root` and yield their descriptions. This is a `mapInArrow` function."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     files = _DatedFiles(Path(root), is_by_date=is_by_date)
     try:
@@ -113,13 +112,13 @@ def sync_path(path: str | Path) -> None:
 
 
 class _DatedFiles:
-    """The files that one attempt of a task writes: one for each date, or more if there are many dates."""
+    """The files of one task attempt. There is one for each date, unless there are many dates."""
 
     def __init__(self, root: Path, *, is_by_date: bool) -> None:
         self._root = root
         self._is_by_date = is_by_date
         self._attempt = uuid.uuid4().hex
-        self._open: dict[str | None, _OpenFile] = {}  # the one written to last at the end
+        self._open: dict[str | None, _OpenFile] = {}  # Least recently written first.
         self._started: list[Path] = []
         self._written: list[WrittenFile] = []
 
@@ -130,7 +129,7 @@ class _DatedFiles:
             file.write(part)
 
     def close(self) -> list[WrittenFile]:
-        """Ends all files, makes them durable, and tells of them."""
+        """Close and sync all files, and return their descriptions."""
         while self._open:
             self._end_first()
         for directory in {path.parent for path in self._started}:
@@ -140,7 +139,7 @@ class _DatedFiles:
         return self._written
 
     def discard(self) -> None:
-        """Removes what was written: nobody will ask for it."""
+        """Delete the files of a failed attempt."""
         for path in self._started:
             path.unlink(missing_ok=True)
 
@@ -159,7 +158,7 @@ class _DatedFiles:
 
 
 class _OpenFile:
-    """A file that rows are gathered for, a row group at a time."""
+    """A Parquet file that buffers rows until they fill a row group."""
 
     def __init__(self, path: Path, date: str | None) -> None:
         self._path = path
@@ -193,7 +192,7 @@ class _OpenFile:
         )
 
     def _flush(self) -> None:
-        import pyarrow as pa  # noqa: PLC0415  an extra
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
         import pyarrow.parquet as pq  # noqa: PLC0415
 
         if not self._gathered:
@@ -209,7 +208,7 @@ class _OpenFile:
 
 
 class _ColumnBounds:
-    """The least and the largest value of the columns that queries skip files by."""
+    """The minimum and maximum of the columns by which queries skip files."""
 
     def __init__(self) -> None:
         self.row_count = 0
@@ -218,7 +217,7 @@ class _ColumnBounds:
         self._nulls: Counter[str] = Counter()
 
     def add(self, rows: "pa.Table") -> None:
-        import pyarrow.compute as pc  # noqa: PLC0415  an extra
+        import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
         self.row_count += rows.num_rows
         for name in _MEASURED:
@@ -241,8 +240,8 @@ class _ColumnBounds:
 
 
 def _in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
-    """The rows with their times said in UTC: Spark hands them over in the zone of the session."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Convert timestamps to UTC. Spark passes them in the session's time zone."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     index = rows.schema.get_field_index("timestamp")
     utc = pa.timestamp("us", "UTC")
@@ -252,8 +251,8 @@ def _in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
 
 
 def _by_date(rows: "pa.RecordBatch") -> "Iterator[tuple[str | None, pa.RecordBatch]]":
-    """The rows of each date, without the column."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Split rows by the date of their timestamp."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
     import pyarrow.compute as pc  # noqa: PLC0415
 
     dates = rows.column("timestamp").cast(pa.date32())
@@ -263,10 +262,9 @@ def _by_date(rows: "pa.RecordBatch") -> "Iterator[tuple[str | None, pa.RecordBat
 
 
 def _as_stat(value: int | str | datetime) -> int | str:
-    """A value as statistics of Delta have it: times to the millisecond, which is all that a record's has."""
+    """Format a value for Delta statistics. Times have milliseconds, the precision of a record."""
     return value if isinstance(value, int | str) else f"{value:%Y-%m-%dT%H:%M:%S}.{value.microsecond // 1000:03d}Z"
 
 
 def decode_written(text: str) -> WrittenFile:
-    """What a task told of a file."""
     return msgspec.json.decode(text, type=WrittenFile)

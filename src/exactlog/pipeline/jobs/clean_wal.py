@@ -1,8 +1,8 @@
-"""Cleaning the regions of a write-ahead log on Spark: what no table of a region needs any more is deleted.
+"""A Spark job that deletes the entries of write-ahead log regions that no table needs any more.
 
-What a task does to a region is `Region.clean`, through the client: a snapshot is durable before anything goes. A region
-is looked at first, without taking it from its owner; only where something can go is it taken, cleaned and let go again.
-Its owner cannot write to it any more then, and has to open it anew.
+A task calls `Region.clean`, which makes a snapshot durable before it deletes anything. It first inspects each region
+read-only. Only if something can be deleted does it open the region for writing, which fences the current owner. That
+owner must then reopen the region.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,19 +21,19 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 REGIONS_PER_TASK: Final = 16
-"""A task opens one connection for all of them; one region is a few requests."""
+"""A region needs only a few requests, so one task and one connection handle several."""
 _CLIENT: Final = ClientSettings()
 
 
 class CleanedRegion(Struct, frozen=True, kw_only=True):
-    """What became of a region.
+    """The outcome for one region. In a dry run, the numbers say what would happen.
 
     Attributes:
-        log_start: the first offset that is left, or would be; None: it could not be looked at.
-        deleted_offsets: how many offsets were given up, or would be.
-        kept_by: what keeps the rest: a table, or nothing.
-        pinned_by_table: the table whose entry is longest back and must stay.
-        error_code, error: why it was left as it was; None: it was not.
+        log_start: the first remaining offset, or None if the region could not be read.
+        deleted_offsets: the number of deleted offsets.
+        kept_by: what prevents further deletion: a table, or nothing.
+        pinned_by_table: the table with the oldest entry that must be kept.
+        error_code, error: why the region was left unchanged, or None.
     """
 
     region: int
@@ -46,17 +46,14 @@ class CleanedRegion(Struct, frozen=True, kw_only=True):
 
 
 class CleanReport(Struct, frozen=True, kw_only=True):
-    """What a run cleaned.
+    """The outcome of a run. In a dry run, the numbers say what would happen.
 
     Attributes:
-        regions: how many were looked at.
-        cleaned: of how many something was deleted, or would be.
-        deleted_offsets: how many offsets were given up in all, or would be.
-        failed: how many were left as they were, for something is wrong with them; the others were seen to.
-        regions_left: how many were not looked at, for the run was told to stop.
-        is_stopped: whether it was told to stop before all was done.
-        is_dry_run: whether nothing was to be deleted.
-        outcomes: region for region.
+        regions: the number of regions inspected.
+        cleaned: the number of regions from which something was deleted.
+        failed: the number of regions left unchanged because of an error.
+        regions_left: the number of regions not inspected because of a stop request.
+        is_stopped: whether a stop request ended the run early.
     """
 
     regions: int
@@ -79,21 +76,22 @@ def clean_regions(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> CleanReport:
-    """Cleans the regions of a namespace.
+    """Clean the regions of a namespace.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        bootstrap: `host:port` of the broker with the regions' topics, of any make.
-        namespace: what the topics' names begin with.
-        regions: which; all by default.
-        dry_run: only say what would be deleted; every region stays with its owner.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was deleted is.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        bootstrap: the `host:port` of the Kafka-compatible broker that has the regions' topics.
+        namespace: the prefix of the topic names.
+        regions: the regions to clean. The default is all.
+        dry_run: report what would be deleted, without fencing any owner.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves.
 
     Raises:
-        NotFoundError: there is no such region, or none at all.
-        UnavailableError: the broker does not answer; what was deleted is.
-        ExactlogError: `explain` gives what Spark raises. What is wrong with one region is in its outcome.
+        NotFoundError: a region does not exist, or the namespace has none.
+        UnavailableError: the broker does not respond. Earlier deletions remain.
+        ExactlogError: any other failure, as `explain` reports it. An error in one region appears in its outcome
+            instead.
     """
     ids = wait_for(_regions(bootstrap, namespace, regions))
     pieces = list(rounds_of(ids, at_a_time=REGIONS_PER_TASK))
@@ -123,7 +121,8 @@ async def _regions(bootstrap: str, namespace: str, wanted: Sequence[int]) -> lis
     if missing or not there:
         which = f"region {', '.join(map(str, missing))}" if missing else "any region"
         raise NotFoundError(
-            f"namespace {namespace} has not {which}", hint="`exactlog wal regions` lists those of a namespace"
+            f"namespace {namespace} does not have {which}",
+            hint="Run `exactlog wal regions` to list the regions of a namespace.",
         )
     return sorted(set(wanted) or there)
 
@@ -132,7 +131,7 @@ def _open(bootstrap: str, namespace: str) -> Wal[bytes]:
     return Wal.open(f"kafka://{bootstrap}", namespace=namespace, settings=_CLIENT, clean_interval_s=None)
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _clean_some(regions: Sequence[int], *, bootstrap: str, namespace: str, is_dry_run: bool) -> list[CleanedRegion]:
@@ -144,7 +143,7 @@ def _clean_some(regions: Sequence[int], *, bootstrap: str, namespace: str, is_dr
 
 
 async def _outcome(log: Wal[bytes], region: int, *, is_dry_run: bool) -> CleanedRegion:
-    """What became of one region. Raises what may go well another time: the whole run may be repeated then."""
+    """Clean one region. Raise a retryable error, because the whole run can be repeated, and report any other."""
     try:
         return await _clean(log, region, is_dry_run=is_dry_run)
     except ExactlogError as error:

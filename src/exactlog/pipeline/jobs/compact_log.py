@@ -1,8 +1,8 @@
-"""Compacting the topics of a stopped data directory by key on Spark: each partition by one task.
+"""A Spark job that compacts the topics of a stopped data directory by key, with one task for each partition.
 
-What is done is what `exactlog log compact` does, by the same code. The driver holds the lock of the directory for as
-long as the run lasts; each task holds its partition besides, and looks before it publishes whether the directory is
-still the driver's. All machines need the directory mounted at the same path.
+It runs the code of `exactlog log compact`. The driver holds the directory lock for the whole run. Each task also locks
+its partition, and checks that the driver still holds the directory before it publishes. All machines must mount the
+directory at the same path.
 """
 
 import os
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 
 class CompactedLogPartition(Struct, frozen=True):
-    """What became of one partition; see `CompactedPartition`.
+    """The outcome for one partition (see `CompactedPartition`).
 
     Attributes:
-        version: None where it was left as it was.
-        error_code, error: why; None: it was done.
+        version: the partition's version afterwards, or None if it was left unchanged.
+        error_code, error: why compaction failed, or None.
     """
 
     topic: str
@@ -43,18 +43,15 @@ class CompactedLogPartition(Struct, frozen=True):
 
 
 class CompactLogReport(Struct, frozen=True, kw_only=True):
-    """What a run compacted.
+    """The outcome of a run. In a dry run, the numbers say what would happen.
 
     Attributes:
-        partitions: how many were seen to.
-        compacted: in how many of them records went, or would go.
-        records_removed: how many in all.
-        bytes_before, bytes: of the segments of those partitions, before and afterwards.
-        failed: how many were left as they were, for something is wrong with them; the others were seen to.
-        partitions_left: how many were not seen to, for the run was told to stop.
-        is_stopped: whether it was told to stop before all was done.
-        is_dry_run: whether nothing was to be changed.
-        outcomes: partition for partition.
+        partitions: the number of partitions processed.
+        compacted: the number of partitions from which records were removed.
+        bytes_before, bytes: the segment sizes of the processed partitions, before and after.
+        failed: the number of partitions left unchanged because of an error.
+        partitions_left: the number of partitions not processed because of a stop request.
+        is_stopped: whether a stop request ended the run early.
     """
 
     partitions: int
@@ -78,29 +75,29 @@ def compact_log(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> CompactLogReport:
-    """Compacts the topics of a data directory, or one partition, whose `cleanup.policy` has `compact`.
+    """Compact the topics whose `cleanup.policy` includes `compact`.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        path: a data directory, or the directory of one partition; no broker may be running on it.
-        topics: whose partitions are compacted; all that are to be compacted by default.
-        dry_run: only say what would be done.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was compacted is.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        path: a data directory or a partition directory. No broker may be running on it.
+        topics: the topics to compact. The default is all compacted topics.
+        dry_run: report what would be removed, and change nothing.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves.
 
     Raises:
-        DirectoryLockedError: a broker, or another process, has it.
-        NotFoundError: it is neither, or has no such topic.
-        ConfigError: a topic that was named is not one to be compacted; or, with `spark.speculation`, two attempts could
-            write side by side.
-        ExactlogError: `explain` gives what Spark raises. What is wrong with one partition is in its outcome.
+        DirectoryLockedError: a broker or another process holds the directory.
+        NotFoundError: the path is not a log, or a topic does not exist.
+        ConfigError: a requested topic is not compacted, or `spark.speculation` is on.
+        ExactlogError: any other failure, as `explain` reports it. An error in one partition appears in its outcome
+            instead.
     """
     speculation = str(spark.conf.get("spark.speculation", "false"))
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
     root, names = partitions_at(Path(str(path).removeprefix("file://")))
     outcomes: list[CompactedLogPartition] = []
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        places = sorted(run.places, key=_size_of, reverse=True)  # the last to end is a small one
+        places = sorted(run.places, key=_size_of, reverse=True)  # Largest first, so that the last task is short.
         for told in carry_out(spark, places, _compact, CompactedLogPartition, is_stopping=is_stopping):
             outcomes += told
             removed = sum(each.records_removed for each in outcomes)
@@ -130,7 +127,7 @@ def _place_of(outcome: CompactedLogPartition) -> tuple[str, int]:
     return outcome.topic, outcome.partition
 
 
-# --- in a task --------------------------------------------------------------------------------------------------------
+# --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
 def _compact(place: CompactionPlace) -> CompactedLogPartition:

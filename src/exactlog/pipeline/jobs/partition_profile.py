@@ -1,8 +1,8 @@
-"""How many records a partition holds, and what became of their transactions: counted where the log is read.
+"""Counts a partition's records by transaction outcome, in the workers.
 
-Below the last stable offset all is decided, so committed records are those that a reader of committed records counts,
-and the others were aborted; a range of it can be counted in pieces. Behind it a transaction is open at least; there one
-task goes over the batches in order, and the next marker of a producer tells what became of its records before it.
+Below the last stable offset, all transactions have ended. The committed records are those that read_committed returns
+and the others were aborted, so several tasks can count parts of that range. From the last stable offset on, one task
+scans the batches in order, and each marker gives the outcome of its producer's earlier records.
 """
 
 from collections import Counter
@@ -33,12 +33,7 @@ _WITHOUT_RECORDS: Final = ("offset",)
 
 
 class CountedSlice(Struct, frozen=True):
-    """A piece of a partition that one task counts.
-
-    Attributes:
-        piece: what it is.
-        is_decided: whether it lies below the last stable offset.
-    """
+    """A slice that one task counts. `is_decided` means that it is below the last stable offset."""
 
     piece: Slice
     is_decided: bool
@@ -47,8 +42,8 @@ class CountedSlice(Struct, frozen=True):
 def count_slices(
     indexes: "Iterable[pa.RecordBatch]", *, counted: Sequence[CountedSlice], options: ReadOptions
 ) -> "Iterator[pa.RecordBatch]":
-    """What the slices with these indexes hold, as `COUNTS_DDL`. For `mapInArrow`."""
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    """Count the slices with the given indexes and yield `COUNTS_DDL` rows. This is a `mapInArrow` function."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     for index in (number.as_py() for batch in indexes for number in batch.column(0)):
         found = counted[index]
@@ -60,14 +55,10 @@ def count_slices(
 
 
 def count_decided(piece: Slice, options: ReadOptions) -> Counter[str]:
-    """The records of a piece that lies below the last stable offset.
-
-    Raises:
-        ExactlogError: as a source does.
-    """
+    """Count the records of a slice below the last stable offset."""
     committed = _count(piece, _seen(options, IsolationLevel.READ_COMMITTED))
     everything = _seen(options, IsolationLevel.READ_UNCOMMITTED, include_control=True)
-    if options.path is None:  # a broker sends all of it for each count: once is enough
+    if options.path is None:  # Each count over a broker fetches the whole slice, so count both kinds in one pass.
         with closing(open_source(everything)) as source:
             sizes = Counter({True: 0, False: 0})
             for batch in source.batches(piece):
@@ -80,11 +71,7 @@ def count_decided(piece: Slice, options: ReadOptions) -> Counter[str]:
 
 
 def count_undecided(piece: Slice, options: ReadOptions) -> Counter[str]:
-    """The records from the last stable offset on; those that are committed wait for what is open before them.
-
-    Raises:
-        ExactlogError: as a source does.
-    """
+    """Count the records from the last stable offset on. Committed ones wait behind an open transaction."""
     seen = _seen(options, IsolationLevel.READ_UNCOMMITTED, include_control=True)
     counts: Counter[str] = Counter()
     pending: Counter[int] = Counter()
@@ -115,7 +102,7 @@ def _count(piece: Slice, options: ReadOptions) -> int:
 
 
 def _is_commit(batch: VisibleBatch) -> bool | None:
-    """What a control batch says of the transaction of its producer; None: nothing."""
+    """Return whether a control batch commits or aborts, or None if it is not a transaction marker."""
     try:
         records = list(decode_records(bytes(BATCH_OVERHEAD) + batch.records, header=batch.header))
         marker = decode_marker(records[0]) if records else None
@@ -125,7 +112,7 @@ def _is_commit(batch: VisibleBatch) -> bool | None:
 
 
 def _records_in(batch: VisibleBatch) -> int:
-    """How many records of it are seen; those of a batch that a slice cuts are looked at."""
+    """Count a batch's visible records. Only a batch that the slice cuts is decoded."""
     header = batch.header
     if batch.start_offset <= header.base_offset and header.last_offset < batch.end_offset:
         return header.record_count

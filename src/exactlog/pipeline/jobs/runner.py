@@ -1,7 +1,7 @@
-"""What all jobs of upkeep have in common: pieces of work that tasks do, a few at a time, and what comes back of them.
+"""Runs the work items of a maintenance job as Spark tasks, in waves.
 
-A round is as many pieces as run at one time. Between two rounds the job says how far it is and asks whether it is to
-stop; a round that has begun is brought to its end. Nothing comes to the driver but what a task tells of its piece.
+A wave has as many tasks as Spark can run concurrently. Between waves, the job reports progress and checks for a stop
+request. A wave that has started always finishes. The driver receives only each task's result.
 """
 
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
@@ -23,24 +23,24 @@ Piece = TypeVar("Piece")
 Told = TypeVar("Told")
 
 Progress = Callable[[str], None]
-"""Told what has been done, a line at a time."""
+"""A callback that receives one line of progress at a time."""
 
 TOLD: Final = "told string"
-"""The schema in which tasks tell of their pieces, as Spark's DDL: one in JSON a row."""
+"""The schema of a task's result, as Spark DDL. Each row is one result in JSON."""
 
 
 def wait_for(work: Coroutine[Any, Any, Told]) -> Told:
-    """The result of a coroutine, which has an event loop of its own: the caller may be in one, as in a notebook."""
-    with closing(BlockingLoop("exactlog-upkeep", closed=_closed)) as loop:
+    """Run a coroutine in its own event loop, because the caller may already be in one, as in a notebook."""
+    with closing(BlockingLoop("exactlog-maintenance", closed=_closed)) as loop:
         return loop.wait(work)
 
 
 def _closed() -> InvariantError:
-    return InvariantError("the event loop of a job is used when the job is done")
+    return InvariantError("the event loop of a job was used after the job ended")
 
 
 def rounds_of(pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
-    """The pieces in rounds of so many, in their order."""
+    """Split the items into consecutive groups of `at_a_time`."""
     for start in range(0, len(pieces), at_a_time):
         yield pieces[start : start + at_a_time]
 
@@ -53,18 +53,17 @@ def carry_out(
     *,
     is_stopping: Callable[[], bool],
 ) -> Iterator[list[Told]]:
-    """Lets tasks do the pieces, a task for each; what they tell, round for round, in the order of the pieces.
+    """Run one task for each item, and yield the results of each wave in the order of the items.
 
     Args:
-        spark: a session.
-        pieces: they are pickled by Spark.
-        work: called in a worker, with one piece; a function of a module, or a `partial` of one. A task that fails may
-            be done again.
-        told_type: what it returns: something that `msgspec` makes JSON of.
-        is_stopping: asked before each round; the pieces of that one and of those behind it are left then.
+        pieces: the work items. Spark pickles them.
+        work: called in a worker with one item. It must be a module-level function or a `partial` of one. Spark may
+            retry it.
+        result_type: the return type of `work`, which `msgspec` must be able to encode as JSON.
+        is_stopping: polled before each wave. If it returns True, the remaining items are skipped.
 
     Raises:
-        ExactlogError: what `work` raised, in its own class; what Spark raises comes as `explain` gives it.
+        ExactlogError: the error that `work` raised, or any other failure as `explain` reports it.
     """
     for some in rounds_of(pieces, at_a_time=spark.sparkContext.defaultParallelism):
         if is_stopping():
@@ -90,7 +89,7 @@ def _carry_out_round(
 def _told_of(
     indexes: "Iterable[pa.RecordBatch]", *, pieces: Sequence[Any], work: Callable[[Any], Any]
 ) -> "Iterator[pa.RecordBatch]":
-    import pyarrow as pa  # noqa: PLC0415  an extra
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     with hints_kept():
         for index in (number.as_py() for batch in indexes for number in batch.column(0)):

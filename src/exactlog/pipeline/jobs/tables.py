@@ -1,4 +1,4 @@
-"""A log as tables of Spark SQL: a temporary view for each topic, and a profile of what is in them."""
+"""Exposes a log to Spark SQL: a temporary view for each topic, and a profile of each partition."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -36,24 +36,25 @@ def register_tables(
     prefix: str = "",
     options: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """Registers a temporary view for each topic, and returns the names of the views by topic.
+    """Register a temporary view for each topic, and return the view names by topic.
 
-    A view shows what could be read of the topic when it was registered, so that queries agree with each other, or the
-    version or time that the options say; registered again, it shows what has come since. It is named as the topic, with
-    `_` for what is not a letter, a digit or `_` (`order.events` becomes `order_events`), and
-    `t_` before a name that would begin with a digit; where two would have one name (Spark's names know no case), those
-    behind the first get `_2`, `_3` and so on, in the order of the topics' names.
+    A view shows the records that were readable when it was registered, so that queries agree with each other. Register
+    it again to see newer records.
+
+    A view has the topic's name, with `_` for each character other than a letter, a digit or `_` (`order.events` becomes
+    `order_events`). A name that would start with a digit gets the prefix `t_`. If names collide, ignoring case, the
+    later topics in name order get `_2`, `_3` and so on.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        path: a data directory of the log, or the directory of one partition; or else:
-        bootstrap: `host:port` of a broker, of any make.
-        topics: which; all but internal ones by default.
-        prefix: put before every name.
-        options: more options of the data source, as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        path: the data directory or partition directory to read. Give this or `bootstrap`.
+        bootstrap: the `host:port` of a Kafka-compatible broker to read.
+        topics: the topics to register. The default is all except internal topics.
+        prefix: a prefix for every view name.
+        options: more read options, such as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
 
     Raises:
-        InvalidOptionError: what was asked for does not go together.
+        InvalidOptionError: the arguments are invalid.
         ExactlogError: the log cannot be read.
     """
     given = _options(path, bootstrap, topics, options)
@@ -71,7 +72,7 @@ def register_tables(
 
 
 def view_names(topics: Iterable[str], *, prefix: str = "") -> dict[str, str]:
-    """The names of the views for these topics, as `register_tables` documents them."""
+    """Compute the view name of each topic, as `register_tables` documents."""
     taken: set[str] = set()
     names = {}
     for topic in sorted(topics):
@@ -94,24 +95,23 @@ def profile(
     topics: Sequence[str] = (),
     options: Mapping[str, str] | None = None,
 ) -> "DataFrame":
-    """What is in each partition, a row each; counted in the workers, and with `path` from the headers of batches.
+    """Return one row of counts for each partition. With `path`, the workers read only batch headers.
 
         topic, partition
-        version             the delta version that was looked at; NULL where a broker was asked
+        version             the delta version that was read; NULL for a broker
         log_start_offset, last_stable_offset, end_offset
         records             committed + aborted + open
-        committed           what readers of committed records see now, and what waits
-        waiting             committed, but behind a transaction that is open
-        aborted, open       of transactions that were aborted, and of those that are not decided
-        markers             of transactions
-        bytes               about how large it is; 0 where it is not known
+        committed           visible to read_committed, plus waiting
+        waiting             committed, but after an open transaction
+        aborted, open       records of aborted and of open transactions
+        markers             transaction markers
+        bytes               the approximate size; 0 if unknown
 
     Args:
-        spark: a session.
-        path, bootstrap, topics, options: as `register_tables` takes them; `isolation` and `includeControl` do nothing.
+        path, bootstrap, topics, options: as for `register_tables`. `isolation` and `includeControl` are ignored.
 
     Raises:
-        InvalidOptionError: what was asked for does not go together.
+        InvalidOptionError: the arguments are invalid.
         ExactlogError: the log cannot be read.
     """
     parsed = parse_read_options(_options(path, bootstrap, topics, options))
@@ -134,7 +134,7 @@ def _options(
 
 
 def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedSlice]]:
-    """A row for each partition, and what is to be counted."""
+    """Return one row of offsets for each partition, and the slices to count."""
     committed = replace(options, isolation=IsolationLevel.READ_COMMITTED)
     everything = replace(options, isolation=IsolationLevel.READ_UNCOMMITTED)
     rows: list[tuple[object, ...]] = []
@@ -156,13 +156,13 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
 
 
 def _is_below(ends: Mapping[int, int]) -> str:
-    """Whether a row is of one of these partitions, and below its end: SQL. Spark plans a frame again now and then."""
+    """Build the SQL condition that limits a view to these end offsets, because Spark plans the scan only later."""
     cases = " ".join(f"WHEN {partition} THEN `offset` < {end}" for partition, end in sorted(ends.items()))
     return f"CASE `partition` {cases} ELSE false END" if cases else "false"
 
 
 def _joined(rows: "DataFrame", counts: "DataFrame") -> "DataFrame":
-    from pyspark.sql import functions as f  # noqa: PLC0415  an extra
+    from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
 
     totals = counts.groupBy("topic", "partition").agg(*(f.sum(name).alias(name) for name in COUNTS))
     joined = rows.join(totals, ["topic", "partition"], "left").fillna(0, list(COUNTS))

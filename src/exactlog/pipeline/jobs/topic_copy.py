@@ -1,4 +1,4 @@
-"""Copying topics exactly once: a stream from a log into a broker, in which each record comes once and in its order."""
+"""A Spark job that copies topics into a broker exactly once, keeping the order of each partition."""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -25,31 +25,31 @@ if TYPE_CHECKING:
     from pyspark.sql.streaming.query import StreamingQuery
 
 BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
-"""Of the log, for one micro-batch, which is one transaction: 64 MiB."""
+"""The amount of the log in one micro-batch, which is one transaction."""
 
 _COPIED: Final = ("key", "value", "headers", "timestamp")
 _LOOK_S: Final = 0.2
 
 
 class CopyLoopError(ExactlogError):
-    """A topic would be copied into itself, for ever."""
+    """A topic would be copied into itself endlessly."""
 
     code = "copy-loop"
 
 
-class _Stopped(Exception):  # noqa: N818  no error: nothing of the batch has begun
-    """Told to stop before a micro-batch began."""
+class _Stopped(Exception):  # noqa: N818  control flow, not an error
+    """Ends the query after a stop request, before a micro-batch has written anything."""
 
 
 class CopyReport(Struct, frozen=True):
-    """What a run copied.
+    """The outcome of a run.
 
     Attributes:
-        rows: how many records were read; what an earlier run had written already counts too.
-        batches: how many micro-batches, each of them one transaction.
-        lag: how many offsets are left to copy, as far as the last look at the source tells.
-        versions: the delta version up to which each partition is copied, as `topic/number`; empty for a broker.
-        is_stopped: whether it was told to stop.
+        rows: the number of records read, including those of a replayed batch that was skipped.
+        batches: the number of micro-batches. Each is one transaction.
+        lag: the number of offsets left to copy at the last poll.
+        versions: the delta version that each partition has reached, keyed by `topic/number`. Empty for a broker.
+        is_stopped: whether a stop request ended the run.
     """
 
     rows: int
@@ -76,27 +76,27 @@ def copy_topics(
     progress: Callable[[str], None] = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> CopyReport:
-    """Copies the committed records of topics: keys, values, headers, timestamps; each once, in its partition's order.
+    """Copy the keys, values, headers and timestamps of committed records, once each and in partition order.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        to: `host:port` of the broker that is written to, exactlog or Apache Kafka.
-        txn_app_id: the name under which its batches are recorded there; the same when it goes on.
-        checkpoint: the directory in which Spark keeps how far it is; the same when it goes on.
-        path: a data directory of the log that is read, or the directory of one partition; or else:
-        bootstrap: `host:port` of a broker that is read, of any make.
-        topics: what is copied; all but internal ones by default.
-        connector: `kafka`: Spark's own source reads the broker, with its jars.
-        target_topic: where all goes; topics keep their names by default.
-        keep_partitions: whether records keep the numbers of their partitions; else their keys decide.
-        follow: whether to go on with what comes; else the run ends with what is there when it begins.
-        bytes_per_batch: how much of the log one transaction takes, about.
-        progress: told of each micro-batch in a line.
-        is_stopping: asked all the time; a micro-batch that has begun is brought to its end.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        to: the `host:port` of the target broker, exactlog or Apache Kafka.
+        txn_app_id: the name under which batches are recorded in the target. Reuse it to resume.
+        checkpoint: Spark's checkpoint directory. Reuse it to resume.
+        path: the data directory or partition directory to read. Give this or `bootstrap`.
+        bootstrap: the `host:port` of a Kafka-compatible broker to read.
+        topics: the topics to copy. The default is all except internal topics.
+        connector: `kafka` reads the broker through Spark's Kafka source, which needs its jars.
+        target_topic: one topic for all records. By default, topics keep their names.
+        keep_partitions: whether records keep their partition numbers. Otherwise their keys decide.
+        follow: whether to keep copying new records. Otherwise the run ends at the current end of the log.
+        bytes_per_batch: the approximate amount of the log in one transaction.
+        progress: called with one line for each micro-batch.
+        is_stopping: polled continuously. A micro-batch that has started finishes first.
 
     Raises:
         CopyLoopError: a topic would be copied into itself.
-        ExactlogError: what cannot be read or written; `explain` gives what Spark raises.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     read = options_of_log(path, bootstrap, topics)
     require_broker(parse_read_options(read), connector)
@@ -130,7 +130,7 @@ def _stream(
 
 
 class _Run:
-    """A query that runs, and what it has told."""
+    """A running query and the progress that it has reported."""
 
     def __init__(self, query: "StreamingQuery", progress: Callable[[str], None]) -> None:
         self._query = query
@@ -142,7 +142,7 @@ class _Run:
     def wait(self, is_stopping: Callable[[], bool]) -> CopyReport:
         is_stopped = False
         try:
-            while not self._query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # seconds, with a fraction
+            while not self._query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # accepts fractional seconds
                 self._look()
                 if is_stopping():
                     is_stopped = True
@@ -158,7 +158,7 @@ class _Run:
         return CopyReport(self._rows, self._batches, self._lag(), self._versions(), is_stopped)
 
     def _look(self) -> None:
-        """Takes in what has been told of micro-batches since."""
+        """Add the progress of the micro-batches that finished since the last call."""
         for told in self._query.recentProgress:
             if told["batchId"] <= self._seen or not told["sources"]:
                 continue
@@ -185,7 +185,7 @@ class _Run:
         return {place: position["offset"] for place, position in self._positions(name).items()}
 
     def _positions(self, name: str) -> dict[str, dict[str, Any]]:
-        """What the last progress says of each partition, as `topic/number`."""
+        """Return each partition's position in the last progress report, keyed by `topic/number`."""
         sources = self._last.get("sources") or [{}]
         found = sources[0].get(name)
         found = json.loads(found) if isinstance(found, str) else found
@@ -196,9 +196,9 @@ class _Run:
 
 
 def _refuse_loop(read: Mapping[str, str], to: str, target_topic: str | None) -> list[str]:
-    """The topics that are read. Raises if one is also written to: names may be alike, ids are not."""
+    """Return the source topics, and raise if one is also a target. This compares ids, because names can match."""
     if not to:
-        raise InvalidOptionError("no broker says where to copy to", hint="to=HOST:PORT names it")
+        raise InvalidOptionError("the target broker is missing", hint='Pass to="HOST:PORT".')
     with closing(open_source(parse_read_options(read))) as source:
         found = sorted({place.topic for place in source.extents()})
         read_ids = dict(source.topic_ids)

@@ -1,8 +1,8 @@
-"""Verifying a whole data directory on Spark: each partition by one task, the catalog and the rest by the driver.
+"""A Spark job that verifies a data directory. Tasks verify the partitions, and the driver verifies the rest.
 
-What is looked for is what `exactlog log verify` looks for, by the same code: checksums, offsets, the chain of delta
-commits, checkpoints, the bounds of open transactions, indexes. Nothing is changed and no lock is taken: a broker may
-run on it. All machines need the directory mounted at the same path.
+It runs the checks of `exactlog log verify`: checksums, offsets, the chain of delta commits, checkpoints, the bounds of
+open transactions, and indexes. It changes nothing and takes no lock, so a broker may be running. All machines must
+mount the directory at the same path.
 """
 
 import os
@@ -31,19 +31,19 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 BYTES_PER_TASK: Final = 256 * 1024 * 1024
-"""Small partitions are verified by one task together, up to so many bytes: a task costs more than they do."""
+"""Small partitions share a task up to this size, because starting a task costs more than verifying them."""
 
 
 class VerifyReport(Struct, frozen=True, kw_only=True):
-    """What was verified.
+    """The outcome of a run.
 
     Attributes:
-        partitions: how many were.
-        partitions_left: how many were not, for the run was told to stop.
-        bytes, batches, records: of those that were verified.
-        damage: how many findings are damage, harmless ones among them: verified well is 0.
-        is_stopped: whether it was told to stop before all was done.
-        audit: partition for partition, and what is beside them.
+        partitions: the number of partitions verified.
+        partitions_left: the number of partitions not verified because of a stop request.
+        bytes, batches, records: totals over the verified partitions.
+        damage: the number of findings of corruption, including harmless ones. It is 0 for an intact log.
+        is_stopped: whether a stop request ended the run early.
+        audit: the findings for each partition and for the other files.
     """
 
     partitions: int
@@ -57,7 +57,7 @@ class VerifyReport(Struct, frozen=True, kw_only=True):
 
 
 class _Part(Struct, frozen=True):
-    """What one task verifies: partitions by the names of their directories."""
+    """The partition directories that one task verifies."""
 
     names: tuple[str, ...]
     size_bytes: int
@@ -72,20 +72,20 @@ def verify_log(
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> VerifyReport:
-    """Verifies a data directory, or one partition.
+    """Verify a data directory or one partition.
 
     Args:
-        spark: a session; `exactlog.pipeline.session()` makes one.
-        path: a data directory, or the directory of one partition; a copy will do.
-        topics: whose partitions are verified; all by default.
-        deep: whether every record is decoded too.
-        progress: told of each round in a line.
-        is_stopping: asked between rounds; what was verified so far is told.
+        spark: a session, such as that of `exactlog.pipeline.session()`.
+        path: a data directory or a partition directory, or a copy of one.
+        topics: the topics to verify. The default is all.
+        deep: whether to decode every record too.
+        progress: called with one line after each wave of tasks.
+        is_stopping: polled between waves. The report then covers the partitions verified so far.
 
     Raises:
-        NotFoundError: it is neither, or has no such topic.
-        UnavailableError: a broker keeps removing what is being looked at.
-        ExactlogError: `explain` gives what Spark raises.
+        NotFoundError: the path is not a log, or a topic does not exist.
+        UnavailableError: a running broker keeps deleting the files that are being verified.
+        ExactlogError: any other failure, as `explain` reports it.
     """
     where = Path(str(path).removeprefix("file://")).resolve()
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)
@@ -97,7 +97,7 @@ def verify_log(
 
 
 class _Run:
-    """One run: lets tasks verify partitions, the largest first, so that the last to end is a small one."""
+    """One run. It verifies the largest partitions first, so that the last task is short."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class _Run:
         self._left = 0
 
     def audit_tables(self, names: Sequence[str]) -> Mapping[str, TableReport]:
-        """What tasks find in these partitions; those that they did not come to are left out."""
+        """Verify these partitions in tasks. The result omits those that a stop request skipped."""
         parts = self._parts([name for name in names if self._is_wanted(name)])
         count, size = sum(len(part.names) for part in parts), sum(part.size_bytes for part in parts)
         found: dict[str, TableReport] = {}
@@ -129,13 +129,12 @@ class _Run:
             done = sum(table.bytes for table in found.values())
             damage = sum(finding.is_damage for table in found.values() for finding in table.findings)
             self._progress(
-                f"partition {len(found)} of {count}: {done} of {size} bytes, about, findings of damage: {damage}"
+                f"partition {len(found)} of {count}: {done} of about {size} bytes, findings of corruption: {damage}"
             )
         self._left = count - len(found)
         return found
 
     def report(self, audit: AuditReport) -> VerifyReport:
-        """What was found, and how much there was."""
         return VerifyReport(
             partitions=len(audit.tables),
             partitions_left=self._left,
@@ -169,25 +168,25 @@ class _Run:
 
 
 def _audit_part(part: _Part, *, data_directory: str, is_deep: bool) -> dict[str, TableReport]:
-    """In a task: what it finds, by the names of the directories."""
+    """Verify partitions in a task, and return the reports by directory name."""
     found = audit_partitions(OsFilesystem(), data_directory, part.names, is_deep=is_deep)
     return dict(zip(part.names, found, strict=True))
 
 
 def _size_of(directory: Path) -> int:
-    """Of the files of a partition, about: some may go meanwhile."""
+    """Estimate a partition's size. Files may be deleted concurrently."""
     size = 0
     try:
         for entry in os.scandir(directory):
             if entry.is_file():
                 size += entry.stat().st_size
     except OSError:
-        return size  # the audit says what is wrong
+        return size  # Verification reports the cause.
     return size
 
 
 def _is_of(topic: str, name: str) -> bool:
-    """Whether a directory is named as one of this topic; the names of long ones are hashed."""
+    """Return whether a directory name belongs to a topic. Long topic names are hashed."""
     parsed = parse_partition_directory_name(name)
     if parsed is None or reason_name_is_invalid(topic) is not None:
         return False
@@ -199,11 +198,11 @@ def _is_partition(path: Path) -> bool:
 
 
 def _refuse_other_paths(path: Path, topics: Sequence[str]) -> None:
-    """Raises NotFoundError for what has neither partitions nor a catalog, and for topics that are not there."""
+    """Raise `NotFoundError` for a path without partitions or catalog, and for a missing topic."""
     tables = find_tables(path) if path.is_dir() else []
     if not tables and not (path / CATALOG_NAME).is_file():
         raise NotFoundError(
-            f"{path} is no partition and no data directory",
+            f"{path} is not a partition or a data directory",
             hint="A partition directory is named topic=NAME-part=N; a data directory holds some of them.",
         )
     missing = sorted(topic for topic in set(topics) if not any(_is_of(topic, table.name) for table in tables))

@@ -1,4 +1,4 @@
-"""How much of what waits a micro-batch takes: limits, shared fairly between partitions."""
+"""Admission control: divides the limits of a micro-batch fairly among the partitions."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -9,33 +9,33 @@ from exactlog.pipeline.read.source import Slice
 
 
 class Sizes(Protocol):
-    """How many bytes are in which offsets; as exactly as the source knows."""
+    """Converts between offset ranges and bytes, as exactly as the source can."""
 
     def size(self, piece: Slice) -> int:
-        """How many bytes a piece takes."""
+        """Return the size of a slice in bytes."""
 
     def end_within(self, piece: Slice, bytes_max: int) -> int:
-        """The offset up to which a piece has no more than so many bytes; its start if even its first part has more."""
+        """Return the largest end offset that keeps a slice within `bytes_max`, or its start if none does."""
 
     def first_end(self, piece: Slice) -> int:
-        """The end of the smallest part that can be read for itself, from the start of a piece that has offsets."""
+        """Return the end of the smallest readable prefix of a non-empty slice."""
 
 
 def admit(
     pieces: Sequence[Slice], sizes: Sizes, *, rows_max: int | None = None, bytes_max: int | None = None, turn: int = 0
 ) -> list[int]:
-    """Up to which offset each piece goes into the next micro-batch.
+    """Choose the end offset of each slice for the next micro-batch.
 
-    A limit in rows is kept in offsets: a row has an offset of its own, and some offsets have none (markers, aborted
-    records), so there are never more rows. A limit in bytes may be overstepped by one batch of one partition: where its
-    batches are larger than its share, it would be stuck for ever.
+    The row limit is applied to offsets. Markers and aborted records have offsets but are not rows, so the limit is
+    never exceeded. The byte limit may be exceeded by one record batch of one partition, because a partition whose
+    batches are larger than its quota would otherwise never advance.
 
     Args:
-        pieces: what waits, one of each partition; some may be without offsets.
-        sizes: asked only where there is a limit in bytes.
-        rows_max: of all together; None: no limit.
-        bytes_max: of all together, of the log; None: no limit.
-        turn: as for `fair_shares`.
+        pieces: the unread range of each partition. Some may be empty.
+        sizes: used only if there is a byte limit.
+        rows_max: the total row limit, or None.
+        bytes_max: the total byte limit, or None.
+        turn: see `fair_shares`.
     """
     ends = [piece.end_offset for piece in pieces]
     if rows_max is not None:
@@ -48,16 +48,16 @@ def admit(
 
 
 def fair_shares(waiting: Sequence[int], limit: int, *, turn: int = 0) -> list[int]:
-    """What of each partition is taken: all, while there is room, and no partition stands behind another.
+    """Divide a limit among partitions by max-min fairness, in whole numbers.
 
-    The shares are those of max-min fairness, in whole numbers: who has less than its share leaves the rest to the
-    others, and of those that have more none gets over one more than another. They add up to the limit, or to all.
+    A partition that needs less than an equal quota leaves the rest to the others. The quotas of the others differ by at
+    most one. The result adds up to the limit, or to the total backlog if that is smaller.
 
     Args:
-        waiting: of each partition, in any unit.
-        limit: of all together.
-        turn: who gets one more where the limit cannot be divided: those from this position on, in a circle. It goes up
-            by one from batch to batch, so that a limit below the number of partitions comes to each of them.
+        waiting: the backlog of each partition, in any unit.
+        limit: the total limit.
+        turn: the position from which the remainder is handed out, in a circle. It increases by one with each batch, so
+            every partition advances even if the limit is below the number of partitions.
     """
     shares = [0] * len(waiting)
     room = max(0, limit)
@@ -85,7 +85,7 @@ def _within_bytes(pieces: Sequence[Slice], sizes: Sizes, limit: int, *, turn: in
         elif share:
             ends[index] = sizes.end_within(pieces[index], share)
             left -= sizes.size(replace(pieces[index], end_offset=ends[index]))
-    # A batch may be larger than the share, for ever: whose turn it is gives one whatever it takes.
+    # A record batch can exceed every quota. The partition whose turn it is gets one batch regardless of its size.
     places = [index for index, amount in enumerate(waiting) if amount > 0]
     for nth in range(len(places)):
         index = places[(nth + turn) % len(places)]

@@ -1,8 +1,7 @@
-"""Batches of the log into record batches of Arrow, as Spark takes them: only the columns that are wanted.
+"""Converts log batches to Arrow record batches with only the requested columns.
 
-What a batch's header says is repeated for its records; the records are decoded only for what they alone hold. Several
-batches are gathered into one record batch of Arrow, so that small ones do not cost a hand-over each, and large ones
-are handed over in parts.
+Values from a batch header are repeated for its records. Records are decoded only if a requested column needs them.
+Small log batches are combined, because each transfer to Spark has a fixed cost, and large ones are split.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,23 +17,22 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 ROWS_MAX: Final = 10_000
-"""How many rows a record batch of Arrow has at most."""
+"""The maximum number of rows in an Arrow record batch."""
 GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
-"""How many bytes of records, or one batch more, are gathered before they are handed over: bounds a worker's memory."""
+"""The amount of record data at which the buffer is emitted. This bounds a worker's memory."""
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
 
 def read_rows(source: Source, pieces: Sequence[Slice], schema: "pa.Schema") -> "Iterator[pa.RecordBatch]":
-    """The rows of some pieces, one after the other, as record batches of Arrow; none of them is empty.
+    """Yield the rows of the slices in order, as non-empty Arrow record batches.
 
     Args:
-        source: where to read them.
-        pieces: what to read; with `first_row` where the schema has `row_seq`.
-        schema: of the record batches, as `schema.arrow_schema` gives it.
+        pieces: the slices to read. They need `first_row` if the schema has `row_seq`.
+        schema: the output schema, from `schema.arrow_schema`.
 
     Raises:
-        ExactlogError: as the source; the records of a batch are malformed: names topic, partition, offset and version.
+        ExactlogError: the source fails or a batch is malformed. The message names the partition and offset.
     """
     rows = ArrowRows(schema)
     for piece in pieces:
@@ -46,11 +44,7 @@ def read_rows(source: Source, pieces: Sequence[Slice], schema: "pa.Schema") -> "
 
 
 class ArrowRows:
-    """Gathers batches until they are enough for a record batch of Arrow.
-
-    Args:
-        schema: the wanted columns, as `schema.arrow_schema` gives them.
-    """
+    """Buffers log batches until there are enough for an Arrow record batch with the given schema."""
 
     def __init__(self, schema: "pa.Schema") -> None:
         self._schema = schema
@@ -58,27 +52,22 @@ class ArrowRows:
         self._gathered: list[GatheredBatch] = []
         self._row_count = 0
         self._byte_count = 0
-        self._row_piece: Slice | None = None  # the piece that `_next_row` counts in
+        self._row_piece: Slice | None = None  # The slice to which `_next_row` belongs.
         self._next_row = 0
 
     @property
     def is_full(self) -> bool:
-        """Whether enough is gathered."""
         return self._row_count >= ROWS_MAX or self._byte_count >= GATHERED_BYTES_MAX
 
     def add(self, piece: Slice, batch: VisibleBatch) -> None:
-        """Gathers one more batch, which was read for a piece; batches of a piece in order, and one piece at a time."""
+        """Buffer a batch. The caller must add one slice at a time, and its batches in order."""
         self._gathered.append(GatheredBatch(piece, batch))
         self._row_count += batch.header.record_count
         self._byte_count += len(batch.records)
 
     def take(self) -> "Iterator[pa.RecordBatch]":
-        """What is gathered, as record batches of at most `ROWS_MAX` rows.
-
-        Raises:
-            DamageError: records are malformed; names topic, partition, offset and version.
-        """
-        import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+        """Empty the buffer into record batches of at most `ROWS_MAX` rows. Raises `DamageError` if malformed."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
 
         gathered, self._gathered = self._gathered, []
         self._row_count = self._byte_count = 0
@@ -101,12 +90,12 @@ class ArrowRows:
         return header_column(name, gathered, decoded)
 
     def _first_rows(self, gathered: Sequence[GatheredBatch], counts: Sequence[int]) -> list[int]:
-        """The `row_seq` of the first row of each batch; counts on."""
+        """Return the `row_seq` of each batch's first row, and advance the counter."""
         first_rows = []
         for (piece, _), count in zip(gathered, counts, strict=True):
             if piece is not self._row_piece:
                 if piece.first_row is None:
-                    raise InvariantError(f"row_seq is wanted, and no first row is known of {piece}")
+                    raise InvariantError(f"row_seq is requested, but {piece} has no first row number")
                 self._row_piece, self._next_row = piece, piece.first_row
             first_rows.append(self._next_row)
             self._next_row += count

@@ -1,7 +1,7 @@
-"""`spark.read.format("exactlog")`: what is read, by which tasks, and the rows of each.
+"""Implements `spark.read.format("exactlog")`.
 
-The planning runs once, in a Python of the driver; `read` runs in the workers, on what was planned. Each piece is read
-as of the version that was the newest when it was planned, so that one query sees one state of each partition.
+Planning runs in a Python process on the driver, and `read` runs in the workers. The plan fixes the offsets and the
+version of each partition, so all tasks see one state of it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -55,7 +55,7 @@ def open_batch_reader(
 
 
 class TaskPieces(InputPartition):
-    """What one task reads."""
+    """The slices that one task reads."""
 
     def __init__(self, pieces: Sequence[Slice]) -> None:
         super().__init__(None)
@@ -63,17 +63,15 @@ class TaskPieces(InputPartition):
 
 
 class BatchReader(DataSourceReader):
-    """Reads a log once, from its directories or from a broker.
+    """Reads a fixed range of a log, from a data directory or a broker.
 
     Args:
-        schema: the columns that are wanted.
-        options: as `read_options` documents them, by names in any case.
-
-    Attributes:
-        options: checked and typed.
+        schema: the requested columns.
+        options: the options of `read_options`. Names are case-insensitive.
+        frame_id: identifies the DataFrame, so that all its plans use the same extents. None reads the current ones.
 
     Raises:
-        InvalidOptionError, InvalidSchemaError: what is wrong with them.
+        InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
     """
 
     def __init__(self, schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None) -> None:
@@ -81,18 +79,14 @@ class BatchReader(DataSourceReader):
         with hints_kept():
             self._columns = check_schema(schema)
             parsed = parse_read_options(options)
-        if parsed.path is not None:  # workers may run elsewhere in the file system
+        if parsed.path is not None:  # Workers may have another working directory.
             parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
         self._schema = schema
         self.options = parsed
         self._narrowing = Narrowing()
 
     def partitions(self) -> list[InputPartition]:
-        """See `DataSourceReader`: one task or more for each partition that has rows.
-
-        Raises:
-            ExactlogError: what was asked for cannot be read; names topic, partition, offset and version.
-        """
+        """Plan one or more tasks for each partition that has rows."""
         with hints_kept():
             source = open_source(self.options, self._columns)
             try:
@@ -106,12 +100,7 @@ class BatchReader(DataSourceReader):
         return [TaskPieces(pieces) for pieces in tasks]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
-        """See `DataSourceReader`: the rows of a task, as record batches of Arrow.
-
-        Raises:
-            ExactlogError: something cannot be read; names topic, partition, offset and version.
-        """
-        if not isinstance(partition, TaskPieces):  # Spark's own, where there is no task
+        if not isinstance(partition, TaskPieces):  # Spark passes a placeholder if no task was planned.
             return
         with hints_kept():
             source = open_source(self.options, self._columns)
@@ -120,19 +109,17 @@ class BatchReader(DataSourceReader):
             finally:
                 source.close()
 
-    # -----------------------------------------------------------------------------------------------------------
-
     @property
     def _counts_rows(self) -> bool:
         return ROW_COLUMN in self._columns
 
     @property
     def _can_skip_rows(self) -> bool:
-        """Whether a task may begin behind the first row: from a broker rows are counted only by fetching them all."""
+        """Return whether a task may start mid-partition. Over a broker, `row_seq` needs all earlier rows."""
         return self.options.path is not None or not self._counts_rows
 
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
-        """What is to be read of each partition."""
+        """Yield the slice to read from each partition."""
         extents = source.extents() if self._frame_id is None else pinned_extents(self._frame_id, source.extents)
         for place, extent in extents.items():
             if not self._narrowing.admits(place):
@@ -168,15 +155,10 @@ class BatchReader(DataSourceReader):
 
 
 class NarrowedBatchReader(BatchReader):
-    """A reader that predicates narrow (`pushDown`).
-
-    Spark 4.2 stores what is planned for the predicates of one scan with the table of the DataFrame, where every other
-    scan of it takes it from, in a later query or in the same one: those would lack the rows that this one does not
-    want. Later versions keep it with the scan. So this is for who asks for it, and uses the DataFrame once.
-    """
+    """A reader that uses pushed-down filters to read less (`pushDown`)."""
 
     def pushFilters(self, filters: list[Filter]) -> Iterable[Filter]:  # noqa: N802  Spark's name
-        """See `DataSourceReader`: takes what narrows the read, and gives back what Spark is to apply."""
+        """Narrow the read, and return the filters that Spark must still apply."""
         pushed = push_predicates(filters)
         self._narrowing, left = pushed.narrowing, pushed.left
         if not self._can_skip_rows:
@@ -186,7 +168,7 @@ class NarrowedBatchReader(BatchReader):
 
 
 def _added_by(source: PathSource, piece: Slice, versions: Interval) -> Interval:
-    """The offsets that some versions added to a partition, as far as that is known; all where it is not."""
+    """Return the offsets that a range of versions added. A bound whose version has expired is left open."""
     place, newest = TopicPartition(piece.topic, piece.partition), piece.version or 0
     if versions.low > newest or versions.high < 0:
         return Interval(low=piece.end_offset)

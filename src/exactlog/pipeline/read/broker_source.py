@@ -1,6 +1,7 @@
-"""Reading from a broker of any make, with Fetch: no versions, and sizes only as the broker tells them (KIP-113).
+"""Reads from any Kafka-compatible broker with Fetch requests.
 
-A source runs an event loop of its own, for one operation at a time, and so belongs to the thread that made it.
+A broker exposes no delta versions, and sizes only through DescribeLogDirs (KIP-113). A source runs its own event loop
+for one operation at a time, so only one thread may use it at a time.
 """
 
 import asyncio
@@ -39,26 +40,26 @@ Result = TypeVar("Result")
 
 SETTINGS: Final = ClientSettings(client_id="exactlog-spark", deadline_ms=60_000)
 CONTACT_MS_MAX: Final = 10_000
-"""How long a broker may be out of reach before the first answer; later on it is `ClientSettings.deadline_ms`."""
+"""The deadline for the first response. After that, `ClientSettings.deadline_ms` applies."""
 
-_SIZES_MS_MAX: Final = 2_000  # a broker that is away must not hold up what needs no sizes
+_SIZES_MS_MAX: Final = 2_000  # An unreachable broker must not delay a read that needs no sizes.
 _SIZES_AGAIN_S: Final = 60.0
-_OFFSETS_PER_PIECE: Final = 500_000  # where no size is known
-_ATTEMPTS_MAX: Final = 3  # topics may be deleted while they are looked at
+_OFFSETS_PER_PIECE: Final = 500_000  # Used if sizes are unknown.
+_ATTEMPTS_MAX: Final = 3  # A topic may be deleted between two requests.
 
 
 class BrokerSource:
-    """The topics of a broker as a `Source`.
+    """A `Source` over the topics of a broker.
+
+    Its methods raise the errors of `exactlog.client`: `UnavailableError` if no broker responds in time, `NotFoundError`
+    for a missing topic, and `OffsetOutOfRangeError` for deleted records.
 
     Attributes:
-        cluster_id: of the cluster, once `extents` has been called; None where the broker does not tell.
-        topic_ids: of the topics that `extents` found; those that the broker gives no id are left out.
-
-    Every method raises as the operations of `exactlog.client`: `UnavailableError` where no broker could be reached in
-    time, `NotFoundError` for a topic that does not exist, `OffsetOutOfRangeError` for records that have been removed.
+        cluster_id: set by `extents`. None if the broker reports none.
+        topic_ids: the ids of the topics that `extents` found, if the broker reports ids.
 
     Raises:
-        ClientUrlError: the addresses are malformed.
+        ClientUrlError: an address is malformed.
     """
 
     def __init__(self, options: ReadOptions, settings: ClientSettings = SETTINGS) -> None:
@@ -79,7 +80,7 @@ class BrokerSource:
         self._runner: asyncio.Runner | None = None
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
-        """See `Source`. Sizes are estimates: the average of the partition, for the offsets in between."""
+        """List the readable ranges. Sizes are estimated from each partition's average bytes per offset."""
         attempts_left = _ATTEMPTS_MAX
         while True:
             attempts_left -= 1
@@ -90,7 +91,7 @@ class BrokerSource:
                     raise
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
-        """See `Source`: into even ranges of offsets. Where a cut goes through a batch, it is fetched for both sides."""
+        """Split a slice into equal offset ranges. A batch that spans a boundary is fetched for both sides."""
         offsets = piece.end_offset - piece.start_offset
         size = piece.size_bytes or self._size(_place(piece), offsets)
         wanted = -(-size // bytes_max) if size else -(-offsets // _OFFSETS_PER_PIECE)
@@ -108,11 +109,10 @@ class BrokerSource:
         ]
 
     def count_rows(self, piece: Slice) -> int:
-        """See `Source`. It is all fetched for that: Kafka's protocol gives nobody headers alone."""
+        """Count rows by fetching them, because Kafka's protocol cannot return batch headers alone."""
         return sum(_count_rows(batch, piece) for batch in self._fetched(piece))
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        """See `Source`."""
         for batch in self._fetched(piece):
             try:
                 records = batch.decompressed()
@@ -120,52 +120,43 @@ class BrokerSource:
                 raise _damage(piece, batch.header.base_offset, error) from error
             yield VisibleBatch(batch.header, records, piece.start_offset, piece.end_offset)
 
-    # --- for streams (`stream_source`) ---------------------------------------------------------------------------
+    # --- Used by `stream_source` --------------------------------------------------------------------------------------
 
     def topic_id(self, piece: Slice) -> str | None:
-        """The id of a piece's topic as it is now; None where the broker gives none."""
+        """Return the current id of the slice's topic, or None if the broker reports none."""
         found = self._run(retry(f"find topic {piece.topic}", lambda: self._cluster.topic(piece.topic), self._settings))
         return _printed_id(found.listing)
 
     def log_end(self, place: TopicPartition) -> int:
-        """The high watermark of a partition."""
+        """Return the high watermark of a partition."""
         return self._run(self._admin.list_offsets({place: LATEST}))[place].offset or 0
 
     def size(self, piece: Slice) -> int:
-        """About how many bytes the batches of a piece take, by the average of the partition.
-
-        Raises:
-            UnsupportedError: the broker does not tell, or must not.
-        """
+        """Estimate a slice's size. Raise `UnsupportedError` if the broker does not report partition sizes."""
         place, offset_count = _place(piece), piece.end_offset - piece.start_offset
         if offset_count and place not in self._bytes_per_offset:
             with contextlib.suppress(KafkaError, UnsupportedError):
                 self._run(self._ask_for_sizes())
             if place not in self._bytes_per_offset:
                 raise UnsupportedError(
-                    f"{self.bootstrap} does not tell how large topic {piece.topic}, partition {piece.partition}, is: "
-                    "a limit in bytes cannot be kept",
-                    hint="use maxRowsPerTrigger, or let this client describe log directories",
+                    f"cannot apply a byte limit: {self.bootstrap} does not report the size of topic {piece.topic}, "
+                    f"partition {piece.partition}",
+                    hint="Use maxRowsPerTrigger, or authorize this client to describe log directories.",
                 )
         return self._size(place, offset_count)
 
     def end_within(self, piece: Slice, bytes_max: int) -> int:
-        """The offset up to which about so many bytes of a piece reach; its start where they are less than a record."""
         fitting = bytes_max * (piece.end_offset - piece.start_offset) // max(1, self.size(piece))
         return min(piece.end_offset, piece.start_offset + fitting)
 
     def first_end(self, piece: Slice) -> int:
-        """The end of the first part that a piece can be cut into."""
         return piece.start_offset + 1
 
     def close(self) -> None:
-        """See `Source`."""
         if self._runner is not None:
             self._runner.run(self._cluster.close())
             self._runner.close()
             self._runner = None
-
-    # -----------------------------------------------------------------------------------------------------------
 
     def _run(self, operation: Coroutine[Any, Any, Result]) -> Result:
         if self._runner is None:
@@ -194,10 +185,10 @@ class BrokerSource:
                     yield from reading.batches(place, fetched)
                 except DecodeError as error:
                     raise _damage(piece, reading.positions[place], error) from error
-        if self.topic_id(piece) != topic_id:  # the client goes on in a topic of the same name
+        if self.topic_id(piece) != topic_id:  # The name may now belong to a new topic.
             raise NotFoundError(
-                f"topic {piece.topic} was deleted and made again while partition {piece.partition} was read from "
-                f"offset {piece.start_offset} on",
+                f"topic {piece.topic} was deleted and recreated while partition {piece.partition} was being read from "
+                f"offset {piece.start_offset}",
                 hint="read it again from its start",
             )
 
@@ -225,7 +216,7 @@ class BrokerSource:
         try:
             return await retry(f"read from {self.bootstrap}", self._attempt_topics, settings)
         except UnavailableError as error:
-            error.hint = "is a broker running there? `exactlog serve` starts one; the option bootstrap names another"
+            error.hint = "Check the option bootstrap, or start a broker with `exactlog serve`."
             raise
 
     async def _attempt_topics(self) -> Sequence[MetadataResponseTopic]:
@@ -237,7 +228,7 @@ class BrokerSource:
         return found
 
     async def _learn_sizes(self) -> None:
-        """Asks how large the partitions are, now and then; a broker that does not tell leaves it unknown."""
+        """Refresh the partition sizes periodically. They stay unknown if the broker does not report them."""
         now = time.monotonic()
         if now >= self._sizes_due:
             self._sizes_due = now + _SIZES_AGAIN_S
@@ -254,16 +245,16 @@ class BrokerSource:
         }
 
     def _size(self, place: TopicPartition, offset_count: int) -> int:
-        """About how many bytes so many offsets of a partition take; 0 where it is not known."""
+        """Estimate the size of a number of offsets, or return 0 if it is unknown."""
         return math.ceil(self._bytes_per_offset.get(place, 0) * offset_count)
 
 
 def _asked_for(response: MetadataResponse, names: Sequence[str]) -> list[MetadataResponseTopic]:
-    """The topics of an answer that are to be read, by name.
+    """Select the topics to read from a Metadata response, sorted by name.
 
     Raises:
-        NotFoundError: one that was named does not exist.
-        KafkaError: the broker cannot tell of one, or not yet.
+        NotFoundError: a requested topic does not exist.
+        KafkaError: the broker reported another error for a topic.
     """
     found = []
     for topic in sorted(response.topics, key=lambda topic: topic.name or ""):
@@ -293,7 +284,9 @@ def _count_rows(batch: FetchedBatch, piece: Slice) -> int:
 
 
 def _damage(piece: Slice, offset: int, reason: DecodeError) -> DamageError:
-    return damage_at(piece, offset, reason, hint="the broker sent it so: look at its log with its own means")
+    return damage_at(
+        piece, offset, reason, hint="The broker returned corrupt data. Check its log files with that broker's tools."
+    )
 
 
 def _removed(piece: Slice, offset: int, *, oldest: int) -> OffsetOutOfRangeError:

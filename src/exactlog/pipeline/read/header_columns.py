@@ -1,4 +1,4 @@
-"""The columns that are the same for all records of a batch, or follow from its header and a record's place in it."""
+"""Builds the columns that follow from a batch header and a record's position in the batch."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 def header_column(name: str, gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "pa.Array":
-    """One of the columns that need no record, `row_seq` apart."""
+    """Build any such column except `row_seq`."""
     if name == "offset":
         return _offsets(gathered, decoded)
     if name == "sequence":
@@ -28,9 +28,9 @@ def header_column(name: str, gathered: Sequence[GatheredBatch], decoded: Decoded
 
 
 def row_sequences(first_rows: Sequence[int], decoded: DecodedRecords) -> "pa.Array":
-    """`row_seq`, where the first row of each batch has these."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Build `row_seq` from the number of each batch's first row."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     counts = decoded.counts
     starts = np.cumsum(counts) - counts
@@ -43,9 +43,9 @@ def _repeated(
     value_of: Callable[[GatheredBatch], object],
     type_name: str,
 ) -> "pa.Array":
-    """What each batch has, for each of its records."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Repeat one value of each batch for all its records."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     values = [value_of(one) for one in gathered]
     arrow_type = pa.type_for_alias(type_name)
@@ -56,17 +56,17 @@ def _repeated(
 
 
 def _offsets(gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "pa.Array":
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     base = np.array([one.batch.header.base_offset for one in gathered], dtype=np.int64)
     return pa.array(decoded.offset_delta + np.repeat(base, decoded.counts))
 
 
 def _sequences(gathered: Sequence[GatheredBatch], decoded: DecodedRecords) -> "pa.Array":
-    """Of the producer, wrapped at 2^31; NULL where the batch has none."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Compute the producer sequence numbers, which wrap at 2^31. They are NULL for a batch without any."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     of_batches = [NO_SEQUENCE if _of_producer(one, 0) is None else one.batch.header.base_sequence for one in gathered]
     base = np.repeat(np.array(of_batches, dtype=np.int64), decoded.counts)
@@ -93,4 +93,4 @@ _OF_BATCHES: Final[Mapping[str, tuple[str, Callable[[GatheredBatch], object]]]] 
     "delta_version": ("int64", lambda one: one.batch.delta_version),
     "origin_id": ("string", lambda one: one.batch.origin_id),
 }
-"""What all records of a batch have in common: the type in Arrow, and how it is found."""
+"""The Arrow type and the getter of each column that is constant within a batch."""

@@ -1,7 +1,7 @@
-"""Spark's own source for Kafka in the place of ours: the same rows, with NULL for what it does not tell.
+"""Reads through Spark's own Kafka source. The rows are the same, with NULL in the columns that it does not provide.
 
-It needs its jars (`make spark-jars`, `session(jars=...)`), and asks a broker with the Java client. What it is asked for
-lies below the last stable offset, so that it never waits for records that cannot be read (SPARK-24720).
+It uses the Java client and needs its jars (`make spark-jars`, `session(jars=...)`). The requested ranges end at the
+last stable offset, so it never waits for unreadable records (SPARK-24720).
 """
 
 import json
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from pyspark.sql.streaming.readwriter import DataStreamReader
 
 Connector = Literal["exactlog", "kafka"]
-"""Which source reads: ours, or Spark's own for Kafka."""
+"""Selects this package's source or Spark's Kafka source."""
 
 KAFKA: Final = "kafka"
 OFFSETS_PER_BATCH: Final = 1_000_000
-"""Of a stream, for one micro-batch; this source does not know bytes."""
+"""The size of a micro-batch. Spark's Kafka source has no byte limit."""
 
 _LOG_APPEND_TIME: Final = 1
 
 
 def require_broker(options: ReadOptions, connector: Connector) -> None:
-    """Raises `InvalidOptionError` where the source for Kafka is to read directories, or is none of the two."""
+    """Raise `InvalidOptionError` for an unknown connector, or for the Kafka source with a path."""
     if connector not in {"exactlog", KAFKA}:
         raise InvalidOptionError(f"connector must be exactlog or kafka, not {connector!r}")
     if connector == KAFKA and options.bootstrap is None:
@@ -38,7 +38,7 @@ def require_broker(options: ReadOptions, connector: Connector) -> None:
 
 
 def rows_between(spark: "SparkSession", options: ReadOptions, slices: Iterable[Slice]) -> "DataFrame":
-    """The committed records of some ranges, in the columns of the log."""
+    """Read the committed records of the slices, with exactlog's columns."""
     starts: dict[str, dict[str, int]] = defaultdict(dict)
     ends: dict[str, dict[str, int]] = defaultdict(dict)
     for piece in slices:
@@ -52,7 +52,7 @@ def rows_between(spark: "SparkSession", options: ReadOptions, slices: Iterable[S
 
 
 def stream_of(reader: "DataStreamReader", options: ReadOptions, topics: Iterable[str]) -> "DataFrame":
-    """The committed records of topics from their start on, in the columns of the log."""
+    """Stream the committed records of topics from the earliest offset, with exactlog's columns."""
     named = {
         "subscribe": ",".join(topics),
         "startingOffsets": "earliest",
@@ -62,8 +62,8 @@ def stream_of(reader: "DataStreamReader", options: ReadOptions, topics: Iterable
 
 
 def in_our_columns(rows: "DataFrame") -> "DataFrame":
-    """The rows of Spark's source for Kafka as ours would give them."""
-    from pyspark.sql import functions as f  # noqa: PLC0415  an extra
+    """Convert rows of Spark's Kafka source to exactlog's columns."""
+    from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
 
     pairs = f.transform("headers", lambda each: f.struct(each["key"].alias("name"), each["value"].alias("value")))
     told: Mapping[str, Column] = {

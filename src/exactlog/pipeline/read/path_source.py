@@ -1,6 +1,6 @@
-"""Reading from the directories of partitions, as of any version: beside a running broker, or when it has stopped.
+"""Reads partition directories at any version, whether a broker is running on them or not.
 
-No lock is taken and nothing is written. What a reader sees of a table is decided by `storage.table_reader` alone.
+The reader takes no lock and writes nothing. `storage.deltalog.table_reader` decides what a version contains.
 """
 
 import time
@@ -49,17 +49,17 @@ _POLL_INTERVAL_S: Final = 0.01
 
 
 class PathSource:
-    """The partitions of a data directory, or one alone, as a `Source`.
+    """A `Source` over a data directory or a single partition directory.
 
-    Each table is opened when it is first needed, and goes on to its newest version with each call of `extents`.
+    A table is opened on first use and refreshed by each call of `extents`. A read without a version also includes
+    acknowledged records that have no delta version yet.
 
     Attributes:
-        topic_ids: of the topics that `extents` found: another topic of the same name has another one.
+        topic_ids: the ids of the topics that `extents` found. A recreated topic has a new id.
 
     Args:
-        options: what to read. For a stream without `starting_version`: it would say where every partition begins.
-        columns: those that are wanted. Without any that only records hold, batches come without their records, unless
-            these are needed to know which offsets there are.
+        options: what to read. A stream must clear `starting_version`, which would otherwise apply to every call.
+        columns: the requested columns. If none needs the records, batches omit them unless their offsets have gaps.
     """
 
     def __init__(self, options: ReadOptions, columns: Collection[str] = COLUMN_NAMES) -> None:
@@ -68,19 +68,19 @@ class PathSource:
         self._needs_records = not _IN_RECORDS.isdisjoint(columns)
         self._needs_versions = not VERSION_COLUMNS.isdisjoint(columns)
         self._tables: dict[TopicPartition, TableReader] = {}
-        self._places: dict[Path, TopicPartition] = {}  # of the directories that are in `_tables`
+        self._places: dict[Path, TopicPartition] = {}  # The directory of each entry in `_tables`.
         self.topic_ids: dict[str, str] = {}
         self._reads_newest = (options.version_as_of, options.timestamp_as_of_ms, options.ending_version) == (None,) * 3
         self._with_tails: dict[TopicPartition, TableReader] = {}
         self._has_read_journal = False
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
-        """See `Source`.
+        """List the readable range of each requested partition.
 
         Raises:
-            NotFoundError: there is no log, or a topic that was asked for is not in it.
-            VersionExpiredError, VersionUnknownError: a version that was asked for cannot be read; names the partition.
-            DamageError: a table cannot be opened; names the file, the version and what to do.
+            NotFoundError: the path is not a log, or a requested topic is missing.
+            VersionExpiredError, VersionUnknownError: the requested version of a partition cannot be read.
+            DamageError: a table is corrupt.
         """
         self._find_tables()
         if self._reads_newest:
@@ -90,17 +90,16 @@ class PathSource:
         if found and not extents:
             place, created = min(((place, self._created(place)) for place in found), key=lambda item: item[1])
             error = VersionExpiredError(f"{_named(place)} at the time of timestampAsOf", oldest=0)
-            error.hint = f"ask for {created}, when it was made, or a later time"
+            error.hint = f"Request {created}, when the partition was created, or a later time."
             raise error
         return extents
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
-        """See `Source`; halved until it is small enough, or one batch."""
+        """Halve a slice repeatedly, until each part is small enough or is a single batch."""
         with _naming(piece):
             return list(_halve(self._locate(piece)[0], piece, bytes_max))
 
     def count_rows(self, piece: Slice) -> int:
-        """See `Source`."""
         with _naming(piece):
             table, version = self._locate(piece)
             return table.count_records(
@@ -112,7 +111,6 @@ class PathSource:
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        """See `Source`."""
         with _naming(piece) as place:
             table, as_of_version = self._locate(piece)
             adds = _Adds(table, newest=piece.version) if self._needs_versions else None
@@ -132,34 +130,27 @@ class PathSource:
                 place.offset = header.next_offset
 
     def skip_older(self, piece: Slice, timestamp_ms: int) -> int:
-        """The first offset of a piece whose batch has a record that is not older than a time, in ms; its end, if none.
-
-        Raises:
-            DamageError: the bytes are not batches.
-        """
+        """Return the offset of the first batch with a record at or after a time, or the slice's end."""
         with _naming(piece):
             table, version = self._locate(piece)
             return table.first_not_older(timestamp_ms, piece.start_offset, piece.end_offset, as_of_version=version)
 
     def first_added(self, place: TopicPartition, version: int) -> int:
-        """The first offset that a version or a later one added to a partition.
+        """Return the first offset that this version or a later one added.
 
         Raises:
-            VersionExpiredError, VersionUnknownError: that version is not there any more, or not yet.
+            VersionExpiredError, VersionUnknownError: the version has been vacuumed or does not exist yet.
         """
         with _naming_version(place, version):
             return self._open(place).first_added(version)
 
     def close(self) -> None:
-        """See `Source`."""
-        self._tables.clear()  # its files are closed when the last reader lets go of them
+        self._tables.clear()  # A table's files close when its last reader is released.
         self._places.clear()
         self._with_tails.clear()
 
-    # -----------------------------------------------------------------------------------------------------------
-
     def _find_tables(self) -> None:
-        """Opens what is new, takes in what has been published since, and lets go of what is gone."""
+        """Open new tables, refresh known ones, and drop deleted ones."""
         directories = self._directories()
         for gone in self._places.keys() - directories:
             self._tables.pop(self._places.pop(gone))
@@ -214,11 +205,7 @@ class PathSource:
         return True
 
     def _directories(self) -> list[Path]:
-        """The directories of partitions whose topics may be wanted.
-
-        Raises:
-            NotFoundError: there is no log.
-        """
+        """List the partition directories that may belong to requested topics. Raises `NotFoundError`."""
         if _is_partition(self._path):
             return [self._path]
         try:
@@ -230,13 +217,13 @@ class PathSource:
             ) from error
         if not found and not (self._path / CATALOG_NAME).exists():
             raise NotFoundError(
-                f"{self._path} is no partition and no data directory",
+                f"{self._path} is not a partition or a data directory",
                 hint="a partition's directory is named topic=NAME-part=N; a data directory holds some of them",
             )
         return [path for path in found if self._may_be_wanted(path)]
 
     def _may_be_wanted(self, directory: Path) -> bool:
-        """Whether it can be the directory of a wanted topic; long names do not tell."""
+        """Check a directory by its name. A long topic name is hashed, so it may match any topic."""
         name = parse_partition_directory_name(directory.name)
         return name is not None and (name.topic is None or self._is_wanted(name.topic))
 
@@ -246,7 +233,7 @@ class PathSource:
         return not is_internal(topic) or _is_partition(self._path)
 
     def _all_topics(self) -> set[str]:
-        """The names of topics as far as the names of directories tell."""
+        """List the topic names that the directory names reveal."""
         if _is_partition(self._path):
             return {place.topic for place in self._tables}
         parsed = (parse_partition_directory_name(path.name) for path in find_tables(self._path))
@@ -291,14 +278,15 @@ class PathSource:
             table = _open_if_there(directory)
             if table is None:
                 raise NotFoundError(
-                    f"{_named(place)} is not to be read: there is no directory {directory} here",
-                    hint="all machines of a cluster must have the data directory mounted; the topic may be deleted",
+                    f"cannot read {_named(place)}: the directory {directory} does not exist on this machine",
+                    hint="Mount the data directory on all machines of the cluster, and check that the topic was not "
+                    "deleted.",
                 )
             self._tables[place] = table
         return table
 
     def _extent(self, place: TopicPartition, table: TableReader) -> Extent | None:
-        """What of a table is to be read; None where it was not there at the time that was asked for."""
+        """Return a table's readable range, or None if it did not exist at the requested time."""
         options = self._options
         version: int = table.snapshot().version
         start = 0
@@ -324,16 +312,14 @@ class PathSource:
             is_committed_only = options.isolation is IsolationLevel.READ_COMMITTED
             end = last_stable_offset(table, published) if is_committed_only else table.snapshot().next_offset
         start = min(max(start, bounds.log_start_offset), end)
-        size = table.size_between(
-            max(start, table.snapshot().log_start_offset), end
-        )  # what is gone may not be asked for
+        size = table.size_between(max(start, table.snapshot().log_start_offset), end)  # Deleted offsets have no size.
         return Extent(start, end, version, size)
 
     def _created(self, place: TopicPartition) -> str:
         return self._tables[place].bounds(0).timestamp
 
     def _records(self, header: BatchHeader, content: bytes) -> bytes:
-        """The records of a batch, decompressed; empty where nobody needs them."""
+        """Decompress a batch's records, or return empty bytes if they are not needed."""
         has_gaps = header.record_count != header.last_offset_delta + 1
         if not (self._needs_records or has_gaps):
             return b""
@@ -342,7 +328,7 @@ class PathSource:
 
 
 class _Reached:
-    """How far a piece has been read."""
+    """The offset up to which a slice has been read."""
 
     def __init__(self, offset: int) -> None:
         self.offset = offset
@@ -350,14 +336,14 @@ class _Reached:
 
 @contextmanager
 def _naming(piece: Slice) -> Iterator[_Reached]:
-    """Errors of a table name topic, partition, offset and version."""
+    """Add the topic, partition, offset and version to a table's errors."""
     reached = _Reached(piece.start_offset)
     try:
         yield reached
     except (DamageError, DecodeError) as error:
         raise damage_at(piece, reached.offset, error, hint=error.hint) from error
     except OSError as error:
-        raise damage_at(piece, reached.offset, error, hint="see to the file, or to the disk") from error
+        raise damage_at(piece, reached.offset, error, hint="Check the file and the disk.") from error
     except OffsetOutOfRangeError as error:
         named = f"{_named(piece)}, offset {reached.offset}{_as_of(piece)}"
         raise OffsetOutOfRangeError(named, oldest=error.oldest, oldest_version=error.oldest_version) from error
@@ -371,7 +357,7 @@ def _naming(piece: Slice) -> Iterator[_Reached]:
 
 @contextmanager
 def _naming_version(place: TopicPartition, version: int | None, *, is_one_of_many: bool = False) -> Iterator[None]:
-    """Errors of a table name the partition, and the version that was asked for."""
+    """Add the partition and the requested version to a table's errors."""
     named = f"{_named(place)}, version {version}"
     try:
         yield
@@ -379,12 +365,16 @@ def _naming_version(place: TopicPartition, version: int | None, *, is_one_of_man
         raise VersionExpiredError(named, oldest=error.oldest) from error
     except VersionUnknownError as error:
         unknown = VersionUnknownError(named, newest=error.newest)
-        unknown.hint = "each partition counts its versions alone: timestampAsOf goes for all" if is_one_of_many else ""
+        unknown.hint = (
+            "Each partition has its own version numbers. Use timestampAsOf to read several partitions."
+            if is_one_of_many
+            else ""
+        )
         raise unknown from error
 
 
 class _Adds:
-    """Which version and which origin added a batch; asked in rising order of offsets."""
+    """Finds the version and origin that added a batch. Offsets must be queried in ascending order."""
 
     def __init__(self, table: TableReader, *, newest: int | None) -> None:
         self._newest = newest
@@ -406,7 +396,6 @@ class _Adds:
 
 
 def _halve(table: TableReader, piece: Slice, bytes_max: int) -> Iterator[Slice]:
-    """The piece in halves, and these again, until each is small enough or one batch."""
     size = table.size_between(piece.start_offset, piece.end_offset)
     if size > bytes_max:
         cut, behind = table.batch_bounds((piece.start_offset + piece.end_offset) // 2)
@@ -424,7 +413,7 @@ def _is_partition(path: Path) -> bool:
 
 
 def _open_if_there(directory: Path) -> TableReader | None:
-    """The table of a directory; None where there is none, or none any more: a topic may be deleted meanwhile."""
+    """Open a table, or return None if its directory is missing. A topic can be deleted concurrently."""
     try:
         return open_table(directory)
     except DamageError:

@@ -1,6 +1,6 @@
-"""Which task reads what: large pieces are cut between batches, small ones of one partition go together.
+"""Assigns slices to tasks. Large slices are split between batches, and small ones of one partition are combined.
 
-A task reads pieces of one partition only, so that there are at least as many tasks as partitions with rows.
+A task reads only one partition, so there are at least as many tasks as partitions with rows.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -11,12 +11,12 @@ from exactlog.pipeline.read.source import Slice, Source
 
 
 def plan_tasks(source: Source, pieces: Iterable[Slice], *, bytes_max: int | None) -> list[tuple[Slice, ...]]:
-    """What each task reads, in the order of the pieces.
+    """Return the slices of each task, in the order of the input.
 
     Args:
-        source: says where a piece can be cut.
-        pieces: of any partitions; those without offsets are left out. Where one has a `first_row`, so have all parts.
-        bytes_max: about how much of the log a task reads; a batch is never cut. None: each piece is one task.
+        source: finds the batch boundaries.
+        pieces: slices of any partitions. Empty ones are dropped. If a slice has a `first_row`, so do its parts.
+        bytes_max: the approximate size of a task. None gives each slice its own task.
     """
     if bytes_max is None:
         return [(piece,) for piece in pieces if piece.start_offset < piece.end_offset]
@@ -29,10 +29,7 @@ def plan_tasks(source: Source, pieces: Iterable[Slice], *, bytes_max: int | None
 
 
 def pack(pieces: Sequence[Slice], *, bytes_max: int) -> Iterator[tuple[Slice, ...]]:
-    """Pieces that follow each other, together as far as they are of one partition and no larger than so many bytes.
-
-    Those of unknown size (0) stay alone.
-    """
+    """Group consecutive slices of one partition, up to `bytes_max`. A slice of unknown size (0) stays alone."""
     task: list[Slice] = []
     size = 0
     for piece in pieces:
@@ -52,13 +49,7 @@ def pack(pieces: Sequence[Slice], *, bytes_max: int) -> Iterator[tuple[Slice, ..
 
 
 def number_rows(source: Source, pieces: Sequence[Slice], *, first_row: int) -> list[Slice]:
-    """The same pieces of one partition, each with the `row_seq` of its first row.
-
-    Args:
-        source: counts rows.
-        pieces: in the order of offsets.
-        first_row: the `row_seq` of the first row of the first.
-    """
+    """Set `first_row` on consecutive slices of one partition, counting up from `first_row`."""
     numbered: list[Slice] = []
     for piece in pieces:
         if numbered:
@@ -68,10 +59,7 @@ def number_rows(source: Source, pieces: Sequence[Slice], *, first_row: int) -> l
 
 
 def narrow(piece: Slice, *, start_offset: int, end_offset: int) -> Slice:
-    """The part of a piece between two offsets; without offsets where they leave nothing of it.
-
-    Its size is its share by offsets. It has no first row: that is to be counted.
-    """
+    """Clip a slice to an offset range, which may leave it empty. This scales its size and clears `first_row`."""
     start = min(max(piece.start_offset, start_offset), piece.end_offset)
     end = max(start, min(piece.end_offset, end_offset))
     share = (end - start) / max(1, piece.end_offset - piece.start_offset)

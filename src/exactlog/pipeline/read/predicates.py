@@ -1,7 +1,7 @@
-"""Predicates that Spark pushes down: which of them narrow what is read, and how far.
+"""Translates Spark's pushed-down filters into a narrower read.
 
-A predicate is *consumed* where what is read then meets it exactly; Spark does not look at it again. All others go back
-to Spark, also those that only leave out a part of what does not meet them. None has any influence on `row_seq`.
+A filter is consumed if the narrowed read satisfies it exactly, and Spark then drops it. Spark still applies all other
+filters, including those that narrow the read only in part. No filter changes `row_seq`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,7 +30,7 @@ _COMPARISONS: Final = (EqualTo, GreaterThan, GreaterThanOrEqual, LessThan, LessT
 
 
 class Interval(Struct, frozen=True):
-    """Numbers from `low` to `high`, both included; none where `low` is above."""
+    """The integers from `low` to `high`, both inclusive. It is empty if `low` is greater."""
 
     low: int = -_NUMBER_MAX
     high: int = _NUMBER_MAX
@@ -46,15 +46,15 @@ EVERYTHING: Final = Interval()
 
 
 class Narrowing(Struct, frozen=True):
-    """What predicates leave of a read.
+    """The restrictions that filters put on a read. None means no restriction.
 
     Attributes:
-        topics: these only; None: all.
-        partitions: with numbers in it.
-        partition_numbers: and these only; None: all.
-        offsets: those in it.
-        versions: rows that these added.
-        not_before_ms: rows that are not older, in milliseconds since 1970; None: of any age.
+        topics: the allowed topics.
+        partitions: the allowed range of partition numbers.
+        partition_numbers: the allowed set of partition numbers.
+        offsets: the allowed offsets.
+        versions: the delta versions whose rows are allowed.
+        not_before_ms: the earliest allowed timestamp, in milliseconds since the epoch.
     """
 
     topics: frozenset[str] | None = None
@@ -65,7 +65,7 @@ class Narrowing(Struct, frozen=True):
     not_before_ms: int | None = None
 
     def admits(self, place: TopicPartition) -> bool:
-        """Whether a partition can have rows."""
+        """Return whether a partition can have matching rows."""
         if self.topics is not None and place.topic not in self.topics:
             return False
         if self.partition_numbers is not None and place.partition not in self.partition_numbers:
@@ -74,17 +74,17 @@ class Narrowing(Struct, frozen=True):
 
 
 class Pushed(Struct, frozen=True):
-    """What became of predicates: how they narrow the read, and those that Spark has to apply all the same."""
+    """The narrowing that filters produce, and the filters that Spark must still apply."""
 
     narrowing: Narrowing
     left: tuple[Filter, ...]
 
 
 def push_predicates(predicates: Iterable[Filter]) -> Pushed:
-    """How predicates, all of which must hold, narrow a read.
+    """Narrow a read by a conjunction of filters.
 
-    On `topic` and `partition`, and comparisons of `offset`, they are consumed. Those on `timestamp` and
-    `delta_version`, and a choice of offsets, leave out what they can, and Spark applies them all the same.
+    Filters on `topic` and `partition`, and comparisons of `offset`, are consumed. Filters on `timestamp` and
+    `delta_version`, and lists of offsets, narrow the read but are also returned to Spark.
     """
     narrowing = Narrowing()
     left = []
@@ -172,7 +172,10 @@ def _interval(predicate: EqualTo | GreaterThan | GreaterThanOrEqual | LessThan |
 def _not_before(
     narrowing: Narrowing, predicate: EqualTo | GreaterThan | GreaterThanOrEqual | LessThan | LessThanOrEqual
 ) -> Narrowing:
-    """Records are no younger than the one before: only those before a first that is young enough can be left out."""
+    """Apply a lower time bound.
+
+    Timestamps are not ordered, so only the records before the first match can be skipped.
+    """
     value = predicate.value
     if isinstance(predicate, LessThan | LessThanOrEqual) or not isinstance(value, datetime):
         return narrowing

@@ -1,6 +1,6 @@
-"""The options of a read: what Spark hands over as text, checked and typed before anything is opened.
+"""Parses and validates the options of a read before anything is opened.
 
-Spark gives options in lower case; errors name them as they are documented.
+Spark passes option names in lower case. Errors use the documented spelling.
 """
 
 import re
@@ -19,10 +19,10 @@ from exactlog.core.model.isolation_level import IsolationLevel
 T = TypeVar("T")
 
 Start = Literal["earliest", "latest"]
-"""Where a stream begins when it is given no number."""
+"""A named starting position of a stream."""
 
 BYTES_PER_PARTITION_DEFAULT: Final = 64 * 1024 * 1024
-"""How many bytes of the log one task reads, at most about: 64 MiB."""
+"""The approximate amount of the log that one task reads."""
 
 _WHOLE_PARTITION: Final = str(1 << 60)
 _NUMBER_MAX: Final = 2**63 - 1
@@ -52,36 +52,34 @@ READ_OPTION_NAMES: Final = (
     "maxRowsPerTrigger",
     "maxBytesPerTrigger",
 )
-"""All options of reading, as they are documented."""
 
 
 class InvalidOptionError(ExactlogError):
-    """An option of a read or a write that is unknown, malformed, missing, or does not go with another one."""
+    """A read or write option is unknown, malformed, missing, or conflicts with another."""
 
     code = "invalid-option"
 
 
 class ReadOptions(Struct, frozen=True, kw_only=True):
-    """What is to be read, and how; checked. It travels to Spark's workers.
+    """The validated options of a read. Spark sends them to its workers.
 
     Attributes:
-        path: a data directory, or the directory of one partition; None where a broker is read.
-        bootstrap: `host:port`s of a broker, separated by commas; None where directories are read.
-        topics: the topics to read; empty: all but internal ones.
-        version_as_of: the delta version as of which each partition is read.
-        timestamp_as_of_ms: the time as of which each partition is read, in milliseconds since 1970.
-        starting_version: the first version whose rows are read, inclusive; of a stream also where to begin.
-        ending_version: the last version whose rows are read, inclusive, and as of which they are seen. Rows of a
-            transaction that was open then are in no range that ends there, nor in one that begins behind it: whoever
-            wants each row once, bit by bit, uses a stream.
-        isolation: whether records of open and aborted transactions are left out.
-        include_control: whether transaction markers are rows too.
-        bytes_per_partition_max: of the log, for one task.
-        push_down: whether predicates narrow what is read. Spark 4.2 keeps what was pushed down with the DataFrame and
-            gives it to every later scan of it, so such a DataFrame is for one query with one scan of it.
-        starting_offsets: where a stream from a broker begins.
-        rows_per_trigger_max: of one micro-batch; None: no limit.
-        bytes_per_trigger_max: of the log, of one micro-batch; None: no limit.
+        path: a data directory or a partition directory. None if a broker is read.
+        bootstrap: comma-separated `host:port` addresses. None if a directory is read.
+        topics: the topics to read. Empty means all except internal topics.
+        version_as_of: the delta version at which each partition is read.
+        timestamp_as_of_ms: the time at which each partition is read, in milliseconds since the epoch.
+        starting_version: the first version whose rows are read, or the starting position of a stream.
+        ending_version: the last version whose rows are read, as they were visible at that version. Rows of a
+            transaction that was open then are missing from this range and from the next. Use a stream to read every row
+            incrementally.
+        isolation: whether records of open and aborted transactions are excluded.
+        include_control: whether transaction markers are returned as rows.
+        bytes_per_partition_max: the approximate amount of the log for one task.
+        push_down: whether filters narrow the read. It is ignored on Spark 4.2.
+        starting_offsets: the starting position of a stream from a broker.
+        rows_per_trigger_max: the row limit of a micro-batch, or None.
+        bytes_per_trigger_max: the byte limit of a micro-batch, or None.
     """
 
     path: str | None = None
@@ -101,8 +99,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
 
 
 def options_of_log(path: str | Path | None, bootstrap: str | None, topics: Iterable[str]) -> dict[str, str]:
-    """The options that say which log is read; no topics: all that are not internal."""
-    where = None if path is None else str(Path(path).absolute())  # workers may run elsewhere in the file system
+    """Build the options that select a log and its topics. No topics means all except internal ones."""
+    where = None if path is None else str(Path(path).absolute())  # Workers may have another working directory.
     named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics)}
     return {name: value for name, value in named.items() if value is not None}
 
@@ -117,18 +115,15 @@ def join_topics(topics: Iterable[str]) -> str | None:
 
 
 def options_of_ordered_batches(bytes_per_batch: int) -> dict[str, str]:
-    """The options of a stream of so much a micro-batch, in each of which one task reads all that is of a partition.
-
-    So what is of one partition stays in its order.
-    """
+    """Build stream options under which one task reads each partition, which keeps its order."""
     return {"maxBytesPerTrigger": str(bytes_per_batch), "maxBytesPerPartition": _WHOLE_PARTITION}
 
 
 def parse_read_options(options: Mapping[str, str], *, is_stream: bool = False) -> ReadOptions:
-    """The options of `spark.read` or, with `is_stream`, of `spark.readStream`, by names in any case.
+    """Parse the options of `spark.read`, or of `spark.readStream` if `is_stream`. Names are case-insensitive.
 
     Raises:
-        InvalidOptionError: one is unknown, malformed, or does not go with the others; or what to read is not said.
+        InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
     """
     given = _by_documented_name(options)
     _refuse_misplaced(given, is_stream=is_stream)
@@ -162,29 +157,29 @@ def _by_documented_name(options: Mapping[str, str]) -> dict[str, str]:
             nearest = nearest_name(name.lower(), documented)
             did_you_mean = f"did you mean {documented[nearest]}? " if nearest else ""
             raise InvalidOptionError(
-                f"{name} is no option of reading an exactlog",
-                hint=f"{did_you_mean}There are {', '.join(READ_OPTION_NAMES)}.",
+                f"{name} is not a read option of exactlog",
+                hint=f"{did_you_mean}The options are {', '.join(READ_OPTION_NAMES)}.",
             )
         given[known] = value
     return given
 
 
 def _refuse_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
-    """Raises for an option that is of the other kind of read."""
+    """Reject a batch option in a stream, and a stream option in a batch read."""
     for name in _BATCH_OPTIONS if is_stream else _STREAM_OPTIONS:
         if name not in given:
             continue
         if name in _PAST_OPTIONS:
             raise InvalidOptionError(
-                f"{name} is an option of spark.read; a stream has no end to be set by it",
-                hint="read the past with spark.read; say where a stream begins with startingVersion",
+                f"{name} is an option of spark.read; a stream has no end version",
+                hint="Use spark.read for a past version, or startingVersion to set where the stream starts.",
             )
         own, other = ("spark.read", "spark.readStream") if is_stream else ("spark.readStream", "spark.read")
-        raise InvalidOptionError(f"{name} is an option of {own}, not of {other}", hint="leave it out")
+        raise InvalidOptionError(f"{name} is an option of {own}, not of {other}", hint="Remove the option.")
 
 
 def _check_place(given: Mapping[str, str]) -> None:
-    """Raises unless exactly one of a path and a broker is named, with options that go with it."""
+    """Require exactly one of `path` and `bootstrap`, and only options that suit it."""
     if "path" in given and "bootstrap" in given:
         raise InvalidOptionError(
             "path and bootstrap are both given", hint="give the path of a data directory, or a broker's host:port"
@@ -203,13 +198,13 @@ def _check_place(given: Mapping[str, str]) -> None:
             )
     elif "startingOffsets" in given:
         raise InvalidOptionError(
-            "startingOffsets cannot be used with path: such a stream goes by delta versions",
+            "startingOffsets cannot be used with path: a stream from a directory starts at a delta version",
             hint="use startingVersion",
         )
 
 
 def _check_versions(options: ReadOptions) -> None:
-    """Raises for options that name two versions at once, or a range that ends before it begins."""
+    """Reject conflicting version options, and a range that ends before it starts."""
     starting, ending = options.starting_version, options.ending_version
     named = {
         "versionAsOf": options.version_as_of,
@@ -219,12 +214,13 @@ def _check_versions(options: ReadOptions) -> None:
     ways = [name for name, value in named.items() if value is not None]
     if len(ways) > 1:
         raise InvalidOptionError(
-            f"{ways[0]} does not go with {ways[1]}",
-            hint="versionAsOf and timestampAsOf read all there was, startingVersion and endingVersion what was added",
+            f"{ways[0]} cannot be combined with {ways[1]}",
+            hint="versionAsOf and timestampAsOf read a whole snapshot. startingVersion and endingVersion read only "
+            "what those versions added.",
         )
     if isinstance(starting, int) and ending is not None and ending < starting:
         raise InvalidOptionError(
-            f"endingVersion {ending} lies before startingVersion {starting}", hint="both ends are part of the range"
+            f"endingVersion {ending} is before startingVersion {starting}", hint="both ends are part of the range"
         )
 
 
@@ -266,7 +262,7 @@ def _parse_topics(name: str, text: str) -> tuple[str, ...]:
 
 def _parse_number(name: str, text: str) -> int:
     if not _NUMBER.fullmatch(text) or int(text) > _NUMBER_MAX:
-        raise InvalidOptionError(f"{name} must be a number from 0 on, not {text!r}")
+        raise InvalidOptionError(f"{name} must be a non-negative integer, not {text!r}")
     return int(text)
 
 
@@ -281,7 +277,7 @@ def _parse_size(name: str, text: str) -> int:
     match = _SIZE.fullmatch(text)
     size = int(match[1]) * _SIZE_UNITS[match[2].lower()] if match else 0
     if not 0 < size <= _NUMBER_MAX:
-        raise InvalidOptionError(f"{name} must be a number of bytes from 1 on, not {text!r}", hint="for example 64m")
+        raise InvalidOptionError(f"{name} must be a positive number of bytes, not {text!r}", hint="for example 64m")
     return size
 
 
@@ -317,7 +313,7 @@ def _parse_named_start(name: str, text: str) -> Start:
 
 
 def _parse_time(name: str, text: str) -> int:
-    """The milliseconds since 1970 that a number of them, or a text of ISO 8601, stands for; without a zone: UTC."""
+    """Parse epoch milliseconds or an ISO 8601 time. A time without a zone is in UTC."""
     if _NUMBER.fullmatch(text):
         return _parse_number(name, text)
     try:
@@ -327,7 +323,7 @@ def _parse_time(name: str, text: str) -> int:
     aware = instant if instant.tzinfo is not None else instant.replace(tzinfo=UTC)
     if aware < _EPOCH:
         raise InvalidOptionError(
-            f"{name} must be a time from 1970 on, not {text!r}",
+            f"{name} must be a time in 1970 or later, not {text!r}",
             hint="for example 2026-11-27T10:00:00Z, or milliseconds since 1970",
         )
     return (aware - _EPOCH) // timedelta(milliseconds=1)

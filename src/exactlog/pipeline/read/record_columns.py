@@ -1,7 +1,7 @@
-"""The columns that records alone hold: keys, values, headers, timestamps, and which offset of its batch each has.
+"""Builds the columns that require decoding records: key, value, headers, timestamp and offset delta.
 
-Values are what `core.record.record_format.decode_records` gives, and what it refuses is refused, in its words. Beyond
-that, offsets must rise within a batch and be those its header says: rows are counted and cut by them.
+The values and errors equal those of `core.record.record_format.decode_records`. In addition, offsets must increase
+within a batch and stay inside the range in its header, because rows are counted and sliced by offset.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,26 +31,26 @@ RecordColumn = Literal["key", "value", "headers", "timestamp"]
 RECORD_COLUMNS: Final[tuple[RecordColumn, ...]] = ("key", "value", "headers", "timestamp")
 
 _NO_ROOM = b"\0" * BATCH_OVERHEAD
-_MICROSECONDS: Final = 1_000  # of a millisecond
-_TIMESTAMP_MS_MAX: Final = (2**63 - 1) // _MICROSECONDS  # the last that Spark's microseconds hold, in year 294,247
-_BASE_TIMESTAMP_MAX: Final = 2**62  # above it the sum with a delta may not fit 64 bits
+_MICROSECONDS: Final = 1_000  # Per millisecond.
+_TIMESTAMP_MS_MAX: Final = (2**63 - 1) // _MICROSECONDS  # The limit of Spark's timestamps, in year 294,247.
+_BASE_TIMESTAMP_MAX: Final = 2**62  # Above this, adding a delta could overflow 64 bits.
 _DELTA_MAX: Final = 2**62
 
 
 class GatheredBatch(NamedTuple):
-    """A batch, and the piece of a log that it was read for."""
+    """A batch and the slice for which it was read."""
 
     piece: Slice
     batch: VisibleBatch
 
 
 class DecodedRecords(msgspec.Struct, frozen=True):
-    """The records of some batches that are rows, in order.
+    """The visible records of several batches, in order.
 
     Attributes:
-        counts: how many of each batch.
-        offset_delta: of each record, to the base offset of its batch.
-        columns: those of `RECORD_COLUMNS` that were asked for, by name.
+        counts: the number of visible records in each batch.
+        offset_delta: each record's offset, relative to the base offset of its batch.
+        columns: the requested columns of `RECORD_COLUMNS`, by name.
     """
 
     counts: "Int64s"
@@ -59,11 +59,7 @@ class DecodedRecords(msgspec.Struct, frozen=True):
 
 
 def decode_gathered(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> DecodedRecords:
-    """The rows of some batches, with those columns of a schema that only the records hold.
-
-    Raises:
-        DamageError: the records are malformed; names topic, partition, offset and version.
-    """
+    """Decode the visible records into the schema's record columns. Raises `DamageError` if malformed."""
     try:
         return _decode_together(gathered, schema)
     except Odd:
@@ -71,16 +67,13 @@ def decode_gathered(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> D
 
 
 def locate_by_headers(gathered: Sequence[GatheredBatch], no_columns: "pa.Schema") -> DecodedRecords:
-    """The rows of some batches by their headers alone; records are looked into only where a batch has gaps.
+    """Find the visible offsets from batch headers alone. Only a batch with offset gaps is decoded.
 
     Args:
-        gathered: the batches; those without gaps need no records.
+        gathered: the batches. Those without gaps need no record bytes.
         no_columns: a schema without any of `RECORD_COLUMNS`.
-
-    Raises:
-        DamageError: as `decode_gathered`.
     """
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     low, high = _seen_deltas(gathered)
     counts = np.maximum(high - low, 0)
@@ -99,8 +92,8 @@ def locate_by_headers(gathered: Sequence[GatheredBatch], no_columns: "pa.Schema"
 
 
 def _seen_deltas(gathered: Sequence[GatheredBatch]) -> "tuple[Int64s, Int64s]":
-    """Of each batch the offset deltas that are seen: from the first to below the second."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    """Return each batch's visible offset deltas, as inclusive starts and exclusive ends."""
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     bounds = [
         (
@@ -113,11 +106,11 @@ def _seen_deltas(gathered: Sequence[GatheredBatch]) -> "tuple[Int64s, Int64s]":
     return low, high
 
 
-# --- all together ---------------------------------------------------------------------------------------------------
+# --- Fast path: all records as vectors --------------------------------------------------------------------------------
 
 
 def _decode_together(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> DecodedRecords:
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     batches = [one.batch for one in gathered]
     contents = [batch.records for batch in batches]
@@ -155,7 +148,7 @@ def _decode_together(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> 
 
 
 def _check_deltas(offset_delta: "Int64s", batch_of: "npt.NDArray[np.intp]", last: "Int64s") -> None:
-    """Raises `Odd` unless the offsets rise in each batch, from 0 to its last one."""
+    """Require that the offset deltas of each batch increase and stay between 0 and its last delta."""
     is_first = batch_of[1:] != batch_of[:-1]
     rises = (offset_delta[1:] > offset_delta[:-1]) | is_first
     if not rises.all() or (offset_delta < 0).any() or (offset_delta > last[batch_of]).any():
@@ -163,9 +156,9 @@ def _check_deltas(offset_delta: "Int64s", batch_of: "npt.NDArray[np.intp]", last
 
 
 def _binary_array(content: bytes, start: "Int64s", length: "Int64s") -> "pa.Array":
-    """The parts of a buffer, copied by Arrow: every other one of an array that has what lies between them too."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Copy ranges of a buffer with Arrow, by viewing ranges and gaps as one array and taking every other entry."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     count = len(start)
     is_null = length < 0
@@ -180,7 +173,7 @@ def _binary_array(content: bytes, start: "Int64s", length: "Int64s") -> "pa.Arra
 
 
 def _headers_array(content: bytes, found: RecordPositions, list_type: "pa.DataType") -> "pa.Array":
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     names: list[str] = []
     values: list[bytes | None] = []
@@ -206,10 +199,10 @@ def _add_headers(
     values: list[bytes | None],
     known: dict[bytes, str],
 ) -> None:
-    """Adds the headers of one record. The same names come again and again: each is decoded once.
+    """Append one record's headers. Repeated names are decoded once, through `known`.
 
     Raises:
-        Odd: they do not end where the record does.
+        Odd: the headers do not end where the record ends.
     """
     try:
         for _ in range(count):
@@ -247,7 +240,7 @@ def _add_headers(
 def _list_array(
     offsets: "npt.NDArray[np.int32]", names: list[str], values: list[bytes | None], list_type: "pa.DataType"
 ) -> "pa.Array":
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     entry = list_type.value_type
     entries = pa.StructArray.from_arrays(
@@ -258,8 +251,8 @@ def _list_array(
 
 
 def _timestamp_array(delta: "Int64s", batches: Sequence[VisibleBatch], batch_of: "npt.NDArray[np.intp]") -> "pa.Array":
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     headers = [batch.header for batch in batches]
     if any(abs(header.base_timestamp) > _BASE_TIMESTAMP_MAX for header in headers) or (abs(delta) > _DELTA_MAX).any():
@@ -274,13 +267,13 @@ def _timestamp_array(delta: "Int64s", batches: Sequence[VisibleBatch], batch_of:
     return pa.array(microseconds, mask=is_null if is_null.any() else None).view(pa.timestamp("us", tz="UTC"))
 
 
-# --- one by one -----------------------------------------------------------------------------------------------------
+# --- Slow path: one record at a time ----------------------------------------------------------------------------------
 
 
 def _decode_one_by_one(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> DecodedRecords:
-    """The same, slowly, whatever the records are; it says what is wrong with them."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Decode any valid records slowly, and report exactly what is wrong with invalid ones."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     records: list[Record] = []
     deltas: list[int] = []
@@ -320,7 +313,7 @@ def _microseconds(timestamp_ms: int) -> int | None:
 
 
 def _records_of(piece: Slice, batch: VisibleBatch) -> Iterator[Record]:
-    """The records of a batch that are seen, one by one; `DamageError` where it is malformed."""
+    """Yield a batch's visible records. Raise `DamageError` if the batch is malformed."""
     stored = batch.header
     opened = msgspec.structs.replace(
         stored,
@@ -332,7 +325,7 @@ def _records_of(piece: Slice, batch: VisibleBatch) -> Iterator[Record]:
         for record in decode_records(_NO_ROOM + batch.records, header=opened):
             if not last < record.offset < stored.next_offset:
                 raise DecodeError(
-                    f"a record has offset {record.offset}, behind {last} and in a batch of offsets "
+                    f"a record has offset {record.offset}, after {last} and in a batch of offsets "
                     f"{stored.base_offset} to {stored.last_offset}"
                 )
             last = record.offset

@@ -1,10 +1,11 @@
-"""Where the fields of many records lie: what `core.record.record_format` reads one by one, for thousands at once.
+"""Locates the fields of thousands of records at a time, with NumPy.
 
-One loop in Python finds where each record ends; all else is done by vectors over as many records as there are: about
-a quarter of a microsecond a record, where one by one it takes several. Keys and values are not touched, only located.
+One Python loop finds where each record ends, and everything else is vectorized. This takes about a quarter of a
+microsecond for each record, against several microseconds in `decode_records`. Keys and values are located but not
+copied.
 
-What is found is what `decode_records` finds. Where a record is not plain (a number of ten bytes), or not right, `Odd`
-says so, and the caller goes through the records one by one: it gets the same values, or the error in its own words.
+For a malformed or unusual record (a ten-byte varint) this module raises `Odd`. The caller then falls back to
+`decode_records`, which returns the same values or a precise error.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,30 +21,25 @@ if TYPE_CHECKING:
     Bytes: TypeAlias = npt.NDArray[np.uint8]
 
 _INT32_BITS: Final = 32
-_VARINT_SHIFT_MAX: Final = 28  # of the fifth byte
-_VARLONG_SHIFT_MAX: Final = 56  # of the ninth byte; a tenth is left to the reader of single records
-_RECORD_BYTES_MIN: Final = 7  # without key, value and headers
+_VARINT_SHIFT_MAX: Final = 28  # The fifth byte.
+_VARLONG_SHIFT_MAX: Final = 56  # The ninth byte. A tenth is left to the slow path.
+_RECORD_BYTES_MIN: Final = 7  # A record without key, value and headers.
 _HALF_AND_TWO: Final = tuple(((first & 0x7F) >> 1) + 2 for first in range(256))
-"""What the first byte of a length of two bytes says, zigzag undone, and those two bytes."""
+"""For a two-byte length: the zigzag-decoded value of its first byte, plus the two bytes themselves."""
 
 
-class Odd(Exception):  # noqa: N818  no error: another way is taken
-    """Some record is not plain, or not right."""
+class Odd(Exception):  # noqa: N818  control flow, not an error
+    """A record is malformed or unusual, so the caller must decode the records one at a time."""
 
 
 class RecordPositions(msgspec.Struct, frozen=True):
-    """The fields of records that follow each other in one buffer; each a vector with one number a record.
+    """The fields of consecutive records in one buffer. Each attribute has one entry for each record.
 
     Attributes:
-        timestamp_delta: to the base timestamp of the batch, in milliseconds.
-        offset_delta: to the base offset of the batch.
-        key_start: where the key begins.
-        key_length: its length in bytes; below 0: null.
-        value_start: where the value begins.
-        value_length: its length in bytes; below 0: null.
-        header_count: how many headers it has.
-        headers_start: where the first header begins.
-        end: where the record ends.
+        timestamp_delta: milliseconds relative to the batch's base timestamp.
+        offset_delta: relative to the batch's base offset.
+        key_start, value_start, headers_start, end: byte positions in the buffer.
+        key_length, value_length: in bytes. A negative length means null.
     """
 
     timestamp_delta: "Int64s"
@@ -58,14 +54,10 @@ class RecordPositions(msgspec.Struct, frozen=True):
 
 
 def find_ends(content: bytes, count: int) -> list[int]:
-    """Where each of a batch's records ends.
-
-    Args:
-        content: the records of one batch, decompressed.
-        count: how many they are, by the batch's header.
+    """Find the end position of each of the `count` records in a decompressed batch.
 
     Raises:
-        Odd: they do not fill it.
+        Odd: the records do not fill the buffer exactly.
     """
     if not 0 <= count * _RECORD_BYTES_MIN <= len(content):
         raise Odd
@@ -92,23 +84,19 @@ def find_ends(content: bytes, count: int) -> list[int]:
 
 
 def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
-    """The fields of all records of a buffer.
-
-    Args:
-        content: records that follow each other, of one batch or of many.
-        ends: where each of them ends, the last one with the buffer.
+    """Locate the fields of all records in a buffer, given the end position of each record.
 
     Raises:
-        Odd: one is not plain, or does not end where its length says. Headers are not looked into.
+        Odd: a record is unusual or does not end where its length says. The contents of headers are not checked.
     """
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     buffer = np.frombuffer(content, dtype=np.uint8)
     at = np.empty_like(ends)
     at[0] = 0
     at[1:] = ends[:-1]
     length, at = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
-    at += 1  # the attributes
+    at += 1  # Skip the attributes byte.
     timestamp_delta, at = _numbers(buffer, at, shift_max=_VARLONG_SHIFT_MAX)
     offset_delta, at = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
     key_length, key_start = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
@@ -116,7 +104,7 @@ def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
     value_length, value_start = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
     at = value_start + np.maximum(value_length, 0)
     header_count, at = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
-    # Nothing before can lie behind the end of its record when this does not: a field is no shorter than nothing.
+    # Positions only increase, so if the last field ends inside the record, all earlier fields do.
     if (length < 0).any() or (header_count < 0).any() or np.where(header_count == 0, at != ends, at > ends).any():
         raise Odd
     return RecordPositions(
@@ -133,12 +121,8 @@ def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
 
 
 def join_ends(contents: Sequence[bytes], counts: Iterable[int]) -> "Int64s":
-    """Where the records of several batches end in the buffer that these make one after the other.
-
-    Raises:
-        Odd: as `find_ends`.
-    """
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    """Find the end position of each record in the concatenation of several batches. Raises `Odd`."""
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     base = 0
     parts = []
@@ -149,11 +133,12 @@ def join_ends(contents: Sequence[bytes], counts: Iterable[int]) -> "Int64s":
 
 
 def _numbers(buffer: "Bytes", at: "Int64s", *, shift_max: int) -> "tuple[Int64s, Int64s]":
-    """The numbers at some positions, zigzag undone, and the positions behind them.
+    """Decode the zigzag varints at the given positions, and return them with the positions after them.
 
-    Positions behind the buffer are taken for its last one: whoever follows them ends behind the record, and says so.
+    A position past the buffer reads the last byte. The record then ends in the wrong position, which the caller
+    detects.
     """
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     first = buffer.take(at, mode="clip")
     has_more = first > 0x7F
@@ -173,7 +158,7 @@ def _numbers(buffer: "Bytes", at: "Int64s", *, shift_max: int) -> "tuple[Int64s,
 def _add_further_bytes(
     buffer: "Bytes", raw: "Int64s", at: "Int64s", rows: "npt.NDArray[np.intp]", *, shift_max: int
 ) -> None:
-    """Adds what follows the second byte of the numbers of some rows."""
+    """Add the third and later bytes of the varints in the given rows."""
     shift = 14
     while rows.size:
         if shift > shift_max:
@@ -186,7 +171,7 @@ def _add_further_bytes(
 
 
 def _long_length(content: bytes, at: int) -> tuple[int, int]:
-    """The number at a position, of three bytes or more, zigzag not undone, and how many bytes it takes."""
+    """Read a varint of three or more bytes. Return its raw value, still zigzag-encoded, and its size."""
     raw = 0
     for size, shift in enumerate(range(0, _VARINT_SHIFT_MAX + 1, 7), start=1):
         group = content[at + size - 1]

@@ -1,6 +1,6 @@
-"""Where rows come from: the directories of partitions, or a broker. What Spark needs of either, and no more.
+"""The interface that Spark's readers need from a data directory or a broker.
 
-Values of this module travel to Spark's workers: they hold numbers and names, no handles.
+Spark sends these values to its workers, so they hold only numbers and names, never open handles.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,13 +13,13 @@ from exactlog.core.record.batch_format import BatchHeader
 
 
 class Extent(Struct, frozen=True):
-    """What of a partition can be read now, under the isolation level of the reader.
+    """The currently readable range of a partition, at the reader's isolation level.
 
     Attributes:
         start_offset: the log start offset.
-        end_offset: exclusive; the last stable offset for readers of committed records, else the high watermark.
-        version: the delta version that this is a view of; None where the source has no versions (a broker).
-        size_bytes: of the batches in between, for planning; 0 where it is not known.
+        end_offset: exclusive. The last stable offset for read_committed, otherwise the high watermark.
+        version: the delta version, or None for a broker. The range may also include records that have no version yet.
+        size_bytes: the size of the range, for planning, or 0 if unknown.
     """
 
     start_offset: int
@@ -29,14 +29,13 @@ class Extent(Struct, frozen=True):
 
 
 class Slice(Struct, frozen=True):
-    """A contiguous piece of one partition, read by one task.
+    """A contiguous offset range of one partition, read by one task.
 
     Attributes:
-        start_offset: the first offset of it.
         end_offset: exclusive.
-        version: the delta version as of which it is read; None: no versions, or the newest.
-        first_row: `row_seq` of its first row; None where nobody asked for it.
-        size_bytes: of its batches, for planning.
+        version: the delta version at which it is read. None means the newest, or a source without versions.
+        first_row: the `row_seq` of its first row, or None if that column is not requested.
+        size_bytes: its size, for planning.
     """
 
     topic: str
@@ -49,17 +48,13 @@ class Slice(Struct, frozen=True):
 
 
 class VisibleBatch(Struct, frozen=True):
-    """A batch of which the reader sees records: those with offsets of the slice it was asked for.
+    """A record batch, of which the reader sees the offsets from `start_offset` to before `end_offset`.
 
     Attributes:
-        header: as stored.
-        records: the batch's records, decompressed, without the header (`core.record.record_format`). They may be left
-            out, as empty bytes, where no wanted column needs them and the header tells which offsets there are.
-        start_offset: records below it are not seen.
-        end_offset: nor those from here on.
-        delta_version: the version that added it; None where it is not known.
-        origin_id: the origin of the add that it came by, the writer that supplied a sequence, else the node; None where
-            it is not known.
+        header: the stored header.
+        records: the decompressed records. They may be empty bytes if no column needs them and the offsets have no gaps.
+        delta_version: the version that added the batch, or None if unknown.
+        origin_id: the writer that supplied a sequence for the append, otherwise the node. None if unknown.
     """
 
     header: BatchHeader
@@ -71,19 +66,19 @@ class VisibleBatch(Struct, frozen=True):
 
 
 class Source(Protocol):
-    """A log that is read. Errors are `ExactlogError`s whose message names topic, partition, offset and version."""
+    """A readable log. Its errors are `ExactlogError`s that name the topic, partition, offset and version."""
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
-        """What can be read now, of every partition that was asked for; new topics and partitions come as they do."""
+        """List the readable range of each requested partition, including partitions created since the last call."""
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
-        """The same piece in several, cut between batches, each about so many bytes or less, in order of offsets."""
+        """Split a slice into consecutive slices of about `bytes_max` or less."""
 
     def count_rows(self, piece: Slice) -> int:
-        """How many rows reading it gives, from batch headers alone where that is possible."""
+        """Count the rows of a slice, from batch headers alone if possible."""
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        """The batches of it that the reader sees, in order of offsets, decompressed, their checksums checked."""
+        """Yield the visible batches of a slice in offset order, decompressed and with verified checksums."""
 
     def close(self) -> None:
-        """Lets go of files and connections; the source can be used no more."""
+        """Release files and connections. The source cannot be used afterwards."""

@@ -1,4 +1,4 @@
-"""Which source the options of a read name."""
+"""Chooses the source for a read's options."""
 
 from collections.abc import Collection
 
@@ -9,10 +9,5 @@ from exactlog.pipeline.schema import COLUMN_NAMES
 
 
 def open_source(options: ReadOptions, columns: Collection[str] = COLUMN_NAMES) -> BrokerSource | PathSource:
-    """The source of a read; nothing is opened before it is asked for something.
-
-    Args:
-        options: what to read.
-        columns: those that are wanted.
-    """
+    """Create the source for the requested columns. It opens no file or connection until it is used."""
     return BrokerSource(options) if options.path is None else PathSource(options, columns)

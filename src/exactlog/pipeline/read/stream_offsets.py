@@ -1,17 +1,18 @@
-"""Where a stream stands: what Spark keeps of it in a checkpoint, as JSON.
+"""The position of a stream, as the JSON that Spark stores in its checkpoint.
 
-    {"v": 1,                                    of this layout
-     "cluster": "c243f31eeaed44e1bebc65",       read from a broker: its cluster, where the broker tells
-     "topics": {"orders": "86bb4d19-..."},      the ids of the topics: one that is made again is another one
+    {"v": 1,                                    the format version
+     "cluster": "c243f31eeaed44e1bebc65",       the cluster id, if a broker is read and reports one
+     "topics": {"orders": "86bb4d19-..."},      the topic ids, which reveal a recreated topic
      "partitions": {"orders": {"0": {
-         "version": 12,                         read from a directory: the delta version that the position lies in
-         "offset": 345,                         the next one to read, perhaps in the middle of that version
-         "rows": 300,                           how many rows came before it: only where `row_seq` is read
-         "from": 0}}},                          where the partition began: only in the batch in which it joined
+         "version": 12,                         the delta version of the position, if a directory is read
+         "offset": 345,                         the next offset to read, possibly inside that version
+         "rows": 300,                           the number of earlier rows, if `row_seq` is read
+         "from": 0}}},                          the starting offset, only in the partition's first batch
      "initial": true}                           only before the first batch
 
-Spark asks again where a stream begins until its first batch is done, and the answer may be another one by then (new
-records came, old ones went). So that first batch keeps its own beginning, in `from`; so does that of a new partition.
+Spark requests the initial offset again after each restart until the first batch commits. New or deleted records can
+change the result in between. So the first batch stores its own start in `from`, as does the first batch of each new
+partition.
 """
 
 import re
@@ -24,42 +25,42 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 
 LAYOUT_VERSION: Final = 1
-START_AGAIN: Final = "start with a new checkpoint location, and say in the options where"
+START_AGAIN: Final = "start with a new checkpoint location, and set the starting position in the options"
 
 _PARTITION_NUMBER: Final = re.compile(r"0|[1-9][0-9]{0,9}")
 
 
 class StreamOffsetError(ExactlogError):
-    """An offset that no stream of this version, with these options, can have written."""
+    """A checkpoint offset cannot have been written by this version with these options."""
 
     code = "malformed-offset"
 
 
 class OtherLogError(ExactlogError):
-    """The checkpoint of a stream is of another log than the one that is read now."""
+    """A stream's checkpoint belongs to another log than the one being read."""
 
     code = "other-log"
 
 
 class StreamRecordsRemovedError(ExactlogError):
-    """Records that a stream has not read yet are gone."""
+    """Records were deleted before the stream read them."""
 
     code = "offset-out-of-range"
 
 
 class StreamVersionExpiredError(ExactlogError):
-    """Versions that a stream has not read yet have been vacuumed."""
+    """Versions were vacuumed before the stream read them."""
 
     code = "version-expired"
 
 
 class Position(msgspec.Struct, frozen=True):
-    """Where a stream stands in one partition.
+    """A stream's position in one partition.
 
     Attributes:
-        offset: the next one to read.
-        version: the delta version that this lies in; None where a broker is read.
-        rows: how many rows the stream has had of the partition; None where they are not counted.
+        offset: the next offset to read.
+        version: the delta version of that position, or None for a broker.
+        rows: the number of rows read so far, or None if they are not counted.
     """
 
     offset: int
@@ -68,13 +69,12 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class OffsetRange(msgspec.Struct, frozen=True):
-    """What a micro-batch has of one partition: the offsets from `start` to below `end`; at least one.
+    """The non-empty offset range of one partition in a micro-batch.
 
     Attributes:
-        start: the first offset.
         end: exclusive.
-        start_version: the delta version that the start lies in; None where it is not known.
-        first_row: `row_seq` of the first row; None where rows are not counted.
+        start_version: the delta version of the start, or None if unknown.
+        first_row: the `row_seq` of the first row, or None if rows are not counted.
     """
 
     start: int
@@ -84,14 +84,14 @@ class OffsetRange(msgspec.Struct, frozen=True):
 
 
 class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a stream stands in all its partitions.
+    """A stream's position in all its partitions.
 
     Attributes:
-        positions: of each partition that has been there so far.
-        begun: where those partitions began that joined with the batch that ends here.
-        topic_ids: of their topics, where they are known.
-        cluster_id: of the cluster, where a broker is read and tells it.
-        is_initial: whether it is before the first batch.
+        positions: the position in each partition seen so far.
+        begun: the starting offsets of the partitions whose first batch ends here.
+        topic_ids: the known topic ids.
+        cluster_id: the cluster id, if a broker is read and reports one.
+        is_initial: whether this is the position before the first batch.
     """
 
     positions: Mapping[TopicPartition, Position]
@@ -101,7 +101,7 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
     is_initial: bool = False
 
     def document(self) -> dict[str, object]:
-        """What Spark keeps; the same offset is the same document, key by key."""
+        """Encode the offset for Spark. Equal offsets give identical JSON, including the key order."""
         partitions: dict[str, dict[str, dict[str, int]]] = {}
         for place, position in sorted(self.positions.items()):
             entry = {"version": position.version, "offset": position.offset, "rows": position.rows}
@@ -118,10 +118,10 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
         return document
 
     def range_of(self, place: TopicPartition, start: "StreamOffset") -> OffsetRange | None:
-        """What a batch from `start` to here has of a partition; None: nothing.
+        """Return a partition's range in the batch from `start` to this offset, or None if it is empty.
 
         Raises:
-            StreamOffsetError: the partition goes back, or nobody knows where it began.
+            StreamOffsetError: the position moves backwards, or the partition's start is unknown.
         """
         end = self.positions[place]
         position = start.positions.get(place)
@@ -138,14 +138,17 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
         return None if first == end.offset else OffsetRange(first, end.offset, version, rows)
 
     def ranges_from(self, start: "StreamOffset") -> dict[TopicPartition, OffsetRange]:
-        """What a batch from `start` to here has of each partition, in order; those without anything are left out.
+        """Return the non-empty ranges of the batch from `start` to this offset, in partition order.
 
         Raises:
-            StreamOffsetError: a partition goes back, or is not there any more.
+            StreamOffsetError: a position moves backwards, or a partition has disappeared.
         """
         gone = start.positions.keys() - self.positions.keys()
-        if gone and not start.is_initial:  # else they joined since that batch was planned
-            raise StreamOffsetError(f"the stream stood in {_named(min(gone))}, and now does not", hint=START_AGAIN)
+        # A new initial offset may list partitions created after the batch was planned.
+        if gone and not start.is_initial:
+            raise StreamOffsetError(
+                f"{_named(min(gone))} is in the start offset of the batch but not in its end offset", hint=START_AGAIN
+            )
         ranges = {place: self.range_of(place, start) for place in sorted(self.positions)}
         return {place: found for place, found in ranges.items() if found is not None}
 
@@ -166,15 +169,12 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def parse_offset(document: object) -> StreamOffset:
-    """The offset that Spark kept, as it comes out of its JSON.
-
-    Raises:
-        StreamOffsetError: it is not one, or one of a later layout.
-    """
+    """Decode an offset from Spark's checkpoint. Raise `StreamOffsetError` if it is malformed or too new."""
     version = document.get("v") if isinstance(document, dict) else None
     if isinstance(version, int) and version > LAYOUT_VERSION:
         raise StreamOffsetError(
-            f"the checkpoint has offsets of layout {version}, this version knows {LAYOUT_VERSION}",
+            f"the checkpoint has offsets of format {version}, but this version of exactlog supports only "
+            f"{LAYOUT_VERSION}",
             hint="use the version of exactlog that wrote it, or a later one",
         )
     try:
@@ -182,7 +182,7 @@ def parse_offset(document: object) -> StreamOffset:
     except msgspec.ValidationError as error:
         raise _malformed(str(error)) from error
     if read.v != LAYOUT_VERSION:
-        raise _malformed(f"there is no layout {read.v}")
+        raise _malformed(f"there is no format {read.v}")
     positions, begun = {}, {}
     for topic, partitions in read.partitions.items():
         for number, entry in partitions.items():
@@ -205,40 +205,39 @@ def parse_offset(document: object) -> StreamOffset:
 def check_same_log(
     offset: StreamOffset, *, cluster_id: str | None, topic_ids: Mapping[str, str], is_path: bool
 ) -> None:
-    """Whether an offset is of the log that is read now.
+    """Verify that a stored offset belongs to the log that is being read.
 
     Args:
-        offset: as it was kept.
-        cluster_id: of the cluster that is read now; None where it is not known.
-        topic_ids: of the topics there are now.
-        is_path: whether a directory is read now.
+        cluster_id: the current cluster id, or None if unknown.
+        topic_ids: the current topic ids.
+        is_path: whether a directory is being read.
 
     Raises:
-        OtherLogError: another cluster, a directory in place of a broker or the reverse, or a topic that was made again.
+        OtherLogError: the cluster or the kind of source differs, or a topic was recreated.
     """
     if offset.cluster_id is not None and cluster_id is not None and offset.cluster_id != cluster_id:
         raise OtherLogError(
-            f"the checkpoint is of a stream from cluster {offset.cluster_id}, and this one reads cluster {cluster_id}",
-            hint=f"name the broker that it was of, or {START_AGAIN}",
+            f"the checkpoint belongs to cluster {offset.cluster_id}, but the stream reads cluster {cluster_id}",
+            hint=f"read the original cluster, or {START_AGAIN}",
         )
     for place, position in sorted(offset.positions.items()):
         if (position.version is not None) is not is_path:
             was, now = ("a broker", "a directory") if is_path else ("a directory", "a broker")
             raise OtherLogError(
-                f"the checkpoint is of a stream from {was}, and this one reads {now}",
+                f"the checkpoint belongs to a stream from {was}, but this stream reads {now}",
                 hint=f"read {was} again, or {START_AGAIN}",
             )
         now_id, kept_id = topic_ids.get(place.topic), offset.topic_ids.get(place.topic)
         if now_id is not None and kept_id is not None and now_id != kept_id:
             raise OtherLogError(
-                f"topic {place.topic} is not the one that the stream was reading: it was deleted and made again, or "
+                f"topic {place.topic} is not the one that the stream was reading: it was deleted and recreated, or "
                 f"belongs to another log; partition {place.partition} had been read up to {told(position)}",
                 hint=START_AGAIN,
             )
 
 
 def told(position: Position) -> str:
-    """A position in words."""
+    """Format a position for an error message."""
     return f"offset {position.offset}" + ("" if position.version is None else f" of version {position.version}")
 
 
@@ -248,6 +247,6 @@ def _named(place: TopicPartition) -> str:
 
 def _malformed(reason: str) -> StreamOffsetError:
     return StreamOffsetError(
-        f"the checkpoint has an offset that is not one of an exactlog stream: {reason}",
+        f"the checkpoint has an offset that no exactlog stream wrote: {reason}",
         hint=f"use the checkpoint with the source that wrote it, or {START_AGAIN}",
     )

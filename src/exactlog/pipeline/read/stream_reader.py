@@ -1,7 +1,7 @@
-"""`spark.readStream.format("exactlog")`: micro-batch after micro-batch of a log, each row once.
+"""Implements `spark.readStream.format("exactlog")`.
 
-The offsets are planned in a Python of the driver, which lives as long as the query and keeps its tables open: it takes
-in what is new of their delta logs and nothing else. `read` runs in the workers, on what was planned.
+A Python process on the driver plans the offsets. It lives as long as the query and keeps its tables open, so it reads
+only the new part of each delta log. `read` runs in the workers.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -48,7 +48,7 @@ ROW_COLUMN = "row_seq"
 
 
 class StreamTask(InputPartition):
-    """What one task reads, and the id that its topic had when that was planned."""
+    """The slices of one task, and their topic's id at planning time."""
 
     def __init__(self, pieces: Sequence[Slice], topic_id: str | None) -> None:
         super().__init__(None)
@@ -57,38 +57,35 @@ class StreamTask(InputPartition):
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
-    """Reads a log on and on, from its directories or from a broker; where it stands is told by `stream_offsets`.
+    """Streams a log from a data directory or a broker. `stream_offsets` defines its position.
 
-    With READ_COMMITTED a batch never goes beyond the last stable offset: what is below it is decided for ever, so that
-    a batch that is planned again has the same rows.
-
-    Every method raises `ExactlogError`s that name topic, partition, offset and version.
+    With read_committed, a batch ends at or before the last stable offset. All transactions below that offset have
+    ended, so a replayed batch has the same rows. Errors name the topic, partition, offset and version.
 
     Args:
-        schema: the columns that are wanted.
-        options: as `read_options` documents them, by names in any case.
+        schema: the requested columns.
+        options: the options of `read_options`. Names are case-insensitive.
 
     Raises:
-        InvalidOptionError, InvalidSchemaError: what is wrong with them.
+        InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
     """
 
     def __init__(self, schema: "StructType", options: Mapping[str, str]) -> None:
         with hints_kept():
             self._columns = check_schema(schema)
             parsed = parse_read_options(options, is_stream=True)
-        if parsed.path is not None:  # workers may run elsewhere in the file system
+        if parsed.path is not None:  # Workers may have another working directory.
             parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
         self._schema = schema
         self._options = parsed
         self._source: StreamSource | None = None
-        self._extents: Mapping[TopicPartition, Extent] | None = None  # as last looked at
+        self._extents: Mapping[TopicPartition, Extent] | None = None  # From the last poll.
         self._is_frozen = False
         self._turn = 0
 
     # --- offsets ------------------------------------------------------------------------------------------------
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802  Spark's name
-        """See `DataSourceStreamReader`: where the options say that the stream begins."""
         with hints_kept():
             extents, source = self._look(), self._opened()
             start = self._options.starting_version if self._options.path else self._options.starting_offsets
@@ -96,7 +93,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             return self._offset(positions, is_initial=True).document()
 
     def latestOffset(self, start: dict[str, Any], limit: ReadLimit) -> dict[str, Any]:  # noqa: N802  Spark's name
-        """See `DataSourceStreamReader`: the end of the next batch; `start` itself where there is nothing new."""
+        """Return the end of the next batch, or `start` itself if there is no new data."""
         with hints_kept():
             offset = parse_offset(start)
             extents, source = self._look(), self._opened()
@@ -122,7 +119,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             return self._offset(positions, begun=begun, before=offset).document()
 
     def getDefaultReadLimit(self) -> ReadLimit:  # noqa: N802  Spark's name
-        """See `DataSourceStreamReader`. Where both limits are set, `latestOffset` keeps the one in bytes too."""
+        """Return one limit. If both are set, `latestOffset` also applies the byte limit."""
         if self._options.rows_per_trigger_max is not None:
             return ReadMaxRows(self._options.rows_per_trigger_max)
         if self._options.bytes_per_trigger_max is not None:
@@ -130,21 +127,20 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return ReadAllAvailable()
 
     def prepareForTriggerAvailableNow(self) -> None:  # noqa: N802  Spark's name
-        """See `SupportsTriggerAvailableNow`: from now on there is what there is now."""
+        """Freeze the extents, so that the query ends at the current end of the log."""
         with hints_kept():
             self._is_frozen = False
             self._look()
             self._is_frozen = True
 
     def reportLatestOffset(self) -> dict[str, Any] | None:  # noqa: N802  Spark's name
-        """See `DataSourceStreamReader`: where the log ended when it was last looked at; for reports of progress."""
+        """Return the end of the log at the last poll, for progress reports."""
         if self._extents is None:
             return None
         ends = {place: Position(extent.end_offset, extent.version) for place, extent in self._extents.items()}
         return self._offset(ends).document()
 
     def stop(self) -> None:
-        """See `DataSourceStreamReader`."""
         if self._source is not None:
             self._source.close()
             self._source = None
@@ -152,7 +148,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     # --- rows ---------------------------------------------------------------------------------------------------
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[InputPartition]:
-        """See `DataSourceStreamReader`: what a partition has goes to one task; several, if it is much."""
+        """Plan one task for each partition with new data, or several if there is much of it."""
         with hints_kept():
             last = parse_offset(end)
             ranges = last.ranges_from(parse_offset(start))
@@ -170,15 +166,14 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
                     raise _shrunk(place, last.positions[place], extent.end_offset)
                 piece = _piece(place, begun, replace(extent, end_offset=found.end))
                 pieces.append(replace(piece, first_row=found.first_row if self._counts_rows else None))
-            # From a broker rows are counted by fetching them all: once is enough.
+            # Counting rows over a broker fetches them, so do not split and count them again.
             is_whole = self._counts_rows and not self._is_path
             bytes_max = None if is_whole else self._options.bytes_per_partition_max
             tasks = plan_tasks(source, pieces, bytes_max=bytes_max)
             return [StreamTask(task, source.topic_ids.get(task[0].topic)) for task in tasks]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
-        """See `DataSourceStreamReader`: the rows of a task, as record batches of Arrow."""
-        if not isinstance(partition, StreamTask):  # Spark's own, where there is no task
+        if not isinstance(partition, StreamTask):  # Spark passes a placeholder if no task was planned.
             return
         with hints_kept():
             source = open_stream_source(self._options, self._columns)
@@ -186,15 +181,13 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
                 now_id, piece = source.topic_id(partition.pieces[0]), partition.pieces[0]
                 if partition.topic_id is not None and now_id not in {None, partition.topic_id}:
                     raise OtherLogError(
-                        f"topic {piece.topic} was deleted and made again before offset {piece.start_offset} of "
+                        f"topic {piece.topic} was deleted and recreated before offset {piece.start_offset} of "
                         f"partition {piece.partition} was read",
                         hint=START_AGAIN,
                     )
                 yield from read_rows(source, partition.pieces, arrow_schema(self._schema))
             finally:
                 source.close()
-
-    # ------------------------------------------------------------------------------------------------------------
 
     @property
     def _is_path(self) -> bool:
@@ -210,13 +203,13 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return self._source
 
     def _look(self) -> Mapping[TopicPartition, Extent]:
-        """What there is now; of what was there when all was to be frozen, only that."""
+        """Poll the source for its extents, unless they are frozen."""
         if self._extents is None or not self._is_frozen:
             self._extents = self._opened().extents()
         return self._extents
 
     def _limits(self, limit: ReadLimit) -> tuple[int | None, int | None]:
-        """What Spark lets a batch have at most: rows, and bytes."""
+        """Return the row limit and the byte limit of a batch."""
         if isinstance(limit, ReadAllAvailable):
             return None, None
         rows_max, bytes_max = self._options.rows_per_trigger_max, self._options.bytes_per_trigger_max
@@ -224,20 +217,20 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             return limit.max_rows, bytes_max
         if isinstance(limit, ReadMaxBytes):
             return rows_max, limit.max_bytes
-        raise UnsupportedError(f"a stream of exactlog knows no limit {type(limit).__name__}")
+        raise UnsupportedError(f"an exactlog stream does not support the limit {type(limit).__name__}")
 
     def _counted(self, position: Position) -> Position:
-        """A position where the stream begins in a partition."""
+        """Start the row count of a partition's first position, if `row_seq` is requested."""
         return replace(position, rows=0) if self._counts_rows else position
 
     def _behind(self, piece: Slice, position: Position, extent: Extent) -> Position:
-        """Where the stream stands once it has read a piece, which begins at a position."""
+        """Return the position after a slice that starts at `position`."""
         source, place, rows = self._opened(), TopicPartition(piece.topic, piece.partition), None
         if self._counts_rows:
             if position.rows is None:
                 raise StreamOffsetError(
-                    f"the rows of {_named(place)} have not been counted up to {told(position)}: until then the stream "
-                    f"was read without {ROW_COLUMN}",
+                    f"the rows of {_named(place)} have not been counted up to {told(position)}, because the stream "
+                    f"was read without {ROW_COLUMN} until then",
                     hint=f"leave {ROW_COLUMN} out of the schema, or {START_AGAIN}",
                 )
             rows = position.rows + source.count_rows(piece)
@@ -261,12 +254,12 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         )
 
     def _check(self, offset: StreamOffset, extents: Mapping[TopicPartition, Extent]) -> None:
-        """Raises where a stream cannot go on from an offset without losing something, or reading something twice."""
+        """Raise if resuming from an offset would lose or repeat records."""
         source, topics = self._opened(), self._options.topics
         check_same_log(offset, cluster_id=source.cluster_id, topic_ids=source.topic_ids, is_path=self._is_path)
         for place, position in offset.positions.items():
             if topics and place.topic not in topics:
-                continue  # kept for the day when it is asked for again
+                continue  # Keep its position in case the topic is requested again.
             extent = _extent_of(place, position, extents)
             _refuse_removed(place, position, extent)
             if position.offset < extent.end_offset:
@@ -276,7 +269,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
 
 def _piece(place: TopicPartition, position: Position, extent: Extent) -> Slice:
-    """What of a partition is still to be read; its size by its share of the whole."""
+    """Return the unread part of a partition, with a size in proportion to its offsets."""
     end_offset = max(position.offset, extent.end_offset)
     share = (end_offset - position.offset) / max(1, extent.end_offset - extent.start_offset)
     return Slice(
@@ -293,8 +286,8 @@ def _extent_of(place: TopicPartition, position: Position, extents: Mapping[Topic
     extent = extents.get(place)
     if extent is None:
         raise NotFoundError(
-            f"{_named(place)}, in which the stream stands at {told(position)}, is not there any more",
-            hint=f"name the topics that are to be read in the option topics, or {START_AGAIN}",
+            f"{_named(place)} no longer exists; the stream is at {told(position)} in it",
+            hint=f"list the remaining topics in the option topics, or {START_AGAIN}",
         )
     return extent
 
@@ -303,17 +296,17 @@ def _refuse_removed(place: TopicPartition, position: Position, extent: Extent) -
     if position.offset < extent.start_offset:
         version = "" if extent.version is None else f", in version {extent.version}"
         raise StreamRecordsRemovedError(
-            f"the stream stands at {told(position)} in {_named(place)}, and the records before offset "
-            f"{extent.start_offset} have been removed{version}",
-            hint=f"{START_AGAIN}; keep records for longer than a stream may be behind (retention.ms, retention.bytes)",
+            f"the stream is at {told(position)} in {_named(place)}, but the records before offset "
+            f"{extent.start_offset} have been deleted{version}",
+            hint=f"{START_AGAIN}; set retention.ms and retention.bytes to cover the stream's longest lag",
         )
 
 
 def _shrunk(place: TopicPartition, position: Position, end_offset: int) -> OtherLogError:
     return OtherLogError(
-        f"the stream stands at {told(position)} in {_named(place)}, and for it that ends at offset {end_offset}: "
-        "it is another log, or has lost what had been read, or was read with another isolation",
-        hint=f"read what the checkpoint is of, or {START_AGAIN}",
+        f"the stream is at {told(position)} in {_named(place)}, but the partition ends at offset {end_offset}: it is "
+        "another log, it has lost records, or the isolation level has changed",
+        hint=f"read the log that the checkpoint belongs to, or {START_AGAIN}",
     )
 
 

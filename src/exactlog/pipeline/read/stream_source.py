@@ -1,4 +1,4 @@
-"""What a stream needs of a source besides: which log it is, where versions lie, and how much bytes are in offsets."""
+"""Extends the sources with what a stream needs: the log's identity, delta versions of positions, and sizes."""
 
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -19,47 +19,41 @@ from exactlog.storage.deltalog.table_reader import TableReader
 
 
 class StreamSource(Source, Sizes, Protocol):
-    """A source that a stream reads.
-
-    Attributes:
-        topic_ids: of the topics that `extents` found, where they have one.
-    """
+    """A source for a stream. `topic_ids` has the known ids of the topics that `extents` found."""
 
     topic_ids: dict[str, str]
 
     @property
     def cluster_id(self) -> str | None:
-        """The cluster that is read; None for a directory, and where the broker does not tell."""
+        """Return the cluster id, or None for a directory or a broker that reports none."""
 
     def topic_id(self, piece: Slice) -> str | None:
-        """The id of a piece's topic as it is now; None where it has none."""
+        """Return the current id of a slice's topic, or None if it has none."""
 
     def log_end(self, place: TopicPartition) -> int:
-        """Where a partition ends for whoever sees everything, as of the last `extents`."""
+        """Return a partition's end offset for read_uncommitted."""
 
     def begin(self, place: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
-        """Where a stream begins in a partition: `earliest`, `latest`, or at what a version added."""
+        """Return the starting position for `earliest`, `latest` or a version number."""
 
     def stand(self, place: TopicPartition, extent: Extent, offset: int, rows: int | None, /) -> Position:
-        """The position behind what was read of a partition."""
+        """Return the position after reading a partition up to `offset`."""
 
     def check_versions(self, place: TopicPartition, position: Position, /) -> None:
-        """Raises `StreamVersionExpiredError` where versions have been vacuumed that were not read yet."""
+        """Raise `StreamVersionExpiredError` if unread versions have been vacuumed."""
 
 
 class StreamedBroker(BrokerSource):
-    """A broker as the source of a stream: without versions."""
+    """A broker as a stream source. It has no delta versions."""
 
     def begin(self, _place: TopicPartition, extent: Extent, start: int | str | None) -> Position:
-        """See `StreamSource`."""
         return Position(extent.end_offset if start == "latest" else extent.start_offset)
 
     def stand(self, _place: TopicPartition, _extent: Extent, offset: int, rows: int | None) -> Position:
-        """See `StreamSource`."""
         return Position(offset, rows=rows)
 
     def check_versions(self, _place: TopicPartition, _position: Position) -> None:
-        """See `StreamSource`: there are none."""
+        """Do nothing, because a broker has no versions."""
 
 
 class _FileIdentity(NamedTuple):
@@ -69,7 +63,7 @@ class _FileIdentity(NamedTuple):
 
 
 class StreamedDirectory(PathSource):
-    """A data directory as the source of a stream. Sizes and places are looked up in the indexes of segments."""
+    """A data directory as a stream source. Sizes and batch boundaries come from the segment indexes."""
 
     cluster_id = None
 
@@ -78,9 +72,8 @@ class StreamedDirectory(PathSource):
         self._newest_commits: dict[Path, _FileIdentity | None] = {}
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
-        """See `Source`."""
-        # A directory that was removed and made again would look as if there was nothing new, until it has more
-        # versions than before.
+        # Reopen a table whose newest commit file has changed. A recreated directory would otherwise appear to have no
+        # new data until it had more versions than the old one.
         for directory in self._places.keys() & self._newest_commits.keys():
             if self._newest_commit(directory) != self._newest_commits[directory]:
                 del self._tables[self._places.pop(directory)]
@@ -89,15 +82,12 @@ class StreamedDirectory(PathSource):
         return found
 
     def topic_id(self, piece: Slice) -> str | None:
-        """See `StreamSource`."""
         return str(self._table(piece).metadata.topic_id)
 
     def log_end(self, place: TopicPartition) -> int:
-        """See `StreamSource`."""
         return (self._with_tails.get(place) or self._open(place)).snapshot().next_offset
 
     def begin(self, place: TopicPartition, extent: Extent, start: int | str | None) -> Position:
-        """See `StreamSource`."""
         oldest = self._open(place).oldest_version
         if isinstance(start, int):
             added = max(extent.start_offset, self.first_added(place, start))
@@ -107,7 +97,7 @@ class StreamedDirectory(PathSource):
         return Position(extent.start_offset, oldest)
 
     def stand(self, place: TopicPartition, extent: Extent, offset: int, rows: int | None) -> Position:
-        """See `StreamSource`. Behind all there is, it lies in the newest version; else in that of the last offset."""
+        """Use the newest version at the end of the log, otherwise the version of the last offset read."""
         if offset >= extent.end_offset:
             return Position(offset, extent.version, rows)
         table = self._open(place)
@@ -115,25 +105,24 @@ class StreamedDirectory(PathSource):
         return Position(offset, table.oldest_version if commit is None else commit.version, rows)
 
     def check_versions(self, place: TopicPartition, position: Position) -> None:
-        """See `StreamSource`."""
         table = self._open(place)
         oldest = table.oldest_version
         if position.version is None or position.version >= oldest:
             return
         try:
             known_from = table.first_added(oldest)
-        except VersionExpiredError:  # a checkpoint stands in for it: what it added is not told apart
+        except VersionExpiredError:  # Only a checkpoint remains of it, which does not say what it added.
             known_from = table.bounds(oldest).end_offset
         if position.offset < known_from:
             raise StreamVersionExpiredError(
-                f"the stream stands at {told(position)} in topic {place.topic}, partition {place.partition}, and of "
-                f"what follows there the versions before {oldest} have been vacuumed",
-                hint=f"{START_AGAIN}: startingVersion {oldest} or later, or earliest; vacuum so as to keep more "
-                "versions than a stream may be behind",
+                f"the stream is at {told(position)} in topic {place.topic}, partition {place.partition}, but unread "
+                f"versions before {oldest} have been vacuumed",
+                hint=f"{START_AGAIN}: startingVersion {oldest} or later, or earliest; keep enough versions in vacuum "
+                "to cover the stream's longest lag",
             )
 
     def _newest_commit(self, directory: Path) -> "_FileIdentity | None":
-        """Which file the newest version of a table is in, as far as this reader knows; None: not in one of its own."""
+        """Identify the commit file of the newest known version, or return None if it has none."""
         version = self._tables[self._places[directory]].snapshot().version
         try:
             found = (directory / DELTA_LOG_DIRECTORY / print_commit_name(version)).stat()
@@ -142,13 +131,12 @@ class StreamedDirectory(PathSource):
         return _FileIdentity(found.st_ino, found.st_mtime_ns, found.st_size)
 
     def size(self, piece: Slice) -> int:
-        """How many bytes the batches of a piece take, those that its ends cut too."""
+        """Return a slice's size, including the whole of any batch that its ends cut."""
         return _size_of(self._table(piece), piece.start_offset, piece.end_offset)
 
     def end_within(self, piece: Slice, bytes_max: int) -> int:
-        """The end of the last batch up to which a piece has no more than so many bytes; its start if there is none."""
         table = self._table(piece)
-        low, high = piece.start_offset, piece.end_offset  # what is below `low` fits; what is from `high` on does not
+        low, high = piece.start_offset, piece.end_offset  # Offsets below `low` fit. Offsets from `high` do not.
         while low < high:
             middle = (low + high) // 2
             first, behind = table.batch_bounds(middle)
@@ -159,7 +147,6 @@ class StreamedDirectory(PathSource):
         return min(low, piece.end_offset)
 
     def first_end(self, piece: Slice) -> int:
-        """The end of the first batch of a piece."""
         return min(piece.end_offset, self._table(piece).batch_bounds(piece.start_offset)[1])
 
 
@@ -170,7 +157,7 @@ def _size_of(table: TableReader, start_offset: int, end_offset: int) -> int:
 
 
 def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamSource:
-    """The source that the options name. Where it begins is for the stream to say, not for it."""
+    """Create the source for a stream. The stream, not the source, applies `startingVersion`."""
     if options.path is not None:
         return StreamedDirectory(replace(options, starting_version=None), columns)
     return StreamedBroker(options)

@@ -1,4 +1,4 @@
-"""Stopping a job when the program is told to end: what has begun is brought to its end, and nothing new begins."""
+"""Stops a job gracefully on a signal: the current step finishes and no new step starts."""
 
 import signal
 import threading
@@ -10,9 +10,9 @@ STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 class StopOnSignal:
-    """Notes SIGTERM and Ctrl-C while it is a context; the second one ends the program as Ctrl-C does.
+    """A context manager that records the first SIGTERM or Ctrl-C. The second raises `KeyboardInterrupt`.
 
-    Enter it when the session has started: Spark takes Ctrl-C for itself then. Only the main thread of a program can.
+    Enter it in the main thread, and after the session has started, because Spark installs its own Ctrl-C handler.
 
     Args:
         on_asked: called at the first signal.
@@ -24,11 +24,10 @@ class StopOnSignal:
         self._before: dict[int, Callable[[int, FrameType | None], object] | int | None] = {}
 
     def is_asked(self) -> bool:
-        """Whether the job is to stop."""
         return self._asked.is_set()
 
     def wait(self, timeout_s: float) -> bool:
-        """Waits for so long, or until the job is to stop; returns whether it is."""
+        """Wait for a stop request until the timeout, and return whether there is one."""
         return self._asked.wait(timeout_s)
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""What a Spark session needs of a machine, looked for before anything of Java runs: what is missing is one sentence."""
+"""Checks Spark's prerequisites before the JVM starts, so that a missing one gives a one-line error."""
 
 import os
 import re
@@ -12,46 +12,42 @@ from typing import Final
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 
 JAVA_MIN: Final = 17
-"""What Apache Spark 4 runs on at least."""
+"""The oldest Java that Apache Spark 4 supports."""
 
 SPARK_MIN: Final = (4, 2)
-"""The first one that asks a Python data source how much it takes at a time (SPARK-53999)."""
+"""The first Spark with admission control for Python data sources (SPARK-53999)."""
 
 SPARK_BELOW: Final = (5, 0)
 
 CLUSTER_PORT_DEFAULT: Final = 7077
 CONNECT_TIMEOUT_S: Final = 5.0
 
-INSTALL_HINT: Final = "pip install 'exactlog[spark]' installs what is needed."
+INSTALL_HINT: Final = "Run pip install '.[spark]' in a clone of exactlog."
 
 
 class SparkMissingError(ExactlogError):
-    """Spark, or a library that it needs, is not installed, or not in a version that will do."""
+    """PySpark or a library that it needs is missing or has an unsupported version."""
 
     code = "spark-missing"
 
 
 class JavaMissingError(ExactlogError):
-    """There is no Java, or not one that Spark runs on."""
+    """Java is missing or too old for Spark."""
 
     code = "java-missing"
 
 
 class JarMissingError(ExactlogError):
-    """A jar that a session was told to load is not there."""
+    """A jar that the session should load does not exist."""
 
     code = "jar-missing"
 
 
 def require_spark() -> None:
-    """Check that PySpark and Arrow are installed, in a version that will do.
-
-    Raises:
-        SparkMissingError: they are not.
-    """
+    """Raise `SparkMissingError` unless a supported PySpark and Arrow are installed."""
     wanted = f"{SPARK_MIN[0]}.{SPARK_MIN[1]}"
     try:
-        import pyspark  # noqa: PLC0415  an extra
+        import pyspark  # noqa: PLC0415  optional dependency
     except ImportError as error:
         raise SparkMissingError(f"Spark is not installed: PySpark {wanted} is needed", hint=INSTALL_HINT) from error
     installed = str(pyspark.__version__)
@@ -65,67 +61,51 @@ def require_spark() -> None:
     if found is not None and found != installed:
         raise SparkMissingError(
             f"SPARK_HOME ({home}) is Spark {found}, and PySpark is {installed}",
-            hint="Unset SPARK_HOME, or let it name the same version.",
+            hint="Unset SPARK_HOME, or point it to the same version.",
         )
     try:
-        import pyarrow as pa  # noqa: F401, PLC0415  an extra
+        import pyarrow as pa  # noqa: F401, PLC0415  optional dependency
     except ImportError as error:
         raise SparkMissingError("Arrow is not installed: PySpark needs pyarrow", hint=INSTALL_HINT) from error
 
 
 def require_lakehouse() -> None:
-    """Check that the Delta library is installed.
-
-    Raises:
-        SparkMissingError: it is not.
-    """
+    """Raise `SparkMissingError` unless the Delta library is installed."""
     try:
-        import deltalake  # noqa: F401, PLC0415  an extra
+        import deltalake  # noqa: F401, PLC0415  optional dependency
     except ImportError as error:
         raise SparkMissingError(
             "the Delta library is not installed: deltalake is needed",
-            hint="pip install 'exactlog[spark,lakehouse]' installs what is needed.",
+            hint="Run pip install '.[spark,lakehouse]' in a clone of exactlog.",
         ) from error
 
 
 def require_java() -> None:
-    """Check that the Java that Spark will start is there, and is new enough.
-
-    Raises:
-        JavaMissingError: it is not.
-    """
+    """Raise `JavaMissingError` unless the Java that Spark will start exists and is new enough."""
     program = java_program()
     found = java_version(program)
     if found < JAVA_MIN:
         raise JavaMissingError(
             f"{program} is Java {found}; Spark needs Java {JAVA_MIN} or later",
-            hint=f"Install a JDK, {JAVA_MIN} or later, or let JAVA_HOME name one.",
+            hint=f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one.",
         )
 
 
 def java_program() -> str:
-    """The Java that Spark's own scripts choose: that of JAVA_HOME, else the one on the PATH.
-
-    Raises:
-        JavaMissingError: there is none.
-    """
+    """Find Java as Spark's scripts do, in JAVA_HOME and then on the PATH. Raises `JavaMissingError`."""
     home = os.environ.get("JAVA_HOME")
     program = shutil.which("java") if not home else shutil.which(Path(home) / "bin" / "java")
     if program is None:
         where = f"JAVA_HOME is {home}, where there is no bin/java" if home else "there is no java on the PATH"
         raise JavaMissingError(
             f"Spark needs Java {JAVA_MIN} or later: {where}",
-            hint=f"Install a JDK, {JAVA_MIN} or later, or let JAVA_HOME name one.",
+            hint=f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one.",
         )
     return program
 
 
 def java_version(program: str) -> int:
-    """The feature release of a Java: 17, 21; 8 for what called itself 1.8.
-
-    Raises:
-        JavaMissingError: it does not say.
-    """
+    """Return the major version of a Java program, such as 17, or 8 for "1.8". Raises `JavaMissingError`."""
     try:
         said = subprocess.run(  # noqa: S603  the program that Spark would start
             [program, "-version"], capture_output=True, text=True, timeout=60, check=False
@@ -139,11 +119,7 @@ def java_version(program: str) -> int:
 
 
 def require_jars(jars: Iterable[str | Path]) -> None:
-    """Check that the jars of the local file system are there; others (`hdfs://...`) are for Spark to find.
-
-    Raises:
-        JarMissingError: one is not.
-    """
+    """Raise `JarMissingError` if a local jar does not exist. Spark resolves remote URLs itself."""
     for jar in jars:
         path = str(jar).removeprefix("file://")
         if "://" not in path and not Path(path).is_file():
@@ -154,11 +130,7 @@ def require_jars(jars: Iterable[str | Path]) -> None:
 
 
 def require_cluster(master: str) -> None:
-    """Check that somebody listens at the address of a standalone cluster; Spark itself would try for a minute.
-
-    Raises:
-        UnavailableError: nobody does.
-    """
+    """Raise `UnavailableError` if no standalone master accepts a connection. Spark would retry for a minute."""
     if not master.startswith("spark://"):
         return
     addresses = [_address(each) for each in master.removeprefix("spark://").split(",")]
@@ -172,7 +144,7 @@ def require_cluster(master: str) -> None:
             return
     raise UnavailableError(
         f"no Spark master answers at {', '.join(refusals)}",
-        hint="Start the cluster, or leave the master out to run in this process.",
+        hint="Start the cluster, or omit the master to run locally.",
     )
 
 

@@ -1,4 +1,4 @@
-"""A Spark session with everything set that the log needs."""
+"""Creates Spark sessions that are configured for exactlog."""
 
 import logging
 import os
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 MASTER_DEFAULT: Final = "local[*]"
 LOG_LEVEL: Final = "spark.log.level"
-"""Spark's own setting. Without it a session logs nothing: what ends a job reaches the program as an exception."""
+"""Without this setting a session logs nothing. A failed job reaches the program as an exception."""
 
 FILTER_PUSHDOWN: Final = "spark.sql.python.filterPushdown.enabled"
 _FOLDER_OF_STREAMS: Final = "streaming_job"
-"""Below the directory of `--py-files`: where Spark 4.2 has the Python that plans a stream look for them."""
+"""The subdirectory in which Spark 4.2's stream planner looks for the files of `--py-files`."""
 _QUERY_LOGGER: Final = "SQLQueryContextLogger"
-"""Where PySpark writes the stack of every exception of Java, in the program itself."""
+"""The Python logger to which PySpark writes the stack trace of every Java exception."""
 
 _DRIVER_OPTIONS: Final = "spark.driver.extraJavaOptions"
 _BASELINE_COMPILER_ONLY: Final = "-XX:TieredStopAtLevel=1"
@@ -45,28 +45,28 @@ SETTINGS: Final[Mapping[str, str]] = {
     "spark.ui.showConsoleProgress": "false",
     "spark.sql.session.timeZone": "UTC",
     FILTER_PUSHDOWN: "true",
-    # The other manager creates and renames through a second layer: 45 to 55 ms more for each micro-batch.
+    # Spark's default manager adds 45 to 55 ms to each micro-batch on a local file system.
     "spark.sql.streaming.checkpointFileManagerClass": (
         "org.apache.spark.sql.execution.streaming.checkpointing.FileSystemBasedCheckpointFileManager"
     ),
     "spark.sql.execution.arrow.pyspark.enabled": "true",
 }
-"""What a session is started with, unless the caller says otherwise."""
+"""The default settings of a session. The caller's settings override them."""
 
 _LOCAL_SETTINGS: Final[Mapping[str, str]] = {
-    # As many tasks after a shuffle as there are cores; 200, the default, is for a cluster.
+    # Spark's default of 200 shuffle partitions suits a cluster, not one machine.
     "spark.sql.shuffle.partitions": str(os.cpu_count() or 1),
 }
 
 
 class SparkStartError(ExactlogError):
-    """Spark does not start. The message begins with what it said itself."""
+    """Spark failed to start. The message includes Spark's own."""
 
     code = "spark-start"
 
 
 class SessionRunningError(ExactlogError):
-    """A session runs in this program already, and what was asked for can be set only when one starts."""
+    """A session is already running, and the requested setting can only be applied at startup."""
 
     code = "session-running"
 
@@ -78,34 +78,34 @@ def session(
     config: Mapping[str, str] | None = None,
     jars: Sequence[str | Path] = (),
 ) -> "SparkSession":
-    """A session with everything set, in which `format("exactlog")` is known; the one that runs already, if one does.
+    """Start a session with `format("exactlog")` registered, or return the running session.
 
-    Workers run the Python that runs this (`PYSPARK_PYTHON`, where set, goes before it), the driver of a local session
-    listens on loopback (`SPARK_LOCAL_IP` goes before it), filters may be pushed down (`pushDown`), times are UTC, and
-    nothing is logged: `config={"spark.log.level": "WARN"}` changes that. `SETTINGS` lists the rest.
+    Workers use this Python unless `PYSPARK_PYTHON` is set. A local driver listens on loopback unless `SPARK_LOCAL_IP`
+    is set. Times are in UTC. Spark logs nothing unless `config` has `spark.log.level`. `SETTINGS` lists the other
+    defaults.
 
     Args:
-        master: `local[N]` or the URL of a cluster. None: what `spark-submit` was told, else all cores of this machine.
-        app_name: how Spark's own pages call it.
-        config: Spark properties; they go before what is set here.
-        jars: connectors to load, as `make spark-jars` fetches them.
+        master: `local[N]` or a cluster URL. The default is the master of `spark-submit`, or else all local cores.
+        app_name: the application name in Spark's UI.
+        config: Spark properties. They override the defaults.
+        jars: connector jars to load, such as those that `make spark-jars` fetches.
 
     Raises:
-        SparkMissingError: PySpark or Arrow is not installed, or not in a version that will do.
-        JavaMissingError: there is no Java, or an old one.
-        JarMissingError: a jar is not there.
-        UnavailableError: nobody answers at the address of the cluster.
-        SessionRunningError: a session runs already, and is not as asked for.
-        SparkStartError: Spark does not start.
+        SparkMissingError: PySpark or Arrow is missing or has an unsupported version.
+        JavaMissingError: Java is missing or too old.
+        JarMissingError: a jar does not exist.
+        UnavailableError: the cluster's master cannot be reached.
+        SessionRunningError: a session with other settings is already running.
+        SparkStartError: Spark failed to start.
     """
     require_spark()
     require_jars(jars)
-    from pyspark import SparkContext  # noqa: PLC0415  an extra
+    from pyspark import SparkContext  # noqa: PLC0415  optional dependency
 
     wanted = dict(config or {})
     if master is not None:
         _require_classic(master)
-    running = SparkContext._active_spark_context  # noqa: SLF001  nothing public says whether one runs
+    running = SparkContext._active_spark_context  # noqa: SLF001  no public API exposes it
     if running is not None:
         return _reuse(running, master, wanted, jars)
     if not _is_submitted():
@@ -118,16 +118,16 @@ def session(
 
 
 def is_running() -> bool:
-    """Whether a session runs in this program, by whomever it was started."""
+    """Return whether any Spark session is running in this process."""
     try:
-        from pyspark import SparkContext  # noqa: PLC0415  an extra
+        from pyspark import SparkContext  # noqa: PLC0415  optional dependency
     except ImportError:
         return False
-    return SparkContext._active_spark_context is not None  # noqa: SLF001  nothing public says whether one runs
+    return SparkContext._active_spark_context is not None  # noqa: SLF001  no public API exposes it
 
 
 def register(spark: "SparkSession") -> None:
-    """Make `format("exactlog")` known in a session that was not made by `session`, and let `pushDown` act."""
+    """Register `format("exactlog")` and enable filter pushdown in a session that `session` did not create."""
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 
     if is_running():
@@ -139,7 +139,7 @@ def register(spark: "SparkSession") -> None:
 
 
 def _is_submitted() -> bool:
-    """Whether `spark-submit` runs this program: the JVM is there, and knows the cluster."""
+    """Return whether `spark-submit` started this program. Then the JVM exists and knows the cluster."""
     return "PYSPARK_GATEWAY_PORT" in os.environ
 
 
@@ -147,17 +147,17 @@ def _require_classic(master: str) -> None:
     if master.startswith("sc://"):
         raise ConfigError(
             f"{master} is a Spark Connect server, which has a session of its own",
-            hint="SparkSession.builder.remote(...) connects to it; exactlog.pipeline.register does the rest.",
+            hint="Connect with SparkSession.builder.remote(...), then call exactlog.pipeline.register.",
         )
     if not _MASTER.fullmatch(master):
         raise ConfigError(
-            f"{master!r} is no Spark master",
-            hint="It is local, local[N], local[*], spark://HOST:PORT, yarn or k8s://URL.",
+            f"{master!r} is not a Spark master",
+            hint="Use local, local[N], local[*], spark://HOST:PORT, yarn or k8s://URL.",
         )
 
 
 def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequence[str | Path]) -> "SparkSession":
-    from pyspark import SparkContext  # noqa: PLC0415  an extra
+    from pyspark import SparkContext  # noqa: PLC0415  optional dependency
     from pyspark.sql import SparkSession  # noqa: PLC0415
 
     if LOG_LEVEL not in wanted:
@@ -169,7 +169,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         wanted[_JARS] = ",".join([*filter(None, [wanted.get(_JARS, "")]), *map(str, jars)])
     try:
         conf = _configuration(master, app_name, wanted)
-        if SparkContext._gateway is None:  # noqa: SLF001  nothing public starts it with its errors kept
+        if SparkContext._gateway is None:  # noqa: SLF001  no public API captures startup errors
             SparkContext._ensure_initialized(gateway=_launch(conf, wanted))  # noqa: SLF001
         elif jars:
             jvm: Any = SparkContext._jvm  # noqa: SLF001
@@ -181,7 +181,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         raise
     except Exception as error:
         told = explain(error)
-        raise SparkStartError(f"Spark does not start: {told}", hint=told.hint) from error
+        raise SparkStartError(f"Spark failed to start: {told}", hint=told.hint) from error
     if _is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
     register(spark)
@@ -189,11 +189,11 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
 
 
 def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str]) -> "SparkConf":
-    """What was asked for goes before what `spark-submit` was told, and that before what is set here."""
-    from pyspark import SparkConf, SparkContext  # noqa: PLC0415  an extra
+    """Merge the settings. The caller's override those of `spark-submit`, which override the defaults."""
+    from pyspark import SparkConf, SparkContext  # noqa: PLC0415  optional dependency
 
     if _is_submitted():
-        SparkContext._ensure_initialized()  # noqa: SLF001  it finds the JVM, and with it what spark-submit was told
+        SparkContext._ensure_initialized()  # noqa: SLF001  connects to the JVM, which has the settings of spark-submit
     conf = SparkConf(loadDefaults=_is_submitted())
     conf.setAppName(app_name).setAll(list(wanted.items()))
     is_local = master is not None and master.startswith("local")
@@ -205,8 +205,8 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
 
 
 def _include_wheels(context: "SparkContext") -> None:
-    """Put wheels of `--py-files` on the path of workers: Spark sends them there and leaves them lying."""
-    included: list[str] = context._python_includes  # type: ignore[assignment]  # noqa: SLF001  of what it takes for packages
+    """Put the wheels of `--py-files` on the workers' path. Spark ships them but does not add them."""
+    included: list[str] = context._python_includes  # type: ignore[assignment]  # noqa: SLF001  the workers' package list
     for path in (context.getConf().get("spark.submit.pyFiles") or "").split(","):
         name = path.rpartition("/")[2]
         if name.endswith(".whl") and name not in included:
@@ -222,8 +222,8 @@ def _prefer_installed_pyspark(context: "SparkContext") -> None:
 
 
 def _include_in_streams() -> None:
-    """Let the driver's Python for streams find what `--py-files` and `addPyFile` bring; batches find it as it is."""
-    from pyspark import SparkFiles  # noqa: PLC0415  an extra
+    """Make the files of `--py-files` and `addPyFile` visible to the process that plans streams."""
+    from pyspark import SparkFiles  # noqa: PLC0415  optional dependency
 
     brought = Path(SparkFiles.getRootDirectory())
     folder = brought / _FOLDER_OF_STREAMS
@@ -232,8 +232,8 @@ def _include_in_streams() -> None:
 
 
 def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
-    """Start the JVM. What it says on standard error goes to a file without a name, unless a log level was asked for."""
-    from pyspark.errors import PySparkRuntimeError  # noqa: PLC0415  an extra
+    """Start the JVM. Its standard error is hidden, except for worker warnings, unless a log level is set."""
+    from pyspark.errors import PySparkRuntimeError  # noqa: PLC0415  optional dependency
     from pyspark.java_gateway import launch_gateway  # noqa: PLC0415
 
     options = wanted.get(_DRIVER_OPTIONS, "")
@@ -252,23 +252,19 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
         finally:
             output.release()
     except PySparkRuntimeError as error:
-        raise SparkStartError(f"Spark does not start: {java_words(output.text()) or error}") from error
+        raise SparkStartError(f"Spark failed to start: {java_words(output.text()) or error}") from error
 
 
 def _reuse(
     context: "SparkContext", master: str | None, wanted: Mapping[str, str], jars: Sequence[str | Path]
 ) -> "SparkSession":
-    """The session that runs, if it is as asked for or can be made so.
-
-    Raises:
-        SessionRunningError: it is not, and cannot.
-    """
-    from pyspark.sql import SparkSession  # noqa: PLC0415  an extra
+    """Return the running session after applying the settings. Raise `SessionRunningError` if that is impossible."""
+    from pyspark.sql import SparkSession  # noqa: PLC0415  optional dependency
 
     if master is not None and master != context.master:
         raise SessionRunningError(
-            f"a Spark session runs already, on {context.master}; one on {master} cannot start beside it",
-            hint="stop() ends the one that runs.",
+            f"a Spark session is already running on {context.master}, so none can start on {master}",
+            hint="Call stop() on the running session first.",
         )
     _require_loaded(context.getConf().get(_JARS), jars)
     spark = SparkSession.builder.getOrCreate()
@@ -277,8 +273,8 @@ def _reuse(
             spark.conf.set(name, value)
         elif spark.conf.get(name, None) != value:
             raise SessionRunningError(
-                f"a Spark session runs already, and {name} cannot be changed in it",
-                hint="stop() ends it; the next one can be started with it.",
+                f"a Spark session is already running, and {name} cannot be changed in it",
+                hint="Call stop() on it, then start a new session with this setting.",
             )
     register(spark)
     return spark
@@ -288,6 +284,6 @@ def _require_loaded(loaded: str | None, jars: Sequence[str | Path]) -> None:
     missing = [str(jar) for jar in jars if str(jar) not in (loaded or "").split(",")]
     if missing:
         raise SessionRunningError(
-            f"Spark runs already, without {', '.join(missing)}; it loads jars only when it starts",
-            hint="Name them where the program asks for its first session.",
+            f"Spark is already running without {', '.join(missing)}; it loads jars only when it starts",
+            hint="Pass the jars to the program's first session() call.",
         )

@@ -1,7 +1,7 @@
-"""`df.write.format("exactlog")`: one batch, in one transaction, recorded if it has a name.
+"""Implements `df.write.format("exactlog")`: one batch in one transaction, recorded if it has a txnAppId.
 
-Spark makes the writer in a Python on the driver's machine, and sends copies of it to the tasks and to whatever Python
-commits or aborts: so the transaction begins where the writer is made, and travels with it.
+Spark creates the writer in a Python process on the driver's machine. It sends copies to the tasks and to the process
+that commits or aborts. So the transaction begins in the constructor and travels with the writer.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -37,10 +37,10 @@ _SPECULATION: Final = "spark.speculation"
 
 
 class WroteMessage(WriterCommitMessage):
-    """What a task tells the driver: what it wrote, or why it could not.
+    """A task's result for the driver: what it wrote, or why it failed.
 
-    A failure that is told so ends the job as it is. One that is raised lets Spark attempt the task again and, in the
-    end, tell of the last attempt alone: that it was not the first.
+    A task returns its failure instead of raising it. If it raised, Spark would retry the task and report only the last
+    attempt's error, which says that retries are not allowed.
     """
 
     def __init__(self, outcome: TaskOutcome | TaskFailure) -> None:
@@ -48,7 +48,7 @@ class WroteMessage(WriterCommitMessage):
 
 
 class RunningTask(Struct, frozen=True):
-    """What Spark says of the task that runs here: its number, and of which batch of which streaming query it is."""
+    """The current task's partition number, streaming query id and micro-batch number."""
 
     number: int
     query: str | None
@@ -58,16 +58,16 @@ class RunningTask(Struct, frozen=True):
 def checked_options(
     schema: StructType, options: Mapping[str, str], *, overwrite: bool, is_stream: bool
 ) -> WriteOptions:
-    """The options of a write, if rows of that schema can be written with them.
+    """Parse the write options and validate the schema against them.
 
     Raises:
-        InvalidOptionError: an option is wrong, or what is there is to be overwritten.
-        InvalidColumnsError: the columns are not those of records.
+        InvalidOptionError: an option is invalid, or the mode is overwrite.
+        InvalidColumnsError: the columns cannot be written as records.
     """
     if overwrite:
         raise InvalidOptionError(
-            "a log cannot be overwritten: records are added behind those that are there",
-            hint='mode("append"), and of a stream outputMode("append")',
+            "a log cannot be overwritten: records can only be appended",
+            hint='Use mode("append"), or outputMode("append") for a stream.',
         )
     checked = parse_write_options(options, is_stream=is_stream)
     check_columns(((field.name, field.dataType.simpleString()) for field in schema.fields), checked)
@@ -75,15 +75,15 @@ def checked_options(
 
 
 def running_task() -> RunningTask:
-    """The task that runs here, once it is sure that it may write.
+    """Return the current task after checking that it may write.
 
     Raises:
-        ConfigError, RetriedTaskError: it may not (`check_attempt`).
-        TaskContextMissingError: none runs.
+        ConfigError, RetriedTaskError: it may not write (see `check_attempt`).
+        TaskContextMissingError: no task is running.
     """
     context = TaskContext.get()
     if context is None:
-        raise TaskContextMissingError("rows are written outside of a task of Spark")
+        raise TaskContextMissingError("rows can only be written inside a Spark task")
     speculation = context.getLocalProperty(_SPECULATION) or "false"
     check_attempt(attempt_number=context.attemptNumber(), is_speculative=speculation.lower() == "true")
     micro_batch = context.getLocalProperty(BATCH_PROPERTY)
@@ -95,23 +95,22 @@ def running_task() -> RunningTask:
 
 
 def outcomes_of(messages: Sequence[WriterCommitMessage | None]) -> list[TaskOutcome | TaskFailure]:
-    """What the tasks have told; those whose Python has ended have told nothing."""
+    """Extract the task results. A task whose Python process died has none."""
     return [message.outcome for message in messages if isinstance(message, WroteMessage)]
 
 
 class BatchWriter(DataSourceArrowWriter):
-    """Writes one batch. What it raises is told in `checked_options`, `begin`, `write_rows` and `commit`."""
+    """Writes one batch. See `checked_options`, `begin`, `write_rows` and `commit` for its errors."""
 
     def __init__(self, schema: StructType, options: Mapping[str, str], overwrite: bool) -> None:  # noqa: FBT001
-        """Begin the transaction."""
+        """Validate the options and begin the transaction."""
         with hints_kept():
             self._options = checked_options(schema, options, overwrite=overwrite, is_stream=False)
-            # Without a name nobody can ask for the batch again: a transactional id of its own is enough.
+            # A write without a txnAppId is never deduplicated, so a random transactional id is enough.
             transactional_id = self._options.group_id or f"{SINK_PREFIX}{uuid4()}"
             self._transaction: SinkTransaction = begin(self._options, transactional_id)
 
     def write(self, iterator: "Iterator[pa.RecordBatch]") -> WroteMessage:
-        """Write the rows of one task."""
         with hints_kept():
             task = running_task()
             version = self._options.txn_version
@@ -119,10 +118,8 @@ class BatchWriter(DataSourceArrowWriter):
             return WroteMessage(run_task(self._options, self._transaction, batch, iterator, spread_from=task.number))
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
-        """Let all count that the tasks have written."""
         with hints_kept():
             commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None]) -> None:  # noqa: ARG002  Spark's signature
-        """Let nothing count."""
         abort(self._options, self._transaction)

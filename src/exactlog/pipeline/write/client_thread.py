@@ -1,4 +1,4 @@
-"""A client for code that waits: its event loop runs in a thread of its own, so that sending goes on beside the work."""
+"""Runs an async client in a background thread, so that blocking code can build batches while others are sent."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
@@ -14,16 +14,14 @@ Result = TypeVar("Result")
 
 
 class ClientThread:
-    """A client of one cluster and the thread that it runs in; a context manager.
-
-    Leaving it gives up whatever is still under way.
+    """A context manager for a client and its event loop thread. Leaving it cancels unfinished operations.
 
     Attributes:
-        client: to be used by the coroutines that are handed over, and by nothing else.
+        client: for use only by coroutines that are passed to `submit` or `run`.
     """
 
     def __init__(self, bootstrap: str, settings: ClientSettings) -> None:
-        """Nothing is sent yet. Raises `ClientUrlError` where the addresses are malformed."""
+        """Create the client without connecting. Raises `ClientUrlError` for a malformed address."""
         self.client: Client = connect(f"kafka://{bootstrap}", settings)
         self._loop: BlockingLoop | None = None
 
@@ -42,11 +40,11 @@ class ClientThread:
             loop.close()
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
-        """Let the coroutine run beside the caller. Those handed over first begin first."""
+        """Start a coroutine without waiting for it. Coroutines start in submission order."""
         return self._running().submit(work)
 
     def run(self, work: Callable[[Client], Awaitable[Result]]) -> Result:
-        """Wait for what `work` makes of the client."""
+        """Run `work` with the client and wait for its result."""
 
         async def awaited() -> Result:
             return await work(self.client)
@@ -60,4 +58,4 @@ class ClientThread:
 
 
 def _closed() -> InvariantError:
-    return InvariantError("the thread of a client is used outside of its context")
+    return InvariantError("a ClientThread was used outside its context")

@@ -1,7 +1,7 @@
-"""Rows of Arrow as records: columns in the types that records have, and the bytes of a batch made of them at once.
+"""Encodes Arrow rows as Kafka record batches, a whole column at a time.
 
-A loop over records would be what a write spends most of its time with. The bytes are those that
-`core.record.record_format.encode_record` makes of each record; `core.record.batch_builder` makes the same batches.
+A Python loop over records would dominate the time of a write. The bytes equal those that
+`core.record.record_format.encode_record` and `core.record.batch_builder` produce.
 """
 
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     Int64s: TypeAlias = npt.NDArray[np.int64]
 
 RECORD_OVERHEAD_BYTES: Final = 32
-"""What a record takes beside key, value and headers, at most."""
+"""The maximum size of a record apart from its key, value and headers."""
 
 _NULL: Final = -1
 _NO_HEADERS: Final = b"\x00"
@@ -41,19 +41,19 @@ _MICROS_PER_MS: Final = 1_000
 
 
 class InvalidRowError(ExactlogError):
-    """A row that cannot be a record."""
+    """A row cannot be written as a record."""
 
     code = "invalid-row"
 
 
 class RecordRows(msgspec.Struct, frozen=True):
-    """Some rows in the types that records have.
+    """Rows converted to the field types of records.
 
     Attributes:
-        keys: binary; NULL where a record has none.
+        keys: binary, NULL for a record without a key.
         values: binary.
-        headers: binary: the count and the bytes of each record's headers, as they stand in a record.
-        timestamps_ms: since 1970.
+        headers: binary: each record's header count and headers, already encoded.
+        timestamps_ms: milliseconds since the epoch.
     """
 
     keys: "pa.Array"
@@ -65,13 +65,13 @@ class RecordRows(msgspec.Struct, frozen=True):
         return len(self.timestamps_ms)
 
     def take(self, places: "Int64s") -> "RecordRows":
-        """The rows at those places, in that order."""
+        """Select rows by index, in the given order."""
         return RecordRows(
             self.keys.take(places), self.values.take(places), self.headers.take(places), self.timestamps_ms[places]
         )
 
     def slice(self, start: int, end: int) -> "RecordRows":
-        """The rows from `start` up to, and without, `end`."""
+        """Select the rows from `start` up to but excluding `end`."""
         count = end - start
         return RecordRows(
             self.keys.slice(start, count),
@@ -81,22 +81,21 @@ class RecordRows(msgspec.Struct, frozen=True):
         )
 
     def copied(self) -> "RecordRows":
-        """The same rows, without the memory of those that they were cut from."""
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        """Copy the rows, so that they no longer keep the buffers of a larger array alive."""
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         return self.take(np.arange(len(self)))
 
     def sizes(self) -> "Int64s":
-        """How many bytes each record takes, at most."""
+        """Return an upper bound on the encoded size of each record."""
         lengths = (_lengths(self.keys).clip(0), _lengths(self.values).clip(0), _lengths(self.headers))
         sizes: Int64s = sum(lengths, start=lengths[0] * 0 + RECORD_OVERHEAD_BYTES)
         return sizes
 
 
 def concatenate(pieces: Sequence[RecordRows]) -> RecordRows:
-    """All rows of the pieces, in order."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     if len(pieces) == 1:
         return pieces[0]
@@ -109,12 +108,12 @@ def concatenate(pieces: Sequence[RecordRows]) -> RecordRows:
 
 
 def to_record_rows(batch: "pa.RecordBatch", *, now_ms: int) -> RecordRows:
-    """The rows of an Arrow batch of written columns; those without a time get `now_ms`.
+    """Convert an Arrow batch of writable columns. Rows without a timestamp get `now_ms`.
 
     Raises:
-        InvalidRowError: a header without a name, a time before 1970.
+        InvalidRowError: a header has no name, or a timestamp is before 1970.
     """
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     columns = dict(zip(batch.schema.names, batch.columns, strict=True))
     nulls = pa.nulls(batch.num_rows, pa.binary())
@@ -134,7 +133,7 @@ def build_batch_of_rows(
     producer_epoch: ProducerEpoch,
     base_sequence: int,
 ) -> bytearray:
-    """A transactional batch of these rows, one or more, as `build_batch` would make it of their records."""
+    """Build a transactional record batch from one or more rows."""
     base_timestamp_ms = int(rows.timestamps_ms[0])
     content = compress(compression, _encode_records(rows, base_timestamp_ms))
     header = BatchHeader(
@@ -160,8 +159,7 @@ def build_batch_of_rows(
 
 
 def _encode_records(rows: RecordRows, base_timestamp_ms: int) -> bytes:
-    """The records of a batch, one behind the other."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     key_lengths, value_lengths = _lengths(rows.keys), _lengths(rows.values)
     fields = (
@@ -178,8 +176,8 @@ def _encode_records(rows: RecordRows, base_timestamp_ms: int) -> bytes:
 
 
 def _encode_headers(column: "pa.Array | None", row_count: int) -> "pa.Array":
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
     import pyarrow.compute as pc  # noqa: PLC0415
 
     if column is None:
@@ -194,8 +192,8 @@ def _encode_headers(column: "pa.Array | None", row_count: int) -> "pa.Array":
 
 
 def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int) -> "Int64s":
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     if column is None:
         return np.full(row_count, now_ms, dtype=np.int64)
@@ -210,18 +208,18 @@ def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int) -> 
 
 
 def _lengths(column: "pa.Array") -> "Int64s":
-    """The length of each entry of a binary column; -1 where it is NULL."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow.compute as pc  # noqa: PLC0415  of the extra `spark`
+    """Return the length of each entry of a binary column, or -1 for NULL."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
     lengths: Int64s = pc.binary_length(column).fill_null(_NULL).to_numpy(zero_copy_only=False).astype(np.int64)
     return lengths
 
 
 def _varints(values: "Int64s") -> "pa.Array":
-    """Each number as `core.codec.zigzag` writes it: zigzag, seven bits a byte, the low ones first."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    """Encode each number as a zigzag varint, as `core.codec.zigzag` does."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     raw = ((values << 1) ^ (values >> 63)).view(np.uint64)
     sizes = np.ones(len(raw), dtype=np.int64)
@@ -241,21 +239,21 @@ def _varints(values: "Int64s") -> "pa.Array":
 
 
 def _joined(*columns: "pa.Array") -> "pa.Array":
-    """The entries of each row, one behind the other; NULL is nothing."""
-    import pyarrow.compute as pc  # noqa: PLC0415  of the extra `spark`
+    """Concatenate the columns row by row, treating NULL as empty."""
+    import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
     return pc.binary_join_element_wise(*columns, b"", null_handling="replace", null_replacement=b"")
 
 
 def _constant(content: bytes, row_count: int) -> "pa.Array":
-    import pyarrow as pa  # noqa: PLC0415  of the extra `spark`
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     return pa.repeat(pa.scalar(content, pa.binary()), row_count)
 
 
 def _content(column: "pa.Array") -> bytes:
-    """All entries of a column that was just made, one behind the other."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    """Concatenate all entries of a column that has not been sliced."""
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     _, offsets, content = column.buffers()
     ends = np.frombuffer(offsets, dtype=np.int32, count=len(column) + 1)

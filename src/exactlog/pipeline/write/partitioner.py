@@ -1,6 +1,6 @@
-"""Which partition each row goes to: the one that it names, else that of its key, as Kafka's clients decide it.
+"""Assigns each row to a partition: the one that it names, otherwise that of its key, as Kafka's clients do.
 
-Keys are hashed in columns, all of one length together; `client.wire.partitioner` says the same of each alone.
+Keys of equal length are hashed together as vectors. The results equal those of `client.wire.partitioner`.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,16 +26,16 @@ _WORD_BYTES: Final = 4
 
 
 class PartitionedRows:
-    """Cuts the Arrow batches of one task along the partitions that their rows go to.
+    """Splits one task's Arrow batches by target partition.
 
-    Rows without a partition and a key stay together for a while, then move on to the next partition, from the one that
-    `spread_from` names on, so that tasks begin at different ones.
+    Rows with neither partition nor key stick to one partition for `STICKY_BYTES` and then move to the next. They start
+    at partition `spread_from`, so that tasks start at different partitions.
     """
 
     def __init__(
         self, topic: str | None, partition_count: Callable[[str], int], *, spread_from: int, now_ms: Callable[[], int]
     ) -> None:
-        """With `topic` None the column of that name says where a row goes."""
+        """If `topic` is None, each row's `topic` column names its target."""
         self._topic = topic
         self._partition_count = partition_count
         self._spread_bytes = spread_from * STICKY_BYTES
@@ -43,13 +43,13 @@ class PartitionedRows:
         self._counts: dict[str, int] = {}
 
     def cut(self, batch: "pa.RecordBatch") -> Iterator[tuple[TopicPartition, RecordRows]]:
-        """The rows for each partition, in the order of the batch.
+        """Yield the rows of each partition, in their original order.
 
         Raises:
-            InvalidRowError: a row that cannot be a record, names no topic, or a partition that its topic does not have.
-            NotFoundError: a topic that does not exist.
+            InvalidRowError: a row is not a valid record, has no topic, or names a partition that does not exist.
+            NotFoundError: a topic does not exist.
         """
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         if not batch.num_rows:
             return
@@ -70,8 +70,8 @@ class PartitionedRows:
                 yield TopicPartition(topic, partition), of_topic.take(order[start:end])
 
     def _by_topic(self, batch: "pa.RecordBatch") -> Iterator[tuple[str, "Int64s | None"]]:
-        """Each topic with the places of its rows, None being all."""
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        """Yield each topic with the indexes of its rows. None means all rows."""
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         if self._topic is not None:
             yield self._topic, None
@@ -85,8 +85,7 @@ class PartitionedRows:
             yield topic, np.flatnonzero(codes == code)
 
     def _partitions(self, topic: str, rows: RecordRows, named: "pa.Array | None") -> "Int64s":
-        """The partition of each row."""
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         count = self._counts.get(topic)
         if count is None:
@@ -100,19 +99,19 @@ class PartitionedRows:
         return chosen
 
     def _checked(self, topic: str, named: "pa.Array", count: int) -> "Int64s":
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         partitions: Int64s = named.to_numpy(zero_copy_only=False).astype(np.int64)
         wrong = partitions[(partitions < 0) | (partitions >= count)]
         if len(wrong):
             raise InvalidRowError(
                 f"a row names partition {wrong[0]} of topic {topic}, which has {count} partitions",
-                hint="partitions are numbered from 0; where the column is NULL the key decides",
+                hint="Partitions are numbered from 0. If the column is NULL, the key decides.",
             )
         return partitions
 
     def _of_keys(self, rows: RecordRows, count: int) -> "Int64s":
-        import numpy as np  # noqa: PLC0415  of the extra `spark`
+        import numpy as np  # noqa: PLC0415  optional dependency
 
         chosen = partitions_of_keys(rows.keys, partition_count=count)
         bare = np.flatnonzero(chosen < 0)
@@ -124,9 +123,9 @@ class PartitionedRows:
 
 
 def partitions_of_keys(keys: "pa.Array", *, partition_count: int) -> "Int64s":
-    """The partition of every record with each of these keys; -1 where the key is NULL."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
-    import pyarrow.compute as pc  # noqa: PLC0415  of the extra `spark`
+    """Compute the partition of each key, or -1 for a NULL key."""
+    import numpy as np  # noqa: PLC0415  optional dependency
+    import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
     lengths = pc.binary_length(keys).fill_null(-1).to_numpy(zero_copy_only=False)
     chosen = np.full(len(keys), -1, dtype=np.int64)
@@ -138,8 +137,8 @@ def partitions_of_keys(keys: "pa.Array", *, partition_count: int) -> "Int64s":
 
 
 def _murmur2_of_one_length(keys: "pa.Array", length: int) -> "Words":
-    """`murmur2` of each of these keys, none of them NULL, all so long."""
-    import numpy as np  # noqa: PLC0415  of the extra `spark`
+    """Compute the murmur2 hash of non-NULL keys that all have the given length."""
+    import numpy as np  # noqa: PLC0415  optional dependency
 
     count = len(keys)
     _, offsets, content = keys.buffers()

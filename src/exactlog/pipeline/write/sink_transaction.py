@@ -1,7 +1,7 @@
-"""The transaction of one batch: begun and ended where the driver is, written in by tasks (KIP-98, KIP-447).
+"""The transaction of one batch. The driver begins and ends it, and all tasks write in it (KIP-98, KIP-447).
 
-That a batch was written is recorded in its own transaction, as an offset of a group that has no members: the offset is
-the batch's number plus one, its metadata says of which query. So the rows and the record of them count together.
+The record that the batch was written (see `batch_record`) is a consumer offset in the same transaction, so the rows and
+the record commit atomically.
 """
 
 import logging
@@ -39,67 +39,67 @@ _log = logging.getLogger(__name__)
 
 SINK_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=60_000)
 CONTACT_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=20_000)
-"""For what a batch begins with: a broker that is away for longer is told of soon. An abort is as hasty."""
+"""A shorter deadline for the first contact and for aborts, so that an unreachable broker is reported soon."""
 
 QUERY_PROPERTY: Final = "sql.streaming.queryId"
-"""The local property by which Spark tells for which streaming query something is done; in `foreachBatch` too."""
+"""The local property that holds the id of the running streaming query, also inside `foreachBatch`."""
 
 BATCH_PROPERTY: Final = "streaming.sql.batchId"
 """The local property that holds the number of the running micro-batch."""
 
 _IDENTITY_PARTITION: Final = 0
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
-_NEARLY: Final = 0.9  # clocks differ from machine to machine
+_NEARLY: Final = 0.9  # Allows for clock differences between machines.
 _OVER: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
 
 class TakenOverError(ExactlogError):
-    """Another writer has the transactional id now; this one can write no more."""
+    """Another writer has taken the transactional id and fenced this one."""
 
     code = "fenced"
 
 
 class TransactionTimedOutError(ExactlogError):
-    """A batch took longer than its transaction may stay open, so the broker has aborted it."""
+    """The broker aborted the batch's transaction because it exceeded its timeout."""
 
     code = "transaction-timed-out"
 
 
 class TransactionEndedError(ExactlogError):
-    """The transaction was ended by somebody else before the batch was complete."""
+    """The transaction was ended from outside before the batch was complete."""
 
     code = "transaction-ended"
     retryable = True
 
 
 class SharedPartitionError(ExactlogError):
-    """Two tasks write to one partition, in one transaction: what one wrote cannot be told from what the other did."""
+    """Two tasks wrote to one partition in one transaction, so their sequence numbers collide."""
 
     code = "shared-partition"
 
     def __init__(self, place: TopicPartition) -> None:
         super().__init__(
-            f"two tasks write to partition {place.partition} of topic {place.topic}: in one transaction the broker "
-            "would take the records of one for those of the other, sent again",
-            hint="exactlog.pipeline.write_exactly_once, and exactly_once_sink for foreachBatch, let one task own each "
-            "partition",
+            f"two tasks write to partition {place.partition} of topic {place.topic} in one transaction, so the broker "
+            "would drop the records of one as duplicates",
+            hint="Use exactlog.pipeline.write_exactly_once, or exactly_once_sink with foreachBatch. They give each "
+            "partition to one task.",
         )
 
 
 class UnlikeReportError(ExactlogError):
-    """A partition holds other records of the transaction than those that its task has told of."""
+    """A partition does not hold exactly the records that its task reported."""
 
     code = "unlike-report"
     retryable = True
 
 
 class SinkTransaction(msgspec.Struct, frozen=True):
-    """The transaction of one batch, as it travels to tasks and from them to where it is ended.
+    """A batch's transaction, as it is sent to the tasks and back to the process that ends it.
 
     Attributes:
-        shared: what signs the records.
-        began_at_ms: by the clock of the driver.
-        recorded: the newest batch that had been written when it began; None: none, or it is not recorded at all.
+        shared: the producer id and epoch with which all tasks write.
+        began_at_ms: the start time on the driver's clock.
+        recorded: the sink's record for each topic when the transaction began.
     """
 
     shared: SharedTransaction
@@ -108,7 +108,7 @@ class SinkTransaction(msgspec.Struct, frozen=True):
 
 
 class WrittenPartition(msgspec.Struct, frozen=True):
-    """What one task wrote to one partition; `first_offset` is None where the broker did not tell it."""
+    """What one task wrote to one partition. `first_offset` is None if the broker did not return it."""
 
     place: TopicPartition
     count: int
@@ -116,12 +116,11 @@ class WrittenPartition(msgspec.Struct, frozen=True):
 
 
 class TaskOutcome(msgspec.Struct, frozen=True):
-    """What one task did.
+    """The result of a successful task.
 
     Attributes:
-        transaction: what it wrote in.
-        batch: which batch it is.
-        written: the partitions it owned; empty where the batch had been recorded before.
+        written: the partitions that it wrote to.
+        skipped: the topics whose rows it skipped because they already have the batch.
     """
 
     transaction: SinkTransaction
@@ -131,13 +130,12 @@ class TaskOutcome(msgspec.Struct, frozen=True):
 
 
 class TaskFailure(msgspec.Struct, frozen=True):
-    """Why one task could not write: an error, as it travels. Most could not be pickled themselves.
+    """A task's error, taken apart because most errors cannot be pickled.
 
     Attributes:
-        transaction: what the task was to write in.
-        kind: of the error.
-        arguments: what it says.
-        attributes: what else it carries.
+        kind: the error's class.
+        arguments: its `args`.
+        attributes: its `__dict__`.
     """
 
     transaction: SinkTransaction
@@ -147,11 +145,10 @@ class TaskFailure(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, error: ExactlogError, transaction: SinkTransaction) -> Self:
-        """The failure that this error is."""
         return cls(transaction, type(error), error.args, dict(error.__dict__))
 
     def error(self) -> ExactlogError:
-        """The error again."""
+        """Rebuild the error."""
         raised = self.kind.__new__(self.kind)
         raised.args = self.arguments
         raised.__dict__.update(self.attributes)
@@ -159,14 +156,15 @@ class TaskFailure(msgspec.Struct, frozen=True):
 
 
 def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
-    """Take the transactional id and begin a transaction, which stays open when this process ends.
+    """Take the transactional id and begin a transaction that outlives this process.
 
-    Whatever an earlier driver has left open is aborted, and it can write no more.
+    This aborts any transaction that an earlier driver left open, and fences that driver. The sink's record is read
+    afterwards, so it includes an earlier commit whose outcome was unknown.
 
     Raises:
-        NotFoundError: the topic does not exist, and the broker does not create it.
-        ConfigError: the broker allows no transaction of that length.
-        UnavailableError: no broker answers, or it is still busy with the transaction before.
+        NotFoundError: the topic does not exist and the broker does not create topics.
+        ConfigError: the transaction timeout exceeds the broker's limit.
+        UnavailableError: no broker responds, or the previous transaction is still completing.
     """
 
     async def work(client: Client) -> SinkTransaction:
@@ -187,14 +185,20 @@ def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
 
 
 def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], batch_input: str | None = None) -> None:
-    """Let all count that the tasks of a batch have written, together with the record that it was.
+    """Commit the rows of all tasks together with the record of the batch.
+
+    Args:
+        options: the options of the write.
+        ends: the result of each task.
+        batch_input: the fingerprint of the batch's input, if known.
 
     Raises:
-        ExactlogError: what a task has failed with.
+        ExactlogError: the error of a failed task.
+        InputChangedError: the batch number was already written over other input.
         SharedPartitionError: two tasks wrote to one partition.
-        UnlikeReportError: a partition does not hold what its task has told of.
-        TakenOverError, TransactionTimedOutError, TransactionEndedError: it is too late.
-        OutcomeUnknownError: whether it was committed is not known; the next attempt will see.
+        UnlikeReportError: a partition does not hold what its task reported.
+        TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
+        OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the record.
     """
     outcomes = _all_written(ends)
     transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
@@ -225,10 +229,7 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
 
 
 def abort(options: WriteOptions, transaction: SinkTransaction) -> None:
-    """Let nothing count that was written in the transaction. What was ended before stays as it is.
-
-    A broker that cannot be reached does it by itself when the transaction times out.
-    """
+    """Abort the transaction if it is still open. An unreachable broker aborts it later, at its timeout."""
 
     async def work(client: Client) -> None:
         await client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms).abort()
@@ -237,13 +238,13 @@ def abort(options: WriteOptions, transaction: SinkTransaction) -> None:
         try:
             thread.run(work)
         except ProducerFencedError:
-            return  # it is over: timed out, taken over, or committed though nobody was told
-        except ExactlogError as error:  # why the batch has failed is what is to be told
+            return  # It has already ended: timed out, fenced, or committed with the response lost.
+        except ExactlogError as error:  # Do not hide the error that caused the abort.
             _log.warning("transaction %s was not aborted: %s", transaction.shared.transactional_id, error)
 
 
 def _all_written(ends: Sequence[TaskOutcome | TaskFailure]) -> list[TaskOutcome]:
-    """What the tasks have written. Raises what one has failed with, one that has failed by itself before others."""
+    """Return the task outcomes, or raise the task error that is most likely the root cause."""
     failures = [end for end in ends if isinstance(end, TaskFailure)]
     if failures:
         raise min(failures, key=lambda failure: _rank(failure.kind)).error()
@@ -251,14 +252,14 @@ def _all_written(ends: Sequence[TaskOutcome | TaskFailure]) -> list[TaskOutcome]
 
 
 def _rank(kind: type[ExactlogError]) -> int:
-    """How likely an error is to follow from that of another task, which has aborted the transaction."""
+    """Rank an error higher the more likely it only follows from another task's abort."""
     if issubclass(kind, TransactionEndedError):
         return 2
     return int(issubclass(kind, TakenOverError | TransactionTimedOutError))
 
 
 def one_owner_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, ...]:
-    """All that the tasks wrote, in the order of partitions. Raises `SharedPartitionError`."""
+    """List the written partitions in order. Raise `SharedPartitionError` if two tasks wrote to one."""
     owned: dict[TopicPartition, WrittenPartition] = {}
     for outcome in outcomes:
         for written in outcome.written:
@@ -269,7 +270,7 @@ def one_owner_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, .
 
 
 async def is_written_to(client: Client, place: TopicPartition, shared: SharedTransaction) -> bool:
-    """Whether the partition holds records of the transaction."""
+    """Return whether the partition already holds records of the transaction."""
     for producer in (await client.describe_producers([place]))[place]:
         if (producer.producer_id, producer.producer_epoch) == (shared.producer_id, shared.producer_epoch):
             return producer.last_sequence is not None
@@ -279,7 +280,7 @@ async def is_written_to(client: Client, place: TopicPartition, shared: SharedTra
 async def explained(
     client: Client, options: WriteOptions, transaction: SinkTransaction, error: ExactlogError
 ) -> ExactlogError:
-    """The error itself; where the transaction is over, one that says why."""
+    """Replace an error that means "the transaction has ended" by one that says why. Return others unchanged."""
     if not isinstance(error, ProducerFencedError) and error.kafka_error not in _OVER:
         return error
     shared = transaction.shared
@@ -290,7 +291,7 @@ async def explained(
             f"the transactional id of {_name(options)} has expired on the broker; the batch was not committed",
             hint="Run the batch again.",
         )
-    except ExactlogError:  # then the clock alone must tell
+    except ExactlogError:  # Decide from the elapsed time alone.
         description = None
     return why_over(options, transaction, description, now_ms=_now_ms())
 
@@ -298,32 +299,31 @@ async def explained(
 def why_over(
     options: WriteOptions, transaction: SinkTransaction, description: TransactionDescription | None, *, now_ms: int
 ) -> ExactlogError:
-    """Why a transaction that was not ended here is over, by what its coordinator says of the transactional id now."""
+    """Determine why a transaction ended, from its coordinator's current description of the transactional id."""
     name = _name(options)
     is_aborted = description is None or description.state in _ENDED_BY_COORDINATOR
     if is_aborted and now_ms - transaction.began_at_ms >= _NEARLY * options.transaction_timeout_ms:
         return TransactionTimedOutError(
             f"the transaction of {name} was open for longer than transactionTimeoutMs "
-            f"({options.transaction_timeout_ms}), so the broker has aborted it; nothing of the batch counts",
+            f"({options.transaction_timeout_ms}), so the broker aborted it; the batch was not committed",
             hint="raise transactionTimeoutMs, up to the broker's transaction.max.timeout.ms, or write smaller batches",
         )
     if description is not None and is_aborted:
         return TransactionEndedError(
-            f"the transaction of {name} was aborted from outside, by an operator or by a broker that was restarted; "
-            "nothing of the batch counts",
-            hint="run it again",
+            f"the transaction of {name} was aborted by an operator or by a broker restart; the batch was not committed",
+            hint="Run the batch again.",
         )
     return TakenOverError(
-        f"another query or job with {name} has taken over; this one can write no more, and its batch does not count",
-        hint="let one of them run alone, or give each a txnAppId of its own",
+        f"another query or job with {name} has taken over and fenced this one; the batch was not committed",
+        hint="Run only one of them, or give each its own txnAppId.",
     )
 
 
 async def _check_held(client: Client, transaction: SinkTransaction, written: Sequence[WrittenPartition]) -> None:
-    """Raises unless each partition holds of the transaction what its task has told of: no more, no less.
+    """Verify that each partition holds exactly the records that its task reported.
 
-    Another attempt of a task that goes on unseen could have added to it; a transaction that timed out and was begun
-    anew by a write, where brokers are set not to fence it, could lack its first part.
+    A zombie attempt of a task could have added records. And on a broker that does not fence a timed-out producer, a
+    later write could have begun a new transaction that lacks the first records.
     """
     shared = transaction.shared
     producers = await client.describe_producers([partition.place for partition in written])
@@ -339,9 +339,9 @@ async def _check_held(client: Client, transaction: SinkTransaction, written: Seq
             raise ProducerFencedError(ErrorCode.PRODUCER_FENCED, f"{partition.place} was written to in a later epoch")
         if not holds:
             raise UnlikeReportError(
-                f"{partition.place} does not hold the {partition.count} records of the transaction that a task has "
-                f"written there, from offset {partition.first_offset} on: it holds {found}",
-                hint="run the batch again; nothing of it counts",
+                f"{partition.place} does not hold the {partition.count} records that a task wrote from offset "
+                f"{partition.first_offset}; its producer state is {found}",
+                hint="Run the batch again. It was not committed.",
             )
 
 
@@ -349,8 +349,8 @@ def _explained_begin(error: KafkaError, options: WriteOptions) -> ExactlogError:
     if error.kafka_error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT:
         return error
     refused = ConfigError(
-        f"the broker allows no transaction of transactionTimeoutMs {options.transaction_timeout_ms}",
-        hint="set it to the broker's transaction.max.timeout.ms or less, or let the broker allow more",
+        f"transactionTimeoutMs {options.transaction_timeout_ms} exceeds the broker's limit",
+        hint="Lower it, or raise transaction.max.timeout.ms on the broker.",
     )
     refused.kafka_error = error.kafka_error
     return refused

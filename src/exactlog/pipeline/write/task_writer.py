@@ -1,7 +1,7 @@
-"""What one task of a write does: rows into batches, batches to the partitions that it owns, all in one transaction.
+"""One task of a write: builds record batches and sends them to the partitions that it owns.
 
-Batches are built where Spark hands rows over, and sent beside it: several at a time, those of a partition one after
-the other. What has been built and not acknowledged is bounded.
+The task's thread builds batches while the client's thread sends them. Different partitions are sent concurrently, and
+the batches of one partition in order. The amount of unacknowledged data is bounded.
 """
 
 import asyncio
@@ -38,48 +38,48 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 BATCH_BYTES_MAX: Final = 900_000
-"""Of the records of one batch, uncompressed: a broker takes 1 MiB unless `max.message.bytes` says otherwise."""
+"""The uncompressed size limit of a batch. It stays below the default `max.message.bytes` of 1 MiB."""
 
 BATCH_ROWS_MAX: Final = 50_000
 PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Of the rows that wait for more of their partition, in all partitions of a task."""
+"""The limit on rows that are buffered until their batch is full, over all partitions of a task."""
 
 IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of the rows whose batches were built and are not acknowledged."""
+"""The limit on rows in batches that are built but not yet acknowledged."""
 
 _LOST_PLACE: Final = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER})
 
 
 class RetriedTaskError(ExactlogError):
-    """A task is attempted again, in a transaction in which its first attempt may have written."""
+    """Spark retried a task, and the first attempt may already have written in the same transaction."""
 
     code = "retried-task"
     retryable = True
 
 
 class TaskContextMissingError(ExactlogError):
-    """A write runs outside of a task of Spark, or in a stream that does not say which batch this is."""
+    """A write runs outside a Spark task, or in a stream that has no micro-batch number."""
 
     code = "task-context-missing"
 
 
 def check_attempt(*, attempt_number: int, is_speculative: bool) -> None:
-    """Raises unless this is the one attempt of a task that may write.
+    """Reject any attempt of a task except the first and only one.
 
     Raises:
-        ConfigError: with `spark.speculation` two attempts could write side by side.
-        RetriedTaskError: another attempt came before.
+        ConfigError: `spark.speculation` is on, so two attempts could write concurrently.
+        RetriedTaskError: this is a retry.
     """
     if is_speculative:
         raise ConfigError(
-            "spark.speculation is true: two attempts of a task would write side by side",
+            "spark.speculation is true, so two attempts of a task could write concurrently",
             hint="start the session with spark.speculation=false",
         )
     if attempt_number:
         raise RetriedTaskError(
-            f"a task of the write was attempted again (attempt {attempt_number + 1}), and what its first attempt has "
-            "written cannot be told from what this one would; the batch is aborted as a whole",
-            hint="run it again; why the first attempt failed is in the log of Spark",
+            f"Spark retried a task of the write (attempt {attempt_number + 1}), which could duplicate the rows of the "
+            "first attempt; the whole batch is aborted",
+            hint="Run the batch again. Spark's log shows why the first attempt failed.",
         )
 
 
@@ -91,7 +91,7 @@ def run_task(
     *,
     spread_from: int,
 ) -> TaskOutcome | TaskFailure:
-    """What became of a task (`write_rows`). Where it fails the transaction is aborted, so that no other goes on."""
+    """Call `write_rows` and return its outcome or failure. A failure aborts the transaction, to stop other tasks."""
     try:
         return write_rows(options, transaction, batch, rows, spread_from=spread_from)
     except ExactlogError as error:
@@ -108,21 +108,18 @@ def write_rows(
     *,
     spread_from: int,
 ) -> TaskOutcome:
-    """Write all rows of a task in the transaction of its batch, unless the batch has been recorded before.
+    """Write a task's rows in the batch's transaction. Skip the rows of topics that already have the batch.
 
     Args:
-        options: where to, and how.
-        transaction: what to write in.
-        batch: which batch this is.
-        rows: of the columns that `check_columns` lets through.
-        spread_from: from which partition on rows without a key are spread.
+        rows: Arrow batches whose columns have passed `check_columns`.
+        spread_from: the first partition for rows without a key.
 
     Raises:
-        InvalidRowError: a row that cannot be a record, or that its topic does not take.
+        InvalidRowError: a row is not a valid record, or is too large for its topic.
         SharedPartitionError: another task writes to one of the partitions.
-        TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction is over.
-        TwoQueriesError: a batch of that number was written by another query.
-        UnavailableError: a broker was away for too long.
+        TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction has ended.
+        TwoQueriesError: another query has written this batch number.
+        UnavailableError: a broker was unreachable until the deadline.
     """
     if options.topic is not None and is_recorded(options, batch, transaction.recorded.get(options.topic)):
         if batch.query is not None:
@@ -148,7 +145,7 @@ def write_rows(
 
 
 class _Lane:
-    """One partition: the rows that wait, and where its batches are."""
+    """The buffered rows and the send state of one partition."""
 
     def __init__(self, place: TopicPartition) -> None:
         self.place = place
@@ -165,7 +162,7 @@ class _Lane:
 
 
 class _TransactionWriter:
-    """Sends the rows of a task. Its methods are called from one thread; batches go out from that of the client."""
+    """Sends a task's rows. One thread calls its methods, and the client's thread sends the batches."""
 
     def __init__(self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction) -> None:
         self._thread = thread
@@ -178,13 +175,13 @@ class _TransactionWriter:
         self._in_flight_bytes = 0
         self._moved = threading.Condition()
         self._failure: BaseException | None = None
-        # Two attempts of one task that go unseen of each other, and order their rows differently, must not cut them
-        # alike: a batch whose sequences are those of another one is taken for the same, sent again.
-        self._rows_max = BATCH_ROWS_MAX - random.randrange(BATCH_ROWS_MAX // 8)  # noqa: S311  hides nothing
+        # Randomize the batch limits. The broker drops a batch with the same sequence range as an earlier one, so two
+        # concurrent attempts that order their rows differently must not produce equal ranges.
+        self._rows_max = BATCH_ROWS_MAX - random.randrange(BATCH_ROWS_MAX // 8)  # noqa: S311  not for security
         self._bytes_max = BATCH_BYTES_MAX - random.randrange(BATCH_BYTES_MAX // 8)  # noqa: S311
 
     def add(self, place: TopicPartition, rows: RecordRows) -> None:
-        """Rows for a partition; they are sent when there are enough of them. Raises what sending has failed with."""
+        """Buffer rows, and send them when there are enough. Raise the error of any earlier send."""
         lane = self._lanes.get(place)
         if lane is None:
             lane = self._lanes[place] = _Lane(place)
@@ -198,7 +195,7 @@ class _TransactionWriter:
             self._cut_all()
 
     def finish(self) -> tuple[WrittenPartition, ...]:
-        """Send what is left and wait until all is acknowledged. Raises what sending has failed with."""
+        """Send the remaining rows and wait for all acknowledgements. Raise the error of any send."""
         self._cut_all()
         with self._moved:
             self._moved.wait_for(lambda: not self._in_flight_bytes or self._failure is not None)
@@ -211,7 +208,7 @@ class _TransactionWriter:
                 self._cut(lane, is_last=True)
 
     def _cut(self, lane: _Lane, *, is_last: bool) -> None:
-        """Make batches of the rows that wait; unless they are the last, those that fill none go on waiting."""
+        """Send the buffered rows as batches. Keep an incomplete last batch unless `is_last` is set."""
         rows = concatenate(lane.pending)
         ends = rows.sizes().cumsum()
         start, sent_bytes = 0, 0
@@ -228,7 +225,7 @@ class _TransactionWriter:
         lane.pending = [rows.slice(start, len(rows)).copied()] if start < len(rows) else []
 
     def _send(self, lane: _Lane, rows: RecordRows, *, size: int) -> None:
-        """Hand one batch over, when there is room for it."""
+        """Submit one batch, after waiting until the in-flight bytes are below the limit."""
         sequence = add_to_sequence(0, lane.count)
         batch = self._build(rows, sequence)
         with self._moved:
@@ -261,7 +258,7 @@ class _TransactionWriter:
             base_sequence=sequence,
         )
 
-    # --- in the thread of the client -------------------------------------------------------------------------
+    # --- These methods run in the client's thread ---------------------------------------------------------------------
 
     async def _deliver(self, lane: _Lane, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         async with lane.turn:
@@ -275,13 +272,13 @@ class _TransactionWriter:
                 raise await explained(self._thread.client, self._options, self._transaction, error) from error
 
     async def _own(self, lane: _Lane) -> None:
-        """Raises if another task has written to the partition, one that is gone or one that goes on."""
+        """Raise `SharedPartitionError` if another task, finished or running, has written to the partition."""
         if await is_written_to(self._thread.client, lane.place, self._shared):
             raise SharedPartitionError(lane.place)
         lane.is_owned = True
 
     async def _append(self, lane: _Lane, rows: RecordRows, sequence: int, batch: bytearray) -> None:
-        """Send a batch; where it is too large for the broker, in two halves."""
+        """Send a batch. If the broker rejects it as too large, send its two halves."""
         try:
             offset = await self._part.send_batch(lane.place, batch)
         except KafkaError as error:

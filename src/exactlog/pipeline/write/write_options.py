@@ -1,10 +1,10 @@
-"""The options of a write, and the columns that a written frame may have: checked before anything is sent.
+"""Validates the options of a write and the columns of its DataFrame before anything is sent.
 
-key, value  binary or string; the value must be there, though it may be NULL
-headers     an array of structs of a name (or key) and a binary value
-partition   where the record goes; NULL or absent: the key decides, as in Kafka's clients
-timestamp   NULL or absent: the time of the write
-topic       where no option names one
+key, value  binary or string; the value column is required but may hold NULL
+headers     an array of structs with a name (or key) and a binary value
+partition   the target partition; if NULL or absent, the key decides, as in Kafka's clients
+timestamp   if NULL or absent, the time of the write
+topic       the target topic, if the option `topic` is not set
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,7 +20,7 @@ from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.read.read_options import InvalidOptionError
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 900_000
-"""Fifteen minutes: what a broker allows unless its `transaction.max.timeout.ms` says otherwise."""
+"""Fifteen minutes, the default of the broker's `transaction.max.timeout.ms`."""
 
 WRITE_OPTION_NAMES: Final = (
     "bootstrap",
@@ -31,12 +31,11 @@ WRITE_OPTION_NAMES: Final = (
     "transactionTimeoutMs",
     "compression",
 )
-"""All options of writing, as they are documented."""
 
 SINK_PREFIX: Final = "exactlog-sink-"
-"""What transactional ids and groups of sinks begin with."""
+"""The prefix of a sink's transactional id and group id."""
 
-_OF_SPARK: Final = frozenset({"checkpointlocation", "queryname"})  # a stream's own, which Spark hands over with ours
+_OF_SPARK: Final = frozenset({"checkpointlocation", "queryname"})  # Spark passes these along with ours.
 _NUMBER_MAX: Final = {"txnVersion": 2**63 - 2, "transactionTimeoutMs": 2**31 - 1}
 _CODECS: Final = {codec.name.lower(): codec for codec in Compression}
 _BYTES: Final = ("binary", "string")
@@ -48,25 +47,25 @@ COLUMN_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
     "timestamp": ("timestamp",),
     "topic": ("string",),
 }
-"""The columns that can be written, with the types that each may have, in Spark's words."""
+"""The writable columns and the Spark types that each may have."""
 
 
 class InvalidColumnsError(ExactlogError):
-    """The columns of a frame are not those of records."""
+    """A DataFrame's columns cannot be written as records."""
 
     code = "invalid-columns"
 
 
 class WriteOptions(Struct, frozen=True, kw_only=True):
-    """Where rows are written, and under which identity; checked. It travels to Spark's workers.
+    """The validated options of a write. Spark sends them to its workers.
 
     Attributes:
-        bootstrap: `host:port`s of a broker, separated by commas.
-        topic: where every row goes; None: the column of that name says it.
-        txn_app_id: under which batches are recorded; None: nobody will ever ask whether this one was written.
-        txn_version: of the one batch that is written; None of a stream, where it is the id of each micro-batch.
-        transaction_timeout_ms: how long the transaction of a batch may stay open.
-        compression: of the records.
+        bootstrap: comma-separated `host:port` addresses.
+        topic: the target of every row. None uses the `topic` column.
+        txn_app_id: the name under which batches are recorded. None disables deduplication.
+        txn_version: the batch number. None in a stream, which uses the micro-batch number.
+        txn_input: any text that identifies the batch's input, so that a reused number is detected.
+        transaction_timeout_ms: how long a batch's transaction may stay open.
     """
 
     bootstrap: str
@@ -79,23 +78,21 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
 
     @property
     def group_id(self) -> str | None:
-        """The group whose offsets record which batches were written."""
+        """Return the group whose offsets record the written batches."""
         return None if self.txn_app_id is None else SINK_PREFIX + self.txn_app_id
 
 
 def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) -> WriteOptions:
-    """The options of `df.write` or, with `is_stream`, of `df.writeStream`, by names in any case.
+    """Parse the options of `df.write`, or of `df.writeStream` if `is_stream`. Names are case-insensitive.
 
     Raises:
-        InvalidOptionError: one is unknown, malformed, missing, or does not go with the others.
-        ClientUrlError: the address of the broker is malformed.
+        InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
+        ClientUrlError: the broker address is malformed.
     """
     given = _by_documented_name(options, is_stream=is_stream)
     bootstrap = given.get("bootstrap", "").removeprefix("kafka://")
     if not bootstrap:
-        raise InvalidOptionError(
-            "no bootstrap says which broker to write to", hint='option("bootstrap", "host:port") names it'
-        )
+        raise InvalidOptionError("the option bootstrap is missing", hint='Set option("bootstrap", "host:port").')
     bootstrap_addresses(f"kafka://{bootstrap}")
     if "topic" in given and (reason := reason_name_is_invalid(given["topic"])):
         raise InvalidOptionError(f"cannot write to topic {given['topic']!r}: {reason}")
@@ -117,10 +114,10 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
 
 
 def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> None:
-    """Whether rows with these columns, names and types in Spark's words, can be written with these options.
+    """Validate (name, Spark type) pairs for a write with these options.
 
     Raises:
-        InvalidColumnsError: one is unknown, twice there, missing, or of another type.
+        InvalidColumnsError: a column is unknown, repeated, missing, or of the wrong type.
     """
     seen: set[str] = set()
     for name, type_name in columns:
@@ -139,16 +136,17 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
         seen.add(name)
     if "value" not in seen:
         raise InvalidColumnsError(
-            "there is no column value", hint="for records without one, add a column value that is NULL: binary"
+            "there is no column value",
+            hint="To write records without values, add a binary column named value that is NULL.",
         )
     if options.topic is None and "topic" not in seen:
         raise InvalidColumnsError(
-            "neither the option topic nor a column topic says where the rows go", hint='option("topic", NAME)'
+            "no target topic: neither the option topic nor a topic column is given", hint='option("topic", NAME)'
         )
     if options.topic is not None and "topic" in seen:
         raise InvalidColumnsError(
-            f"the option topic ({options.topic}) and a column topic both say where the rows go",
-            hint='drop("topic") lets all rows go to the one that the option names',
+            f"the option topic ({options.topic}) and a topic column are both given",
+            hint='Call drop("topic") to write all rows to the topic in the option.',
         )
 
 
@@ -163,8 +161,8 @@ def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[
             nearest = nearest_name(name.lower(), documented)
             did_you_mean = f"did you mean {documented[nearest]}? " if nearest else ""
             raise InvalidOptionError(
-                f"{name} is no option of writing to an exactlog",
-                hint=f"{did_you_mean}There are {', '.join(WRITE_OPTION_NAMES)}.",
+                f"{name} is not a write option of exactlog",
+                hint=f"{did_you_mean}The options are {', '.join(WRITE_OPTION_NAMES)}.",
             )
         if not isinstance(value, str):
             raise InvalidOptionError(f"{known} must be a string, not {type(value).__name__}")
@@ -175,23 +173,23 @@ def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[
 
 
 def _check_identity(given: Mapping[str, str], *, is_stream: bool) -> None:
-    """Raises unless a batch can be told from every other one, or need not be."""
+    """Require either a complete batch identity (txnAppId and a number) or, outside streams, none at all."""
     if "txnInput" in given and "txnVersion" not in given:
         raise InvalidOptionError("txnInput is given without txnVersion", hint="It describes the input of that version.")
     if is_stream and "txnVersion" in given:
         raise InvalidOptionError(
-            "txnVersion is an option of df.write; in a stream it is the id of each micro-batch", hint="leave it out"
+            "txnVersion is an option of df.write; a stream uses the micro-batch number", hint="Remove the option."
         )
     if is_stream and "txnAppId" not in given:
         raise InvalidOptionError(
-            "no txnAppId: under it the micro-batches of a stream are recorded, so that none is written twice",
-            hint='option("txnAppId", NAME), a name that this query alone uses, for as long as its checkpoint lives',
+            "the option txnAppId is missing; a stream needs it to avoid writing a micro-batch twice",
+            hint='Set option("txnAppId", NAME). Use that name for this query only, as long as its checkpoint exists.',
         )
     if not is_stream and ("txnAppId" in given) != ("txnVersion" in given):
         has, lacks = ("txnAppId", "txnVersion") if "txnAppId" in given else ("txnVersion", "txnAppId")
         raise InvalidOptionError(
             f"{has} is given without {lacks}",
-            hint="both together say which batch this is; without both it is written whenever it is asked for",
+            hint="Set both to write the batch once, or neither to write it on every call.",
         )
 
 
