@@ -398,14 +398,14 @@ def refusal(frame):
 @pytest.mark.parametrize(
     ("options", "code", "message"),
     [
-        ({"versionAsOff": "1"}, "invalid-option", "versionasoff is no option of reading an exactlog"),
+        ({"versionAsOff": "1"}, "invalid-option", "versionasoff is not a read option of exactlog"),
         ({"bootstrap": "a:1"}, "invalid-option", "path and bootstrap are both given"),
-        ({"versionAsOf": "x"}, "invalid-option", "versionAsOf must be a number from 0 on, not 'x'"),
+        ({"versionAsOf": "x"}, "invalid-option", "versionAsOf must be a non-negative integer, not 'x'"),
         ({"isolation": "dirty"}, "invalid-option", "isolation must be read_uncommitted or read_committed, not 'dirty'"),
         (
             {"startingVersion": "5", "endingVersion": "4"},
             "invalid-option",
-            "endingVersion 4 lies before startingVersion 5",
+            "endingVersion 4 is before startingVersion 5",
         ),
         (
             {"versionAsOf": "7"},
@@ -434,11 +434,11 @@ def test_what_cannot_be_asked_for_is_told_in_one_sentence(spark, tmp_path, optio
 def test_a_hint_comes_along(spark, tmp_path):
     make_log(tmp_path)
 
-    assert refusal(read(spark, tmp_path, versionAsOff=1)).hint.startswith("did you mean versionAsOf? There are path, ")
+    assert refusal(read(spark, tmp_path, versionAsOff=1)).hint.startswith("did you mean versionAsOf? ")
 
 
 def test_a_path_that_is_no_log_is_told(spark, tmp_path):
-    assert str(refusal(read(spark, tmp_path))) == f"{tmp_path} is no partition and no data directory"
+    assert str(refusal(read(spark, tmp_path))) == f"{tmp_path} is not a partition or a data directory"
 
 
 @pytest.mark.parametrize(
@@ -446,7 +446,7 @@ def test_a_path_that_is_no_log_is_told(spark, tmp_path):
     [
         ("ofset bigint", "a log has no column ofset; there are key, value, headers, topic, "),
         ("value string", "column value of a log is binary, not string"),
-        ("key binary NOT NULL", "column key of a log may be NULL, the schema says it is not"),
+        ("key binary NOT NULL", "column key of a log may be NULL, but the schema declares it NOT NULL"),
     ],
 )
 def test_a_schema_that_does_not_fit_is_told(spark, tmp_path, schema, message):

@@ -220,6 +220,6 @@ def test_another_cluster_ends_a_stream(bootstrap, topic):
     query.run_available()
     with Broker() as other:
         with_client(other.bootstrap_servers, write)
-        with pytest.raises(OtherLogError, match=r"is of a stream from cluster .*, and this one reads cluster"):
+        with pytest.raises(OtherLogError, match=r"cluster .*cluster "):
             query.restart(bootstrap=other.bootstrap_servers).run_available()
     query.reader.stop()

@@ -242,7 +242,7 @@ def test_json_values_become_columns_and_what_is_none_is_kept(spark, kind, broker
 @pytest.mark.parametrize(
     ("schema", "told"),
     [
-        ("id NOPE", "is no DDL of Spark"),
+        ("id NOPE", "id NOPE"),
         ("", "names no field"),
         ("_corrupt_record STRING", "names _corrupt_record"),
         ("a STRUCT<b: ARRAY<VARCHAR(3)>>", r"is varchar\(3\)"),

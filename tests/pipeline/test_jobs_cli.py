@@ -67,7 +67,7 @@ def test_purging_prints_what_is_due_and_how_it_goes_on(run, broker, store, path)
     told = json.loads(out)
     assert (code, told["due"], told["purges"], told["is_dry_run"], told["shares"]) == (0, 4, 0, True, 3)
     assert date.fromisoformat(told["through"]) <= datetime.now(UTC).date()
-    assert "share 3 of 3: 4 journals due so far, 0 purges asked for" in lines
+    assert "key range 3 of 3: 4 journals due so far, 0 purges written" in lines
 
     code, out, _ = run("purge-expired", "--store", store, "--topic", TOPIC)
     replicate(broker, store, TOPIC)
@@ -100,7 +100,7 @@ def test_exporting_journals_adds_what_is_not_there_yet(run, store, tmp_path):
 
     told = json.loads(out)
     assert (code, told["rows"], told["topics_left"]) == (0, 12, 0)
-    assert any(line.startswith("topic flights, 1 of 1: share 2 of 2: 12 events") for line in lines)
+    assert any(line.startswith("topic flights, 1 of 1: key range 2 of 2: 12 events") for line in lines)
     assert DeltaTable(tmp_path / "t").to_pyarrow_table().num_rows == 12
     code, out, _ = run("export-journals", "--store", store, "--target", tmp_path / "t", "-o", "table")
     assert (code, out.startswith("rows")) == (0, True)
@@ -162,7 +162,7 @@ def test_a_job_that_is_told_to_stop_ends_after_its_round_and_says_what_is_left(b
         said = []
         for line in running.stderr:
             said.append(line)
-            if line.startswith("share 2 of 400"):
+            if line.startswith("key range 2 of 400"):
                 running.send_signal(signal.SIGTERM)
         out = running.stdout.read()
 
@@ -206,7 +206,7 @@ def test_a_job_that_is_killed_half_way_is_run_again_and_all_is_done_once(run, br
         start_new_session=True,
     ) as running:
         for line in running.stderr:
-            if "share 6 of 12" in line:
+            if "key range 6 of 12" in line:
                 os.killpg(running.pid, signal.SIGKILL)  # its JVM and its workers too
 
     assert running.returncode == -signal.SIGKILL

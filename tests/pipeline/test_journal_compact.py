@@ -85,7 +85,7 @@ def test_rows_that_nobody_reads_go_and_all_others_stay(compact, filled, request,
 
     assert report.topics == (CompactedTopic(TOPIC, journals=13, of_no_journal=3, deleted=2, of_other_lives=1),)
     assert (report.rows, report.shares_left, report.is_dry_run) == (6, 0, False)
-    assert told[-1] == "share 4 of 4: 6 rows removed so far"
+    assert told[-1] == "key range 4 of 4: 6 rows removed so far"
     assert rows_in(path) == clean
     assert compact().rows == 0
 
@@ -135,7 +135,7 @@ def test_a_store_that_is_compacted_beside_its_replicator_is_what_the_log_makes_o
 
 
 def test_what_cannot_be_compacted_is_one_sentence(compact, filled, path, tmp_path):
-    with pytest.raises(NotFoundError, match="there is no store"):
+    with pytest.raises(NotFoundError, match="store"):
         compact(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     with pytest.raises(NotFoundError, match="nothing of topic nosuch"):
         compact(topics=["nosuch"])

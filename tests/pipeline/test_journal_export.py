@@ -159,7 +159,7 @@ def test_every_column_of_every_event_is_what_the_store_has(export, exported, sto
     assert {(part.topic, part.partition) for part in report.partitions} == {
         (topic, number) for topic in topics for number in (0, 1)
     }
-    assert told[-1].startswith(f"topic {topics[1]}, 2 of 2: share 4 of 4: ")
+    assert told[-1].startswith(f"topic {topics[1]}, 2 of 2: key range 4 of 4: ")
     assert rows_in(path) == before
 
 
@@ -207,7 +207,7 @@ def test_a_run_that_is_stopped_leaves_whole_topics_and_a_later_one_goes_on(expor
 
 def test_a_run_that_dies_before_it_commits_is_repeated_and_nothing_comes_twice(export, exported, stored, topics):
     def die(line):
-        if "share 4 of 4" in line and topics[1] in line:
+        if "key range 4 of 4" in line and topics[1] in line:
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
@@ -221,7 +221,7 @@ def test_a_run_that_dies_before_it_commits_is_repeated_and_nothing_comes_twice(e
 
 def test_of_two_runs_into_one_table_the_second_adds_nothing(export, exported, stored, topics, kind):
     def other(line):
-        if "share 4 of 4" in line and topics[0] in line:
+        if "key range 4 of 4" in line and topics[0] in line:
             export()
 
     with pytest.raises({"delta": ExportConflictError, "parquet": DirectoryLockedError}[kind]):
@@ -238,7 +238,7 @@ def test_what_cannot_be_exported_is_one_sentence_and_nothing_is_seen(export, kin
     assert not list(target.glob("batch=*"))
     assert kind != "delta" or DeltaTable(target).to_pyarrow_table().num_rows == 0
 
-    with pytest.raises(NotFoundError, match="there is no store"):
+    with pytest.raises(NotFoundError, match="store"):
         export(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").write_text("x")

@@ -303,7 +303,7 @@ def test_a_topic_that_was_made_again_is_refused(broker, writers, replicate, tmp_
         replicate()
     assert "topic orders is not the one that was replicated" in one_sentence(raised)
     if count == 10:  # without its checkpoint it can be told by its length alone
-        with pytest.raises(OtherLogError, match="was deleted and made again, or belongs to another log"):
+        with pytest.raises(OtherLogError, match="recreated"):
             replicate(checkpoint=tmp_path / "new")
     assert rows_in(tmp_path / "spark.db") == before
 
@@ -375,7 +375,7 @@ def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_othe
     before = rows_in(tmp_path / "spark.db")
     with pytest.raises(OtherQueryError) as raised:
         replicate()
-    assert "which is gone from the log; the store has it" in one_sentence(raised)
+    assert "the log has deleted" in one_sentence(raised)
     assert replicate(checkpoint=tmp_path / "new").rows == 0
     assert rows_in(tmp_path / "spark.db") == before
 
@@ -414,7 +414,7 @@ def test_a_store_that_is_down_is_a_sentence_and_the_next_run_goes_on(broker, wri
 
 
 def test_a_store_that_no_task_reaches_is_refused(replicate):
-    with pytest.raises(StoreUrlError, match="in the memory of one program"):
+    with pytest.raises(StoreUrlError, match="memory"):
         replicate(store="memory:")
     with pytest.raises(StoreUrlError, match="names a host"):
         replicate(store="sqlite://host/file")

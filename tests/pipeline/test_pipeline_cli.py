@@ -65,7 +65,7 @@ def test_an_export_prints_its_metrics_and_tells_how_it_goes_on(run, broker, writ
     (part,) = metrics["partitions"]
     assert part["version"] == 1
     assert part | {"rows": 2, "to_offset": 2} == part
-    assert any("round 1 of 1: 2 rows in 1 files" in line for line in lines)
+    assert any("wave 1 of 1: 2 rows in 1 files" in line for line in lines)
     assert DeltaTable(tmp_path / "t").to_pyarrow_table().num_rows == 2
 
 

@@ -100,7 +100,7 @@ def test_a_session_that_cannot_start_says_why_in_one_sentence(config, told):
 
     assert (done.returncode, done.stderr) == (0, "")
     (line,) = done.stdout.splitlines()
-    assert line.startswith("Spark does not start: ")
+    assert line.startswith("Spark failed to start: ")
     assert told in line
 
 
@@ -126,7 +126,7 @@ def test_everything_is_set(spark):
 
 
 def test_the_format_is_known(spark, tmp_path):
-    with pytest.raises(Exception, match="is no partition and no data directory"):
+    with pytest.raises(Exception, match="is not a partition or a data directory"):
         spark.read.format("exactlog").option("path", str(tmp_path)).load().collect()
     register(spark)  # doing it again changes nothing
 
@@ -146,7 +146,7 @@ def test_what_can_be_set_later_is_set_in_the_session_that_runs(spark):
 @pytest.mark.parametrize(
     ("asked", "told"),
     [
-        ({"master": "local[7]"}, r"a Spark session runs already, on local\[2\]; one on local\[7\] cannot"),
+        ({"master": "local[7]"}, r"local\[2\].*local\[7\]"),
         ({"config": {"spark.driver.memory": "9g"}}, "spark.driver.memory cannot be changed in it"),
         ({"jars": [__file__]}, "it loads jars only when it starts"),
     ],

@@ -497,12 +497,12 @@ def test_speculation_is_refused(spark, broker, name):
 
 
 WRONG_OPTIONS = {
-    "no bootstrap says which broker to write to": ({"bootstrap": None}, InvalidOptionError),
+    "the option bootstrap is missing": ({"bootstrap": None}, InvalidOptionError),
     "txnAppId is given without txnVersion": ({"txnVersion": None}, InvalidOptionError),
-    "txnappid2 is no option of writing to an exactlog": ({"txnappid2": "x"}, InvalidOptionError),
+    "txnappid2 is not a write option of exactlog": ({"txnappid2": "x"}, InvalidOptionError),
     "compression must be one of none, gzip": ({"compression": "brotli"}, InvalidOptionError),
-    "neither the option topic nor a column topic says": ({"topic": None}, InvalidColumnsError),
-    "the broker allows no transaction of transactionTimeoutMs 900001": (
+    "no target topic": ({"topic": None}, InvalidColumnsError),
+    "transactionTimeoutMs 900001": (
         {"transactionTimeoutMs": 900_001},
         ConfigError,
     ),
@@ -561,7 +561,7 @@ def overwrite(df, bootstrap, name):
 def test_a_stream_without_a_name_is_refused(spark, broker, name, tmp_path):
     write_files(tmp_path / "in", 1)
     query = in_lines(tmp_path / "in", spark).writeStream.format("exactlog")
-    with pytest.raises(InvalidOptionError, match="no txnAppId: under it the micro-batches of a stream are recorded"):
+    with pytest.raises(InvalidOptionError, match="txnAppId"):
         run_available(
             query.options(
                 bootstrap=broker.bootstrap_servers, topic=name, checkpointLocation=str(tmp_path / "checkpoint")

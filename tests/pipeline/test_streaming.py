@@ -356,7 +356,7 @@ def test_a_checkpoint_of_a_directory_is_not_gone_on_with_from_a_broker(stream, l
     log.plain(topic, b"0")
     stream("path", topic)
     error = refusal_of(stream, "bootstrap", topic)
-    assert "is of a stream from a directory, and this one reads a broker" in str(error)
+    assert "from a directory" in str(error)
 
 
 @pytest.mark.parametrize(

@@ -119,5 +119,5 @@ def test_what_does_not_go_together_is_refused_before_anything_runs(copy):
         copy(connector="kafka")
     with pytest.raises(InvalidOptionError, match="connector must be exactlog or kafka"):
         copy(connector="pulsar")
-    with pytest.raises(InvalidOptionError, match="no broker says where to copy to"):
+    with pytest.raises(InvalidOptionError, match="target broker"):
         copy(to="")

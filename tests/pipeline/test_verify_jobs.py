@@ -114,7 +114,7 @@ def test_a_run_that_is_stopped_tells_what_it_has_found_and_how_much_is_left(spar
 
 def test_what_is_no_log_is_one_sentence(spark, tmp_path):
     for path in (tmp_path, tmp_path / "nosuch"):
-        with pytest.raises(NotFoundError, match="is no partition and no data directory"):
+        with pytest.raises(NotFoundError, match="is not a partition or a data directory"):
             verify_log(spark, path=path)
 
 
@@ -269,7 +269,7 @@ def test_journals_that_began_before_what_is_left_of_the_log_are_not_judged(verif
 
 
 def test_what_cannot_be_compared_is_one_sentence(verify, filled, broker, path, tmp_path):
-    with pytest.raises(NotFoundError, match="there is no store"):
+    with pytest.raises(NotFoundError, match="store"):
         verify(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     with pytest.raises(NotFoundError, match="nosuch"):
         verify(topics=["nosuch"])

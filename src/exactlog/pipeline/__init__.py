@@ -48,7 +48,7 @@ __all__ = [
     "write_exactly_once",
 ]
 
-_HOMES = {
+_MODULES = {
     "ExactlogDataSource": "exactlog.pipeline.data_source",
     "ReplicationSettings": "exactlog.pipeline.event_journal.driver",
     "clean_regions": "exactlog.pipeline.jobs.clean_wal",
@@ -73,8 +73,8 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415  keeps the package import fast
 
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(import_module(_MODULES[name]), name)

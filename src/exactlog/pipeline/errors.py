@@ -16,8 +16,8 @@ from exactlog.core.model.errors import ExactlogError, KafkaError
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
 _HINT_NOTE: Final = "hint: "
-_WORDS_MAX: Final = 500
-_NO_WORDS: Final = (
+_MESSAGE_LENGTH_MAX: Final = 500
+_NOISE_PREFIXES: Final = (
     "WARNING",
     "Picked up ",
     "Setting default log level",
@@ -34,9 +34,9 @@ _RAISED: Final = re.compile(
     re.MULTILINE,
 )
 _PYTHON_ERROR: Final = re.compile(
-    r"^(?P<name>[A-Za-z_][\w.]*(?:Error|Exception|Warning|Interrupt|Exit)): (?P<words>.+)$"
+    r"^(?P<name>[A-Za-z_][\w.]*(?:Error|Exception|Warning|Interrupt|Exit)): (?P<message>.+)$"
 )
-_JAVA_ERROR: Final = re.compile(r"^(?:: |Caused by: )?(?:[a-z][\w$]*\.)+(?P<name>[A-Z][\w$]*)(?:: (?P<words>.*))?$")
+_JAVA_ERROR: Final = re.compile(r"^(?:: |Caused by: )?(?:[a-z][\w$]*\.)+(?P<name>[A-Z][\w$]*)(?:: (?P<message>.*))?$")
 _MISSING_MODULE: Final = re.compile(r"ModuleNotFoundError: No module named '(?P<module>[^']+)'")
 _MISSING_SOURCE: Final = re.compile(r"[Ff]ailed to find (?:the )?data source: (?P<source>\w+)")
 _STAGE_FAILED: Final = re.compile(
@@ -91,7 +91,7 @@ class PackageMissingError(ExactlogError):
 
 
 @contextmanager
-def hints_kept() -> Iterator[None]:
+def preserve_hints() -> Iterator[None]:
     """Attach an error's hint and Kafka error code as notes, so that they survive in Spark's traceback text.
 
     Use it around code that runs in a worker or in a `foreachBatch` function.
@@ -116,8 +116,8 @@ def explain(error: BaseException) -> ExactlogError:
     """Return the exactlog error behind an exception from Spark. An exactlog error is returned unchanged.
 
     An error raised in a worker gets back its class and message. It also gets back its hint and Kafka error code if
-    `hints_kept` attached them. Its other attributes are lost. An unrecognized exception becomes a `SparkFailedError`
-    with the class name and the first line of the message.
+    `preserve_hints` attached them. Its other attributes are lost. An unrecognized exception becomes a
+    `SparkFailedError` with the class name and the first line of the message.
     """
     for each in _chain(error):
         if isinstance(each, ExactlogError):
@@ -129,15 +129,15 @@ def explain(error: BaseException) -> ExactlogError:
     return found
 
 
-def java_words(text: str) -> str:
-    """Return the first error message in JVM output, without class name and stack trace, or an empty string."""
+def java_message(text: str) -> str:
+    """Return the first error message in JVM output, without class name and stack trace. It may be empty."""
     for line in text.splitlines():
         stripped = line.strip().removeprefix('Exception in thread "main" ')
-        if not stripped or stripped.startswith(_NO_WORDS):
+        if not stripped or stripped.startswith(_NOISE_PREFIXES):
             continue
         match = _JAVA_ERROR.match(stripped)
-        words = (match["words"] or match["name"]) if match else stripped
-        return _shortened(words)
+        message = (match["message"] or match["name"]) if match else stripped
+        return _shortened(message)
     return ""
 
 
@@ -210,11 +210,11 @@ def _unknown(error: BaseException, text: str) -> ExactlogError:
     raised = _python_error(text)
     if raised is not None:
         return WorkerFailedError(f"a task failed: {raised}")
-    words = _spark_words(text)
+    message = _spark_message(text)
     kinds = {kind.__name__ for kind in type(error).__mro__}
     if "AnalysisException" in kinds or "ParseException" in kinds:
-        return SparkRefusedError(words)
-    return SparkFailedError(f"{type(error).__name__}: {words}" if words else type(error).__name__)
+        return SparkRefusedError(message)
+    return SparkFailedError(f"{type(error).__name__}: {message}" if message else type(error).__name__)
 
 
 def _python_error(text: str) -> str | None:
@@ -225,15 +225,15 @@ def _python_error(text: str) -> str | None:
     return _shortened(_SQL_STATE.sub("", errors[-1])) if errors else None
 
 
-def _spark_words(text: str) -> str:
+def _spark_message(text: str) -> str:
     """Return the first informative line, without Spark's error condition and SQLSTATE."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if lines and lines[0].startswith("An error occurred while calling") and len(lines) > 1:
         lines = lines[1:]
-    first = java_words(lines[0]) if lines else ""
+    first = java_message(lines[0]) if lines else ""
     stage = _STAGE_FAILED.search(first)
     if stage is not None:
-        first = f"a task failed {stage['times']} times: {java_words(stage['why'])}"
+        first = f"a task failed {stage['times']} times: {java_message(stage['why'])}"
     if "terminated with exception: " in first:
         first = first.partition("terminated with exception: ")[2]
     return _shortened(_SQL_STATE.sub("", _CONDITION.sub("", first)))
@@ -260,5 +260,5 @@ def _is_session_dead() -> bool:
     return False
 
 
-def _shortened(words: str) -> str:
-    return words if len(words) <= _WORDS_MAX else f"{words[:_WORDS_MAX]}…"
+def _shortened(message: str) -> str:
+    return message if len(message) <= _MESSAGE_LENGTH_MAX else f"{message[:_MESSAGE_LENGTH_MAX]}…"

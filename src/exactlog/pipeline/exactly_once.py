@@ -94,7 +94,7 @@ def write_exactly_once(
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
     counts, records = _look_up(options)
     try:
-        _make_known(spark)
+        _register_in_thread(spark)
         query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
         is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(txn_version)
         description = input_of_query(spark, query, txn_version) if query and is_micro_batch else None
@@ -233,9 +233,9 @@ def _routed(df: "DataFrame", options: WriteOptions, counts: Mapping[str, int], t
     if "partition" in columns:
         target = sf.coalesce(sf.col("partition"), target)
     owner = sf.coalesce(first + target, sf.pmod(sf.xxhash64(topic), sf.lit(2**31 - 1)).cast("int"))
-    placed = df.withColumn("partition", target).withColumn(_OWNER, owner)
+    routed = df.withColumn("partition", target).withColumn(_OWNER, owner)
     tasks = max(1, min(tasks_max, sum(counts.values())))
-    return placed.repartitionById(tasks, _OWNER).drop(_OWNER)
+    return routed.repartitionById(tasks, _OWNER).drop(_OWNER)
 
 
 def _of_topic(topic: "Column", numbers: Mapping[str, int]) -> "Column":
@@ -270,7 +270,7 @@ def _hash_of_key() -> "Callable[[Column], Column]":
     return found
 
 
-def _make_known(spark: "SparkSession") -> None:
+def _register_in_thread(spark: "SparkSession") -> None:
     """Make the data source available in this thread. Spark looks in the active session, and a new thread has none."""
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 

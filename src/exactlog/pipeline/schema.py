@@ -82,7 +82,7 @@ def check_schema(schema: "StructType") -> tuple[str, ...]:
     """
     names = tuple(field.name for field in schema.fields)
     if not names:
-        raise InvalidSchemaError("the schema has no column", hint=_there_are())
+        raise InvalidSchemaError("the schema has no column", hint=_list_columns())
     for field in schema.fields:
         column = _BY_NAME.get(field.name)
         if column is None:
@@ -90,7 +90,7 @@ def check_schema(schema: "StructType") -> tuple[str, ...]:
             did_you_mean = f"did you mean {nearest}? " if nearest else ""
             raise InvalidSchemaError(
                 f"a log has no column {field.name}; there are {', '.join(COLUMN_NAMES)}",
-                hint=f"{did_you_mean}{_there_are()}",
+                hint=f"{did_you_mean}{_list_columns()}",
             )
         if field.dataType.simpleString() != column.spark_type:
             raise InvalidSchemaError(
@@ -125,5 +125,5 @@ def _header_values_may_be_null(data_type: "DataType") -> bool:
     return all(field.nullable for field in data_type.elementType.fields if field.name == "value")
 
 
-def _there_are() -> str:
+def _list_columns() -> str:
     return f"the columns are: {DDL}"

@@ -15,8 +15,8 @@ from exactlog.pipeline.errors import (
     SparkRefusedError,
     WorkerFailedError,
     explain,
-    hints_kept,
-    java_words,
+    java_message,
+    preserve_hints,
 )
 
 IN_A_WORKER = """An exception was thrown from the Python worker:
@@ -99,12 +99,12 @@ def test_what_is_one_already_stays_as_it_is():
 
 def test_a_hint_is_noted_once_and_goes_with_the_text():
     error = DamageError("what", hint="look here")
-    with pytest.raises(DamageError), hints_kept(), hints_kept():
+    with pytest.raises(DamageError), preserve_hints(), preserve_hints():
         raise error
     assert error.__notes__ == ["hint: look here"]
 
     plain = DamageError("what")
-    with pytest.raises(DamageError), hints_kept():
+    with pytest.raises(DamageError), preserve_hints():
         raise plain
     assert not hasattr(plain, "__notes__")
 
@@ -122,7 +122,7 @@ def test_a_kafka_error_comes_back_with_its_code_however_often_it_crosses():
 
 
 def raised_by(error):
-    with pytest.raises(type(error)) as raised, hints_kept():
+    with pytest.raises(type(error)) as raised, preserve_hints():
         raise error
     return raised.value
 
@@ -238,7 +238,9 @@ def test_the_first_words_of_java_are_those_of_its_error():
         'Exception in thread "main" org.apache.spark.SparkException: Master must be yarn or start with spark\n'
         "\tat org.apache.spark.deploy.SparkSubmit.error(SparkSubmit.scala:1068)"
     )
-    assert java_words(said) == "Master must be yarn or start with spark"
-    assert java_words("Error occurred during initialization of VM\nToo small maximum heap") == "Too small maximum heap"
-    assert java_words("java.lang.NullPointerException") == "NullPointerException"
-    assert java_words("WARNING: nothing\n\n") == ""
+    assert java_message(said) == "Master must be yarn or start with spark"
+    assert (
+        java_message("Error occurred during initialization of VM\nToo small maximum heap") == "Too small maximum heap"
+    )
+    assert java_message("java.lang.NullPointerException") == "NullPointerException"
+    assert java_message("WARNING: nothing\n\n") == ""

@@ -57,5 +57,5 @@ def test_without_spark_a_job_says_what_installs_it(command, tmp_path):
 
     fault = json.loads(done.stderr)["error"]
     assert (done.returncode, done.stdout, fault["code"]) == (1, "", "spark-missing")
-    assert "pip install 'exactlog[spark]'" in fault["hint"]
+    assert "pip install '.[spark]'" in fault["hint"]
     assert list(tmp_path.iterdir()) == []

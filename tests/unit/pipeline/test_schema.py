@@ -46,7 +46,7 @@ def test_names_are_told_apart_by_case():
 def test_a_column_has_its_own_type():
     assert refusal(StructField("value", StringType())) == (
         "column value of a log is binary, not string",
-        "read it as it is and cast it behind",
+        "Read it with its own type and cast it afterwards.",
     )
     entries = ArrayType(StructType([StructField("name", StringType())]))
     assert refusal(StructField("headers", entries))[0].endswith("not array<struct<name:string>>")
@@ -54,8 +54,8 @@ def test_a_column_has_its_own_type():
 
 def test_what_may_be_null_is_not_promised_otherwise():
     assert refusal(StructField("key", BinaryType(), nullable=False)) == (
-        "column key of a log may be NULL, the schema says it is not",
-        "leave NOT NULL out, and filter the rows",
+        "column key of a log may be NULL, but the schema declares it NOT NULL",
+        "Remove NOT NULL and filter the rows instead.",
     )
     entries = ArrayType(StructType([StructField("name", StringType()), StructField("value", BinaryType(), False)]))
     assert refusal(StructField("headers", entries))[0] == "column headers of a log may hold a NULL value"

@@ -38,7 +38,7 @@ _TABLE_COLUMNS = (
     "markers",
     "bytes",
 )
-_ELSEWHERE: Final = {
+_JOB_MODULES: Final = {
     "replicate-journal": "exactlog.cli.commands.pipeline_journal",
     "compact": "exactlog.cli.commands.pipeline_maintenance",
     "export-journals": "exactlog.cli.commands.pipeline_maintenance",
@@ -64,12 +64,12 @@ class JobGroup(Group):
     """A command group that also loads the jobs of other modules."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted({*super().list_commands(ctx), *_ELSEWHERE})
+        return sorted({*super().list_commands(ctx), *_JOB_MODULES})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in _ELSEWHERE:
+        if cmd_name not in _JOB_MODULES:
             return super().get_command(ctx, cmd_name)
-        return import_command(_ELSEWHERE[cmd_name], cmd_name)
+        return import_command(_JOB_MODULES[cmd_name], cmd_name)
 
 
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
@@ -177,7 +177,7 @@ def export(
             timestamp_as_of=timestamp_ms,
             fail_on_data_loss=not allow_loss,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="partitions", columns=_EXPORT_COLUMNS)
 
@@ -251,7 +251,7 @@ def copy(
             keep_partitions=not by_key,
             follow=follow,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_object(msgspec.to_builtins(report), output=settings.output_of_list())
 

@@ -12,7 +12,7 @@ from exactlog.cli.settings import Command, Settings
 if TYPE_CHECKING:
     from exactlog.pipeline.read.kafka_connector import Connector
 
-_PARKED_COLUMNS = ("topic", "partition", "offset", "key_id", "reason")
+_QUARANTINED_COLUMNS = ("topic", "partition", "offset", "key_id", "reason")
 
 
 @click.command("replicate-journal", cls=Command)
@@ -60,9 +60,9 @@ def replicate_journal(
             skipped=to_skip,
             follow=follow,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
-    parked = [
+    quarantined = [
         {
             "topic": record.place.topic,
             "partition": record.place.partition,
@@ -72,5 +72,5 @@ def replicate_journal(
         }
         for record in report.parked
     ]
-    told = {**msgspec.to_builtins(report), "parked": parked}
-    write_report(settings, told, rows_of="parked", columns=_PARKED_COLUMNS)
+    fields = {**msgspec.to_builtins(report), "parked": quarantined}
+    write_report(settings, fields, rows_of="parked", columns=_QUARANTINED_COLUMNS)

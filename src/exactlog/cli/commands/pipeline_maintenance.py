@@ -26,7 +26,7 @@ _REGION_COLUMNS = ("region", "log_start", "deleted_offsets", "kept_by", "pinned_
 _EXPORT_COLUMNS = ("topic", "partition", "from_offset", "to_offset", "rows")
 _STORE_COLUMNS = ("topic", "partition", "pointer", "journals", "events", "equal", "moved_on", "unjudged", "damage")
 
-share_option = click.option(
+key_ranges_option = click.option(
     "--shares",
     "share_count",
     type=click.IntRange(1),
@@ -38,7 +38,7 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Report what would
 
 @click.command("purge-expired", cls=Command)
 @store_option
-@share_option
+@key_ranges_option
 @dry_run_option
 @click.pass_obj
 @partial(job_options, reads_path=False)
@@ -61,7 +61,7 @@ def purge_expired(settings: Settings, /, *, job: Job, store: str, share_count: i
             dry_run=dry_run,
             share_count=share_count,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="topics", columns=_PURGE_COLUMNS)
 
@@ -92,7 +92,7 @@ def _verify_log(settings: Settings, job: Job, *, deep: bool) -> int:
     path = Path(job.path or "")
     with running(settings, job) as (spark, stop):
         report = verify_log(
-            spark, path=path, topics=job.topics, deep=deep, progress=settings.say, is_stopping=stop.is_asked
+            spark, path=path, topics=job.topics, deep=deep, progress=settings.say, is_stopping=stop.is_requested
         )
     if settings.output_of_list() == "table":
         write_audit(report.audit, path)
@@ -112,7 +112,7 @@ def _verify_store(settings: Settings, job: Job, store: str) -> int:
             bootstrap=settings.bootstrap,
             topics=job.topics,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="partitions", columns=_STORE_COLUMNS)
     return report.damage
@@ -127,7 +127,7 @@ def _verify_store(settings: Settings, job: Job, store: str) -> int:
     "--region", "regions", multiple=True, type=click.IntRange(0), help="Region to clean; repeatable. Default: all."
 )
 @click.option("--yes", is_flag=True, help="Confirm fencing the owners of regions that have entries to delete.")
-@share_option
+@key_ranges_option
 @dry_run_option
 @click.pass_obj
 @job_options
@@ -174,7 +174,7 @@ def _compact_log(settings: Settings, job: Job, path: str, *, dry_run: bool) -> i
 
     with running(settings, job) as (spark, stop):
         report = compact_log(
-            spark, path=path, topics=job.topics, dry_run=dry_run, progress=settings.say, is_stopping=stop.is_asked
+            spark, path=path, topics=job.topics, dry_run=dry_run, progress=settings.say, is_stopping=stop.is_requested
         )
     write_report(settings, report, rows_of="outcomes", columns=_LOG_COLUMNS)
     return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK
@@ -191,7 +191,7 @@ def _clean_regions(settings: Settings, job: Job, namespace: str, regions: Sequen
             regions=regions,
             dry_run=dry_run,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="outcomes", columns=_REGION_COLUMNS)
     return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK
@@ -208,7 +208,7 @@ def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int
             dry_run=dry_run,
             share_count=share_count,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="topics", columns=_COMPACT_COLUMNS)
     return ExitCode.OK
@@ -216,7 +216,7 @@ def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int
 
 @click.command("export-journals", cls=Command)
 @store_option
-@share_option
+@key_ranges_option
 @click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
 @click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
@@ -250,6 +250,6 @@ def export_journals(
             partition_by_date=not no_date,
             share_count=share_count,
             progress=settings.say,
-            is_stopping=stop.is_asked,
+            is_stopping=stop.is_requested,
         )
     write_report(settings, report, rows_of="partitions", columns=_EXPORT_COLUMNS)

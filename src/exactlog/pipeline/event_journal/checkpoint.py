@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 JOB: Final = "replicate-journal"
 LAYOUT_VERSION: Final = 1
-PAGE_NAME: Final = "exactlog-journal.json"
+STATE_FILE_NAME: Final = "exactlog-journal.json"
 KAFKA_SOURCE: Final = "kafka"
 START_AGAIN: Final = "Use a new checkpoint directory. The job resumes from the store's pointers."
 
@@ -50,7 +50,7 @@ class TopicIdentity(Struct, frozen=True):
     partitions: int
 
 
-class _Page(Struct, kw_only=True):
+class _JobState(Struct, kw_only=True):
     v: int = LAYOUT_VERSION
     job: str = JOB
     source: str
@@ -72,7 +72,7 @@ class JournalCheckpoint:
         text = str(location)
         self.location = text if _HAS_SCHEME.match(text) else Path(text).absolute().as_uri()
         self._source = source
-        self._page = _Page(source=source)
+        self._state = _JobState(source=source)
         jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
         self._path = jvm.org.apache.hadoop.fs.Path
         configuration = spark._jsc.hadoopConfiguration()  # noqa: SLF001
@@ -81,30 +81,31 @@ class JournalCheckpoint:
 
     def open(self) -> None:
         """Read the state file, or create it. Raise `OtherQueryError` if another query owns the directory."""
-        text = self._read(PAGE_NAME)
+        text = self._read(STATE_FILE_NAME)
         if text is None:
             if self._numbers_in(_OFFSETS):
                 raise OtherQueryError(f"{self.location} is the checkpoint of another query", hint=START_AGAIN)
-            self._write_page()
+            self._write_state()
             return
         try:
-            page = msgspec.json.decode(text, type=_Page)
+            state = msgspec.json.decode(text, type=_JobState)
         except msgspec.DecodeError as error:
             raise OtherQueryError(
-                f"{self.location}/{PAGE_NAME} is not a state file of this job: {error}", hint=START_AGAIN
+                f"{self.location}/{STATE_FILE_NAME} is not a state file of this job: {error}", hint=START_AGAIN
             ) from None
-        if page.v > LAYOUT_VERSION:
+        if state.v > LAYOUT_VERSION:
             raise OtherQueryError(
-                f"{self.location} was written by a later version of exactlog (layout {page.v}, known {LAYOUT_VERSION})",
+                f"{self.location} was written by a later version of exactlog (layout {state.v}, known "
+                f"{LAYOUT_VERSION})",
                 hint="use that version, or a later one",
             )
-        if (page.job, page.source) != (JOB, self._source):
+        if (state.job, state.source) != (JOB, self._source):
             raise OtherQueryError(
-                f"{self.location} is the checkpoint of {page.job} from {_SOURCES.get(page.source, page.source)}, "
+                f"{self.location} is the checkpoint of {state.job} from {_SOURCES.get(state.source, state.source)}, "
                 f"not of {JOB} from {_SOURCES.get(self._source, self._source)}",
                 hint=START_AGAIN,
             )
-        self._page = page
+        self._state = state
 
     def check(self, found: Mapping[str, TopicIdentity]) -> None:
         """Verify that the topics are those recorded in the checkpoint.
@@ -113,7 +114,7 @@ class JournalCheckpoint:
             OtherLogError: a topic was recreated, or belongs to another log.
             Repartitioned: a topic's partition count has changed.
         """
-        for name, known in self._page.topics.items():
+        for name, known in self._state.topics.items():
             now = found.get(name)
             if now is None:
                 continue
@@ -132,10 +133,10 @@ class JournalCheckpoint:
 
     def note(self, found: Mapping[str, TopicIdentity]) -> None:
         """Record the identity of new topics. Call this before any of their records reach the store."""
-        new = {name: identity for name, identity in found.items() if name not in self._page.topics}
+        new = {name: identity for name, identity in found.items() if name not in self._state.topics}
         if new:
-            self._page = replace(self._page, topics={**self._page.topics, **new})
-            self._write_page()
+            self._state = replace(self._state, topics={**self._state.topics, **new})
+            self._write_state()
 
     # --- Spark's files ------------------------------------------------------------------------------------------------
 
@@ -163,7 +164,7 @@ class JournalCheckpoint:
             raise OtherQueryError(
                 f"micro-batch {batch_id} of {self.location} is from another source: {error}", hint=START_AGAIN
             ) from None
-        return {place: position.offset for place, position in offset.positions.items()}
+        return {topic_partition: position.offset for topic_partition, position in offset.positions.items()}
 
     def _at(self, name: str) -> Any:  # noqa: ANN401  a Java object
         return self._path(f"{self.location}/{name}")
@@ -183,11 +184,11 @@ class JournalCheckpoint:
         names = [str(status.getPath().getName()) for status in self._files.list(self._at(name))]
         return [int(each) for each in names if each.isdigit()]
 
-    def _write_page(self) -> None:
+    def _write_state(self) -> None:
         """Replace the state file atomically."""
         self._files.mkdirs(self._path(self.location))
-        stream = self._files.createAtomic(self._at(PAGE_NAME), True)  # noqa: FBT003  overwrite
-        stream.write(msgspec.json.encode(self._page))
+        stream = self._files.createAtomic(self._at(STATE_FILE_NAME), True)  # noqa: FBT003  overwrite
+        stream.write(msgspec.json.encode(self._state))
         stream.close()
 
 

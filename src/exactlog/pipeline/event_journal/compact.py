@@ -18,8 +18,14 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import UnsupportedError
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.pipeline.event_journal.store_scan import Share, SqliteShare, reachable_url, replicated_topics, shares_for
-from exactlog.pipeline.jobs.runner import Progress, carry_out, wait_for
+from exactlog.pipeline.event_journal.store_scan import (
+    KeyRange,
+    SqliteKeyRange,
+    key_ranges_for,
+    reachable_url,
+    replicated_topics,
+)
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -33,7 +39,7 @@ _OTHER_LIFE: Final = (
     "m.record_id IS NOT NULL AND j.meta_record_id IS NOT m.record_id AND j.seq_nr > coalesce(m.delete_to, 0)"
 )
 _COUNT: Final = (
-    f"SELECT count(*) FILTER (WHERE {_NO_JOURNAL}), count(*) FILTER (WHERE {_DELETED}), "  # noqa: S608  built from constants
+    f"SELECT count(*) FILTER (WHERE {_NO_JOURNAL}), count(*) FILTER (WHERE {_DELETED}), "  # noqa: S608  constants only
     f"count(*) FILTER (WHERE {_OTHER_LIFE}) FROM journal j "
     "LEFT JOIN metajournal m ON m.topic = j.topic AND m.id = j.id WHERE j.topic = ? AND j.id = ?"
 )
@@ -126,20 +132,22 @@ def compact_store(
             hint="Run `exactlog pipeline verify --store` to list unexpected rows.",
         )
     named = wait_for(_topics(path, topics))
-    shares = shares_for(spark, share_count)
-    work = partial(_compact_share, path=path, topics=named, is_dry_run=dry_run)
+    key_ranges = key_ranges_for(spark, share_count)
+    work = partial(_compact_key_range, path=path, topics=named, is_dry_run=dry_run)
     done: list[list[CompactedTopic]] = []
-    for told_of_round in carry_out(spark, shares, work, list[CompactedTopic], is_stopping=is_stopping):
-        done += told_of_round
-        rows = sum(topic.rows for told in done for topic in told)
-        progress(f"key range {len(done)} of {len(shares)}: {rows} rows {'to remove' if dry_run else 'removed'} so far")
-    found = tuple(_total(topic, [each for told in done for each in told if each.topic == topic]) for topic in named)
+    for wave_results in run_in_waves(spark, key_ranges, work, list[CompactedTopic], is_stopping=is_stopping):
+        done += wave_results
+        rows = sum(topic.rows for result in done for topic in result)
+        progress(
+            f"key range {len(done)} of {len(key_ranges)}: {rows} rows {'to remove' if dry_run else 'removed'} so far"
+        )
+    found = tuple(_total(topic, [each for result in done for each in result if each.topic == topic]) for topic in named)
     return CompactReport(
         rows=sum(topic.rows for topic in found),
         journals=sum(topic.journals for topic in found),
         shares=len(done),
-        shares_left=len(shares) - len(done),
-        is_stopped=len(done) < len(shares),
+        shares_left=len(key_ranges) - len(done),
+        is_stopped=len(done) < len(key_ranges),
         is_dry_run=dry_run,
         topics=found,
     )
@@ -158,15 +166,17 @@ async def _topics(path: str, wanted: Sequence[str]) -> tuple[str, ...]:
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _compact_share(share: Share, *, path: str, topics: Sequence[str], is_dry_run: bool) -> list[CompactedTopic]:
+def _compact_key_range(
+    key_range: KeyRange, *, path: str, topics: Sequence[str], is_dry_run: bool
+) -> list[CompactedTopic]:
     async def compact() -> list[CompactedTopic]:
-        async with _ClearedShare(path, share.segments()) as store:
+        async with _CompactingStore(path, key_range.segments()) as store:
             return [await store.clear(topic, is_dry_run=is_dry_run) for topic in topics]
 
     return wait_for(compact())
 
 
-class _ClearedShare(SqliteShare):
+class _CompactingStore(SqliteKeyRange):
     """A SQLite store that deletes the invisible rows of one key range."""
 
     async def clear(self, topic: str, *, is_dry_run: bool) -> CompactedTopic:

@@ -23,25 +23,25 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.metrics import JournalMetrics
-from exactlog.journal.replication.partition_replicator import PartitionLog, PartitionReplicator
-from exactlog.journal.replication.quarantine import ParkedRecord, SkippedRecord
+from exactlog.journal.replication.partition_replicator import PartitionReader, PartitionReplicator
+from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
 from exactlog.node.clock import SystemClock
-from exactlog.pipeline.errors import explain, hints_kept
+from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
 from exactlog.pipeline.event_journal.store_cache import OpenedStore
 from exactlog.pipeline.event_journal.tasks import (
     COLUMNS,
     OUTCOMES,
-    BatchOrder,
-    PartitionOrder,
+    BatchAssignment,
+    PartitionAssignment,
     PartitionOutcome,
     PartitionTask,
     decode_outcome,
     replicate_rows,
 )
-from exactlog.pipeline.event_journal.topics import DirectoryLog, JournalTopics, LookedAt, check_places
+from exactlog.pipeline.event_journal.topics import DirectoryLog, JournalTopics, LogState, check_positions
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent
 from exactlog.pipeline.read.stream_offsets import OtherLogError
@@ -56,12 +56,12 @@ Notify = Callable[[TopicPartition, int], None]
 
 BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
 """The amount of the log in one micro-batch."""
-LOOKS: Final = 4
-LOOK_AGAIN_S: Final = 0.5
+POLLS_MAX: Final = 4
+POLL_INTERVAL_S: Final = 0.5
 """A data directory can briefly lag behind the broker from which the store was replicated, so it is polled again."""
 
 
-def _tell_nobody(_place: TopicPartition, _offset: int) -> None:
+def _ignore_notification(_place: TopicPartition, _offset: int) -> None:
     """Ignore the notification."""
 
 
@@ -81,10 +81,10 @@ class ReplicationSettings(Struct, frozen=True, kw_only=True):
     segment_size: int = SEGMENT_SIZE_DEFAULT
     clock: Clock = field(default_factory=SystemClock)
     metrics: ReplicationMetrics = field(default_factory=ReplicationMetrics)
-    notify: Notify = _tell_nobody
+    notify: Notify = _ignore_notification
 
 
-class NotBegun(Exception):  # noqa: N818  control flow, not an error
+class StoppedBeforeBatch(Exception):  # noqa: N818  control flow, not an error
     """Ends the query after a stop request, before a micro-batch has written anything."""
 
 
@@ -130,7 +130,7 @@ class JournalDriver:
         self._names: tuple[str, ...] = ()
         self._positions: dict[TopicPartition, int] = {}
         self._pointers: dict[TopicPartition, int | None] = {}
-        self._parked: dict[TopicPartition, tuple[ParkedRecord, ...]] = {}
+        self._quarantined: dict[TopicPartition, tuple[QuarantinedRecord, ...]] = {}
         self._extents: Mapping[TopicPartition, Extent] = {}
 
     # --- State --------------------------------------------------------------------------------------------------------
@@ -138,26 +138,33 @@ class JournalDriver:
     @property
     def pointers(self) -> dict[TopicPartition, int]:
         """Return the last replicated offset of each partition."""
-        return {place: pointer for place, pointer in sorted(self._pointers.items()) if pointer is not None}
+        return {
+            topic_partition: pointer
+            for topic_partition, pointer in sorted(self._pointers.items())
+            if pointer is not None
+        }
 
     @property
-    def parked(self) -> tuple[ParkedRecord, ...]:
+    def parked(self) -> tuple[QuarantinedRecord, ...]:
         """Return the quarantined records."""
-        return tuple(record for _, records in sorted(self._parked.items()) for record in records)
+        return tuple(record for _, records in sorted(self._quarantined.items()) for record in records)
 
     def lag(self) -> int:
         """Poll the log and return the number of offsets left to replicate."""
-        self._extents = self._topics.look().extents
-        return self.lag_then()
+        self._extents = self._topics.poll().extents
+        return self.lag_at_last_batch()
 
-    def lag_then(self) -> int:
+    def lag_at_last_batch(self) -> int:
         """Return the number of offsets left, as of the start of the last micro-batch."""
-        return sum(max(0, extent.end_offset - self._position(place)) for place, extent in self._extents.items())
+        return sum(
+            max(0, extent.end_offset - self._position(topic_partition))
+            for topic_partition, extent in self._extents.items()
+        )
 
-    def _position(self, place: TopicPartition) -> int:
+    def _position(self, topic_partition: TopicPartition) -> int:
         """Return the next offset to process."""
-        pointer = self._pointers.get(place)
-        return max(self._positions.get(place, 0), 0 if pointer is None else pointer + 1)
+        pointer = self._pointers.get(topic_partition)
+        return max(self._positions.get(topic_partition, 0), 0 if pointer is None else pointer + 1)
 
     # --- before a query -----------------------------------------------------------------------------------------------
 
@@ -173,14 +180,20 @@ class JournalDriver:
         self._names = tuple(names)
         self._topics.narrow(names)
         self._positions = {
-            place: position for place, position in self._checkpoint.committed().items() if place.topic in self._names
+            topic_partition: position
+            for topic_partition, position in self._checkpoint.committed().items()
+            if topic_partition.topic in self._names
         }
-        self._parked = {}
+        self._quarantined = {}
         self._pointers = self._opened.loop.wait(self._read_pointers())
-        looked = self._look_until_there()
-        for place in looked.extents:
-            self._pointers.setdefault(place, None)
-        behind = [place for place, position in self._positions.items() if self._is_behind(place, position)]
+        state = self._poll_until_consistent()
+        for topic_partition in state.extents:
+            self._pointers.setdefault(topic_partition, None)
+        behind = [
+            topic_partition
+            for topic_partition, position in self._positions.items()
+            if self._is_behind(topic_partition, position)
+        ]
         if behind:
             self._opened.loop.wait(self._catch_up(sorted(behind)))
 
@@ -191,48 +204,52 @@ class JournalDriver:
                 found[TopicPartition(name, partition)] = pointer.offset
         return found
 
-    def _look_until_there(self) -> LookedAt:
-        looks_left = LOOKS if self._options.path is not None else 1
+    def _poll_until_consistent(self) -> LogState:
+        polls_left = POLLS_MAX if self._options.path is not None else 1
         while True:
-            looks_left -= 1
-            looked = self._topics.look()
+            polls_left -= 1
+            state = self._topics.poll()
             try:
-                self._check(looked)
+                self._check(state)
             except OtherLogError:
-                if not looks_left:
+                if not polls_left:
                     raise
-                time.sleep(LOOK_AGAIN_S)
+                time.sleep(POLL_INTERVAL_S)
             else:
-                return looked
+                return state
 
-    def _check(self, looked: LookedAt) -> None:
+    def _check(self, state: LogState) -> None:
         """Verify that the run can continue.
 
         A quarantined record holds the pointer back, but this run has already read past it. So retention may have
         deleted those offsets without harm.
         """
-        self._checkpoint.check(looked.topics)
-        seen_to = {place: self._positions[place] - 1 for place, parked in self._parked.items() if parked}
-        pointers = {**self._pointers, **seen_to}
-        check_places(looked.extents, positions=self._positions, pointers=pointers, names=self._names)
+        self._checkpoint.check(state.topics)
+        processed = {
+            topic_partition: self._positions[topic_partition] - 1
+            for topic_partition, parked in self._quarantined.items()
+            if parked
+        }
+        pointers = {**self._pointers, **processed}
+        check_positions(state.extents, positions=self._positions, pointers=pointers, names=self._names)
 
-    def _is_behind(self, place: TopicPartition, position: int) -> bool:
-        pointer = self._pointers.get(place)
+    def _is_behind(self, topic_partition: TopicPartition, position: int) -> bool:
+        pointer = self._pointers.get(topic_partition)
         return (0 if pointer is None else pointer + 1) < position
 
-    async def _catch_up(self, places: Sequence[TopicPartition]) -> None:
+    async def _catch_up(self, partitions: Sequence[TopicPartition]) -> None:
         """Replicate the gap between the store and the checkpoint. This finds the quarantined records again."""
         async with self._log_of_gaps() as log:
-            for place in places:
-                journal = self._opened.store.topic(place.topic).partition(place.partition)
-                replicator = PartitionReplicator(place, journal, log, self._clock, self._metrics)
-                for offset in self._skipped.get(place, ()):
-                    replicator.parking.skip(offset)
-                await replicator.catch_up(self._positions[place])
-                self._take_place(place, replicator.pointer, replicator.parking.parked)
+            for topic_partition in partitions:
+                journal = self._opened.store.topic(topic_partition.topic).partition(topic_partition.partition)
+                replicator = PartitionReplicator(topic_partition, journal, log, self._clock, self._metrics)
+                for offset in self._skipped.get(topic_partition, ()):
+                    replicator.quarantine.skip(offset)
+                await replicator.catch_up(self._positions[topic_partition])
+                self._update_partition(topic_partition, replicator.pointer, replicator.quarantine.records)
 
     @asynccontextmanager
-    async def _log_of_gaps(self) -> AsyncIterator[PartitionLog]:
+    async def _log_of_gaps(self) -> AsyncIterator[PartitionReader]:
         if self._options.path is not None:
             with closing(DirectoryLog(self._options)) as directory:
                 yield directory
@@ -248,52 +265,62 @@ class JournalDriver:
         """Replicate one micro-batch, as the `foreachBatch` function. Records already in the store are skipped.
 
         Raises:
-            NotBegun: the job is stopping, and nothing was written.
+            StoppedBeforeBatch: the job is stopping, and nothing was written.
             ExactlogError: an error of `begin` or of a task.
         """
         if self.is_held:
-            raise NotBegun
-        with hints_kept():
-            looked = self._topics.look()
-            self._extents = looked.extents
-            self._check(looked)
+            raise StoppedBeforeBatch
+        with preserve_hints():
+            state = self._topics.poll()
+            self._extents = state.extents
+            self._check(state)
             ends = self._checkpoint.ends_of(batch_id)
             partitions = {
-                place: self._order(place, end)
-                for place, end in ends.items()
-                if place.topic in self._names and end > self._positions.get(place, 0)
+                topic_partition: self._assignment(topic_partition, end)
+                for topic_partition, end in ends.items()
+                if topic_partition.topic in self._names and end > self._positions.get(topic_partition, 0)
             }
-            self._checkpoint.note({place.topic: looked.topics[place.topic] for place in partitions})
-            order = BatchOrder(store=self._address, now_ms=self._clock.now_ms(), partitions=partitions)
-            outcomes = _of_tasks(batch, order)
-            outcomes += self._without_rows(order, {outcome.place for outcome in outcomes})
+            self._checkpoint.note(
+                {topic_partition.topic: state.topics[topic_partition.topic] for topic_partition in partitions}
+            )
+            assignment = BatchAssignment(store=self._address, now_ms=self._clock.now_ms(), partitions=partitions)
+            outcomes = _of_tasks(batch, assignment)
+            outcomes += self._without_rows(assignment, {outcome.topic_partition for outcome in outcomes})
             for outcome in outcomes:
-                self._positions[outcome.place] = ends[outcome.place]
-                self._take_in(outcome)
+                self._positions[outcome.topic_partition] = ends[outcome.topic_partition]
+                self._apply_outcome(outcome)
             self.batches += bool(outcomes)
 
-    def _order(self, place: TopicPartition, end: int) -> PartitionOrder:
-        return PartitionOrder(
-            start=self._positions.get(place, 0),
+    def _assignment(self, topic_partition: TopicPartition, end: int) -> PartitionAssignment:
+        return PartitionAssignment(
+            start=self._positions.get(topic_partition, 0),
             end=end,
-            pointer=self._pointers.get(place),
-            parked=self._parked.get(place, ()),
-            skipped=self._skipped.get(place, ()),
+            pointer=self._pointers.get(topic_partition),
+            parked=self._quarantined.get(topic_partition, ()),
+            skipped=self._skipped.get(topic_partition, ()),
         )
 
-    def _without_rows(self, order: BatchOrder, seen: Collection[TopicPartition]) -> list[PartitionOutcome]:
+    def _without_rows(self, assignment: BatchAssignment, seen: Collection[TopicPartition]) -> list[PartitionOutcome]:
         """Advance the pointers of partitions that had only markers and aborted records."""
 
-        async def passed_over(place: TopicPartition) -> PartitionOutcome:
+        async def advance_pointer(topic_partition: TopicPartition) -> PartitionOutcome:
             task = PartitionTask(
-                place, order.partitions[place], self._opened.store, now_ms=order.now_ms, is_retried=False
+                topic_partition,
+                assignment.partitions[topic_partition],
+                self._opened.store,
+                now_ms=assignment.now_ms,
+                is_retried=False,
             )
             await task.begin()
             return await task.end()
 
-        return [self._opened.loop.wait(passed_over(place)) for place in order.partitions if place not in seen]
+        return [
+            self._opened.loop.wait(advance_pointer(topic_partition))
+            for topic_partition in assignment.partitions
+            if topic_partition not in seen
+        ]
 
-    def _take_in(self, outcome: PartitionOutcome) -> None:
+    def _apply_outcome(self, outcome: PartitionOutcome) -> None:
         metrics = self._metrics
         for counter, count in (
             (metrics.records, outcome.records),
@@ -303,35 +330,37 @@ class JournalDriver:
         ):
             counter.inc(count)
         self.rows += outcome.records
-        self._take_place(outcome.place, outcome.pointer, outcome.parked)
+        self._update_partition(outcome.topic_partition, outcome.pointer, outcome.parked)
 
-    def _take_place(self, place: TopicPartition, pointer: int | None, parked: Sequence[ParkedRecord]) -> None:
-        known = {record.offset for record in self._parked.get(place, ())}
+    def _update_partition(
+        self, topic_partition: TopicPartition, pointer: int | None, parked: Sequence[QuarantinedRecord]
+    ) -> None:
+        known = {record.offset for record in self._quarantined.get(topic_partition, ())}
         for record in parked:
             if record.offset not in known:
                 _log.error(
                     "%s offset %d, event journal %s: quarantined: %s",
-                    place,
+                    topic_partition,
                     record.offset,
                     record.key_id,
                     record.reason,
                 )
-        before = self._pointers.get(place)
-        self._pointers[place] = pointer
-        self._parked[place] = tuple(parked)
+        before = self._pointers.get(topic_partition)
+        self._pointers[topic_partition] = pointer
+        self._quarantined[topic_partition] = tuple(parked)
         if pointer is not None and pointer != before:
-            self._notify(place, pointer)
+            self._notify(topic_partition, pointer)
 
     # --- when a query has failed --------------------------------------------------------------------------------------
 
     def check_again(self) -> None:
         """Check the log after a query has failed, and raise the cause if it is there."""
-        self._check(self._topics.look())
+        self._check(self._topics.poll())
 
 
-def _of_tasks(batch: "DataFrame", order: BatchOrder) -> list[PartitionOutcome]:
+def _of_tasks(batch: "DataFrame", assignment: BatchAssignment) -> list[PartitionOutcome]:
     try:
-        rows = batch.select(*COLUMNS).mapInArrow(partial(replicate_rows, order=order), OUTCOMES).collect()
+        rows = batch.select(*COLUMNS).mapInArrow(partial(replicate_rows, assignment=assignment), OUTCOMES).collect()
     except Exception as error:
         raise explain(error) from error
     return [decode_outcome(row["outcome"]) for row in rows]

@@ -24,11 +24,11 @@ from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.pipeline.event_journal.store_scan import (
     EVERY_EVENT,
-    Share,
-    open_share,
+    KeyRange,
+    key_ranges_for,
+    open_key_range,
     reachable_url,
     replicated_topics,
-    shares_for,
 )
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta import delta_target
@@ -36,7 +36,7 @@ from exactlog.pipeline.export.driver import ExportTarget
 from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
 from exactlog.pipeline.export.tasks import DATE, WrittenFile, decode_written, write_rows
-from exactlog.pipeline.jobs.runner import Progress, carry_out, wait_for
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.schema import arrow_schema
 
@@ -153,14 +153,16 @@ def export_journals(
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)
-    there = delta_target(target) if kind == "delta" else parquet_target(target)
-    shares = shares_for(spark, share_count)
+    destination = delta_target(target) if kind == "delta" else parquet_target(target)
+    key_ranges = key_ranges_for(spark, share_count)
     pointers = wait_for(_pointers(url, topics))
     columns = _columns(is_by_date=partition_by_date)
-    with closing(there):
-        there.open(columns)
-        parts = [part for topic, found in pointers.items() if (part := _part(there, topic, found)).offsets]
-        run = _Run(spark, there, columns, store=url, shares=shares, progress=progress, is_stopping=is_stopping)
+    with closing(destination):
+        destination.open(columns)
+        parts = [part for topic, found in pointers.items() if (part := _part(destination, topic, found)).offsets]
+        run = _Run(
+            spark, destination, columns, store=url, key_ranges=key_ranges, progress=progress, is_stopping=is_stopping
+        )
         for number, part in enumerate(parts, start=1):
             if not run.export(part, f"topic {part.topic}, {number} of {len(parts)}"):
                 break
@@ -175,7 +177,7 @@ class _Run:
         columns: ExportColumns,
         *,
         store: str,
-        shares: Sequence[Share],
+        key_ranges: Sequence[KeyRange],
         progress: Progress,
         is_stopping: Callable[[], bool],
     ) -> None:
@@ -183,7 +185,7 @@ class _Run:
         self._target = target
         self._columns = columns
         self._store = store
-        self._shares = shares
+        self._key_ranges = key_ranges
         self._progress = progress
         self._is_stopping = is_stopping
         self._files: list[WrittenFile] = []
@@ -192,7 +194,7 @@ class _Run:
     def export(self, part: _Part, name: str) -> bool:
         """Export one topic. Return False if a stop request interrupted it."""
         work = partial(
-            _write_share,
+            _write_key_range,
             store=self._store,
             part=part,
             schema=self._columns.read_schema,
@@ -201,17 +203,17 @@ class _Run:
         )
         files: list[WrittenFile] = []
         done = 0
-        for told_of_round in carry_out(
-            self._spark, self._shares, work, list[WrittenFile], is_stopping=self._is_stopping
+        for wave_results in run_in_waves(
+            self._spark, self._key_ranges, work, list[WrittenFile], is_stopping=self._is_stopping
         ):
-            for written in told_of_round:
+            for written in wave_results:
                 files += written
-            done += len(told_of_round)
+            done += len(wave_results)
             rows = sum(file.row_count for file in files)
             self._progress(
-                f"{name}: key range {done} of {len(self._shares)}: {rows} events in {len(files)} files so far"
+                f"{name}: key range {done} of {len(self._key_ranges)}: {rows} events in {len(files)} files so far"
             )
-        if done < len(self._shares):
+        if done < len(self._key_ranges):
             self._discard(files)
             return False
         self._target.commit(
@@ -251,7 +253,7 @@ class _Run:
 
 async def _pointers(url: str, topics: Sequence[str]) -> dict[str, dict[int, int]]:
     """Return the offset after the store's pointer, by topic and partition."""
-    async with open_share(url) as store:
+    async with open_key_range(url) as store:
         found = {topic: await store.pointers(topic) for topic in await replicated_topics(store, topics)}
     return {topic: {number: each.offset + 1 for number, each in rows.items()} for topic, rows in found.items()}
 
@@ -286,19 +288,19 @@ def _columns(*, is_by_date: bool) -> ExportColumns:
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _write_share(
-    share: Share, *, store: str, part: _Part, schema: "pa.Schema", root: str, is_by_date: bool
+def _write_key_range(
+    key_range: KeyRange, *, store: str, part: _Part, schema: "pa.Schema", root: str, is_by_date: bool
 ) -> list[WrittenFile]:
-    written = write_rows(_batches(share, store, part, schema), root=root, is_by_date=is_by_date)
-    return [decode_written(told) for batch in written for told in batch.column(0).to_pylist()]
+    written = write_rows(_batches(key_range, store, part, schema), root=root, is_by_date=is_by_date)
+    return [decode_written(result) for batch in written for result in batch.column(0).to_pylist()]
 
 
-def _batches(share: Share, store: str, part: _Part, schema: "pa.Schema") -> Iterator["pa.RecordBatch"]:
+def _batches(key_range: KeyRange, store: str, part: _Part, schema: "pa.Schema") -> Iterator["pa.RecordBatch"]:
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     with (
         closing(BlockingLoop("exactlog-journal-export", closed=_closed)) as loop,
-        loop.within(open_share(store, share)) as opened,
+        loop.within(open_key_range(store, key_range)) as opened,
     ):
         gathered: list[dict[str, Any]] = []
         for row in loop.iterate(_rows(opened, part), items_at_a_time=_ROWS_PER_BATCH):

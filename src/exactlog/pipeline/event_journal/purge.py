@@ -23,9 +23,15 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
-from exactlog.pipeline.event_journal.store_scan import Share, open_share, reachable_url, replicated_topics, shares_for
+from exactlog.pipeline.event_journal.store_scan import (
+    KeyRange,
+    key_ranges_for,
+    open_key_range,
+    reachable_url,
+    replicated_topics,
+)
 from exactlog.pipeline.export.plan import LogReplacedError
-from exactlog.pipeline.jobs.runner import Progress, carry_out, wait_for
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -77,7 +83,7 @@ class PurgeReport(Struct, frozen=True, kw_only=True):
     shown: tuple[ShownJournal, ...]
 
 
-class _Order(Struct, frozen=True, kw_only=True):
+class _Arguments(Struct, frozen=True, kw_only=True):
     """The arguments that all tasks of a run share."""
 
     store: str
@@ -87,7 +93,7 @@ class _Order(Struct, frozen=True, kw_only=True):
     is_dry_run: bool
 
 
-class _Told(Struct, frozen=True):
+class _TaskResult(Struct, frozen=True):
     topics: tuple[PurgedTopic, ...]
     shown: tuple[ShownJournal, ...]
 
@@ -130,33 +136,35 @@ def purge_expired(
     url = reachable_url(store, master=spark.sparkContext.master)
     day = through or datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).date()
     counts = wait_for(_partition_counts(url, bootstrap, topics))
-    order = _Order(store=url, bootstrap=bootstrap, partition_counts=counts, through=day, is_dry_run=dry_run)
-    shares = shares_for(spark, share_count)
-    done: list[_Told] = []
-    for told_of_round in carry_out(spark, shares, partial(_purge_share, order), _Told, is_stopping=is_stopping):
-        done += told_of_round
-        found = sum(topic.due for told in done for topic in told.topics)
-        asked = sum(topic.purges for told in done for topic in told.topics)
-        progress(f"key range {len(done)} of {len(shares)}: {found} journals due so far, {asked} purges written")
-    return _report(order, done, share_count=len(shares))
+    arguments = _Arguments(store=url, bootstrap=bootstrap, partition_counts=counts, through=day, is_dry_run=dry_run)
+    key_ranges = key_ranges_for(spark, share_count)
+    done: list[_TaskResult] = []
+    for wave_results in run_in_waves(
+        spark, key_ranges, partial(_purge_key_range, arguments), _TaskResult, is_stopping=is_stopping
+    ):
+        done += wave_results
+        found = sum(topic.due for result in done for topic in result.topics)
+        purged = sum(topic.purges for result in done for topic in result.topics)
+        progress(f"key range {len(done)} of {len(key_ranges)}: {found} journals due so far, {purged} purges written")
+    return _report(arguments, done, share_count=len(key_ranges))
 
 
-def _report(order: _Order, done: Sequence[_Told], *, share_count: int) -> PurgeReport:
+def _report(arguments: _Arguments, done: Sequence[_TaskResult], *, share_count: int) -> PurgeReport:
     due: Counter[str] = Counter()
     purges: Counter[str] = Counter()
-    for topic in (topic for told in done for topic in told.topics):
+    for topic in (topic for result in done for topic in result.topics):
         due[topic.topic] += topic.due
         purges[topic.topic] += topic.purges
     return PurgeReport(
-        through=order.through,
+        through=arguments.through,
         due=due.total(),
         purges=purges.total(),
         shares=len(done),
         shares_left=share_count - len(done),
         is_stopped=len(done) < share_count,
-        is_dry_run=order.is_dry_run,
-        topics=tuple(PurgedTopic(topic, due[topic], purges[topic]) for topic in sorted(order.partition_counts)),
-        shown=tuple(journal for told in done for journal in told.shown)[:SHOWN_MAX],
+        is_dry_run=arguments.is_dry_run,
+        topics=tuple(PurgedTopic(topic, due[topic], purges[topic]) for topic in sorted(arguments.partition_counts)),
+        shown=tuple(journal for result in done for journal in result.shown)[:SHOWN_MAX],
     )
 
 
@@ -165,7 +173,7 @@ def _report(order: _Order, done: Sequence[_Told], *, share_count: int) -> PurgeR
 
 async def _partition_counts(url: str, bootstrap: str, topics: Sequence[str]) -> dict[str, int]:
     """Verify that each topic to scan is the one that was replicated, and return its partition count."""
-    async with open_share(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
+    async with open_key_range(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
         named = await replicated_topics(store, topics)
         return {topic: await require_same_topic(store, client, topic) for topic in named}
 
@@ -186,13 +194,13 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
             f"topic {topic} has {count} partitions, and partition {max(pointers)} of it was replicated",
             hint="The topic was recreated. Replicate it into a new store.",
         )
-    places = [TopicPartition(topic, partition) for partition in pointers]
-    ends = await client.list_offsets(dict.fromkeys(places, LATEST)) if places else {}
-    for place in places:
-        end, offset = int(ends[place].offset or 0), pointers[place.partition].offset
+    partitions = [TopicPartition(topic, partition) for partition in pointers]
+    ends = await client.list_offsets(dict.fromkeys(partitions, LATEST)) if partitions else {}
+    for topic_partition in partitions:
+        end, offset = int(ends[topic_partition].offset or 0), pointers[topic_partition.partition].offset
         if end <= offset:
             raise LogReplacedError(
-                f"{place} ends at offset {end}, and is replicated up to offset {offset}: it is another log",
+                f"{topic_partition} ends at offset {end}, and is replicated up to offset {offset}: it is another log",
                 hint="The topic was recreated or restored from an older copy. Replicate it into a new store.",
             )
     return count
@@ -201,35 +209,37 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _purge_share(order: _Order, share: Share) -> _Told:
-    return wait_for(_purge(order, share))
+def _purge_key_range(arguments: _Arguments, key_range: KeyRange) -> _TaskResult:
+    return wait_for(_purge(arguments, key_range))
 
 
-async def _purge(order: _Order, share: Share) -> _Told:
+async def _purge(arguments: _Arguments, key_range: KeyRange) -> _TaskResult:
     topics: list[PurgedTopic] = []
     shown: list[ShownJournal] = []
     async with (
-        open_share(order.store, share) as store,
+        open_key_range(arguments.store, key_range) as store,
         Journals.open(
-            f"kafka://{order.bootstrap}",
+            f"kafka://{arguments.bootstrap}",
             store=store,
             settings=JournalSettings(head_cache=False),
             client_settings=CLIENT,
         ) as journals,
     ):
-        for topic, partition_count in order.partition_counts.items():
+        for topic, partition_count in arguments.partition_counts.items():
             due = 0
-            async for found in _due_in_place(store, topic, partition_count=partition_count, through=order.through):
+            async for found in _due_journals(store, topic, partition_count=partition_count, through=arguments.through):
                 due += 1
                 if len(shown) < SHOWN_MAX:
                     shown.append(ShownJournal(topic, found.key.id, found.expire_on, found.seq_nr))
             # Purge only after the scan, so that a repartitioned topic fails before anything is written.
-            purges = 0 if order.is_dry_run or not due else await journals.purge_expired([topic], today=order.through)
+            purges = (
+                0 if arguments.is_dry_run or not due else await journals.purge_expired([topic], today=arguments.through)
+            )
             topics.append(PurgedTopic(topic, due, purges))
-    return _Told(tuple(topics), tuple(shown))
+    return _TaskResult(tuple(topics), tuple(shown))
 
 
-async def _due_in_place(
+async def _due_journals(
     store: JournalStore, topic: str, *, partition_count: int, through: date
 ) -> AsyncIterator[DueJournal]:
     """Yield the expired journals. Raise `Repartitioned` if one's purge would go to another partition."""

@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.replication.quarantine import ParkedRecord, SkippedRecord
+from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.event_journal.checkpoint import KAFKA_SOURCE, JournalCheckpoint
-from exactlog.pipeline.event_journal.driver import JournalDriver, NotBegun, ReplicationSettings
+from exactlog.pipeline.event_journal.driver import JournalDriver, ReplicationSettings, StoppedBeforeBatch
 from exactlog.pipeline.event_journal.store_cache import OpenedStore, StoreAddress
 from exactlog.pipeline.event_journal.store_scan import reachable_url
 from exactlog.pipeline.event_journal.topics import JournalTopics, columns_ddl
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 DISCOVERY_S: Final = 3.0
 """The interval between polls for new topics."""
 
-_LOOK_S: Final = 0.2
+_POLL_INTERVAL_S: Final = 0.2
 _TRIGGER: Final = "100 milliseconds"  # The interval between polls for new records.
 
 
@@ -65,7 +65,7 @@ class ReplicationReport(Struct, frozen=True, kw_only=True):
     actions: int
     refused: int
     forks: int
-    parked: tuple[ParkedRecord, ...]
+    parked: tuple[QuarantinedRecord, ...]
     pointers: Mapping[str, int]
     lag: int
     is_stopped: bool
@@ -121,16 +121,16 @@ def replicate_journals(
     options = parse_read_options(options_of_log(path, bootstrap, topics))
     url = _checked(spark, options, connector, store)
     source = KAFKA_SOURCE if connector == KAFKA else "broker" if options.path is None else "path"
-    kept = JournalCheckpoint(spark, checkpoint, source=source)
+    job_checkpoint = JournalCheckpoint(spark, checkpoint, source=source)
     address = StoreAddress(url=url, segment_size=settings.segment_size, run_id="driver")
     with closing(OpenedStore(address)) as opened, closing(JournalTopics(options, topic_prefixes)) as found:
-        kept.open()
+        job_checkpoint.open()
         driver = JournalDriver(
-            checkpoint=kept, topics=found, options=options, store=opened, skipped=skipped, settings=settings
+            checkpoint=job_checkpoint, topics=found, options=options, store=opened, skipped=skipped, settings=settings
         )
-        stream = _Stream(spark, options, connector, settings, location=kept.location, is_endless=follow)
+        stream = _Stream(spark, options, connector, settings, location=job_checkpoint.location, is_endless=follow)
         run = _Run(driver, found, stream, progress=progress, is_stopping=is_stopping)
-        is_stopped = run.to_the_end()
+        is_stopped = run.run()
         return _report(driver, settings.metrics, lag=run.lag(), is_stopped=is_stopped)
 
 
@@ -187,7 +187,7 @@ class _Run:
         self._is_stopping = is_stopping
         self._names: list[str] = []
 
-    def to_the_end(self) -> bool:
+    def run(self) -> bool:
         """Run the job, and return whether a stop request ended it."""
         while not self._is_stopping():
             self._names = self._topics.found()
@@ -214,7 +214,7 @@ class _Run:
         try:
             query = self._stream.start(self._names, self._write)
             discovery_at = time.monotonic() + DISCOVERY_S
-            while not query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # accepts fractional seconds
+            while not query.awaitTermination(_POLL_INTERVAL_S):  # type: ignore[arg-type]  # accepts fractional seconds
                 if self._stream.is_endless and time.monotonic() >= discovery_at:
                     discovery_at = time.monotonic() + DISCOVERY_S
                     driver.is_held = driver.is_held or self._has_other_topics()
@@ -222,8 +222,8 @@ class _Run:
                 if driver.is_held and not query.status["isTriggerActive"]:
                     break
         except Exception as error:
-            if NotBegun.__name__ not in str(error):
-                raise self._told(error) from error
+            if StoppedBeforeBatch.__name__ not in str(error):
+                raise self._root_cause(error) from error
         finally:
             if query is not None:
                 _end(query)
@@ -243,9 +243,11 @@ class _Run:
         driver.is_held = driver.is_held or self._is_stopping()
         driver.write(batch, batch_id)
         parked = f", {len(driver.parked)} quarantined" if driver.parked else ""
-        self._progress(f"batch {batch_id}: {driver.rows} rows so far, {driver.lag_then()} offsets to go{parked}")
+        self._progress(
+            f"batch {batch_id}: {driver.rows} rows so far, {driver.lag_at_last_batch()} offsets to go{parked}"
+        )
 
-    def _told(self, error: Exception) -> ExactlogError:
+    def _root_cause(self, error: Exception) -> ExactlogError:
         """Return the cause of a failed query: a problem with the log if there is one, otherwise Spark's error."""
         explained = explain(error)
         try:
@@ -257,7 +259,7 @@ class _Run:
     def _wait(self, seconds: float) -> None:
         end = time.monotonic() + seconds
         while time.monotonic() < end and not self._is_stopping():
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
 
 
 def _end(query: "StreamingQuery") -> None:
@@ -276,7 +278,7 @@ def _report(driver: JournalDriver, metrics: ReplicationMetrics, *, lag: int, is_
         refused=int(metrics.refused.value),
         forks=int(metrics.forks.value),
         parked=driver.parked,
-        pointers={_named(place): pointer for place, pointer in driver.pointers.items()},
+        pointers={_named(topic_partition): pointer for topic_partition, pointer in driver.pointers.items()},
         lag=lag,
         is_stopped=is_stopped,
     )
@@ -290,5 +292,5 @@ def _checked(spark: "SparkSession", options: ReadOptions, connector: Connector, 
     return reachable_url(store, master=spark.sparkContext.master, must_exist=False)
 
 
-def _named(place: TopicPartition) -> str:
-    return f"{place.topic}/{place.partition}"
+def _named(topic_partition: TopicPartition) -> str:
+    return f"{topic_partition.topic}/{topic_partition.partition}"

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 EVERY_EVENT: Final = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
-_SHARES_PER_CORE: Final = 4
+_KEY_RANGES_PER_CORE: Final = 4
 """Four waves let a job report progress, and stop, after each quarter."""
 
 _SQLITE: Final = "sqlite"
@@ -34,7 +34,7 @@ _CASSANDRA: Final = "cassandra"
 _LOCAL: Final = "local"
 
 
-class Share(Struct, frozen=True):
+class KeyRange(Struct, frozen=True):
     """Key range `index` of `count`, counting from 0. A count of 1 covers the whole store."""
 
     index: int
@@ -44,18 +44,18 @@ class Share(Struct, frozen=True):
         return frozenset(segments_of_partition(self.index, partitions=self.count, segments=SEGMENTS))
 
 
-WHOLE: Final = Share(0, 1)
+WHOLE: Final = KeyRange(0, 1)
 
 
-def shares_of(count: int) -> tuple[Share, ...]:
+def key_ranges_of(count: int) -> tuple[KeyRange, ...]:
     """Divide a store into `count` key ranges, but at most one for each segment, so that none overlap."""
     count = max(1, min(count, SEGMENTS))
-    return tuple(Share(index, count) for index in range(count))
+    return tuple(KeyRange(index, count) for index in range(count))
 
 
-def shares_for(spark: "SparkSession", count: int | None) -> tuple[Share, ...]:
+def key_ranges_for(spark: "SparkSession", count: int | None) -> tuple[KeyRange, ...]:
     """Divide a store into `count` key ranges, or into a number that suits the session's cores."""
-    return shares_of(count or spark.sparkContext.defaultParallelism * _SHARES_PER_CORE)
+    return key_ranges_of(count or spark.sparkContext.defaultParallelism * _KEY_RANGES_PER_CORE)
 
 
 def reachable_url(url: str, *, master: str | None, must_exist: bool = True) -> str:
@@ -94,13 +94,13 @@ def reachable_url(url: str, *, master: str | None, must_exist: bool = True) -> s
     return f"{_SQLITE}:{path}"
 
 
-def open_share(url: str, share: Share = WHOLE) -> JournalStore:
+def open_key_range(url: str, key_range: KeyRange = WHOLE) -> JournalStore:
     """Return a store whose `ids` and `due` cover one key range. The URL must come from `reachable_url`."""
     if url.startswith(_CASSANDRA):
-        from exactlog.pipeline.event_journal.cassandra_scan import CassandraShare  # noqa: PLC0415  optional dependency
+        from exactlog.pipeline.event_journal.cassandra_scan import CassandraKeyRange  # noqa: PLC0415  optional dependency
 
-        return CassandraShare(cassandra_place(url), share.segments())
-    return SqliteShare(url.partition(":")[2], share.segments())
+        return CassandraKeyRange(cassandra_place(url), key_range.segments())
+    return SqliteKeyRange(url.partition(":")[2], key_range.segments())
 
 
 async def replicated_topics(store: JournalStore, wanted: Sequence[str]) -> tuple[str, ...]:
@@ -109,17 +109,17 @@ async def replicated_topics(store: JournalStore, wanted: Sequence[str]) -> tuple
     Raises:
         NotFoundError: the store has nothing from a requested topic.
     """
-    there = await store.topics()
-    missing = sorted(set(wanted) - there)
+    existing = await store.topics()
+    missing = sorted(set(wanted) - existing)
     if missing:
         raise NotFoundError(
             f"nothing of topic {', '.join(missing)} is replicated into the store",
-            hint=f"The store has {', '.join(sorted(there)) or 'no topic'}.",
+            hint=f"The store has {', '.join(sorted(existing)) or 'no topic'}.",
         )
-    return tuple(sorted(set(wanted) or there))
+    return tuple(sorted(set(wanted) or existing))
 
 
-class SqliteShare(SqliteJournalStore):
+class SqliteKeyRange(SqliteJournalStore):
     """A SQLite store whose `ids` and `due` cover only the given segments."""
 
     def __init__(self, path: str | Path, segments: frozenset[int]) -> None:

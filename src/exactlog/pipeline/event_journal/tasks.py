@@ -15,10 +15,10 @@ from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.core.model.ids import NO_TIMESTAMP, Offset, TimestampMs, TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.replication.partition_replicator import ActionApplier
-from exactlog.journal.replication.quarantine import ParkedRecord
+from exactlog.journal.replication.quarantine import QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import JournalStore
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.event_journal.store_cache import StoreAddress, store_of_worker
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class OtherReplicatorError(ExactlogError):
     code = "other-replicator"
 
 
-class PartitionOrder(Struct, frozen=True, kw_only=True):
+class PartitionAssignment(Struct, frozen=True, kw_only=True):
     """The work for one partition in a micro-batch.
 
     Attributes:
@@ -51,11 +51,11 @@ class PartitionOrder(Struct, frozen=True, kw_only=True):
     start: int
     end: int
     pointer: int | None
-    parked: tuple[ParkedRecord, ...] = ()
+    parked: tuple[QuarantinedRecord, ...] = ()
     skipped: tuple[int, ...] = ()
 
 
-class BatchOrder(Struct, frozen=True, kw_only=True):
+class BatchAssignment(Struct, frozen=True, kw_only=True):
     """The work of one micro-batch.
 
     Attributes:
@@ -65,7 +65,7 @@ class BatchOrder(Struct, frozen=True, kw_only=True):
 
     store: StoreAddress
     now_ms: int
-    partitions: Mapping[TopicPartition, PartitionOrder]
+    partitions: Mapping[TopicPartition, PartitionAssignment]
 
 
 class PartitionOutcome(Struct, frozen=True, kw_only=True):
@@ -80,16 +80,16 @@ class PartitionOutcome(Struct, frozen=True, kw_only=True):
         forks: the number of appends whose sequence numbers were already taken.
     """
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     pointer: int | None
-    parked: tuple[ParkedRecord, ...]
+    parked: tuple[QuarantinedRecord, ...]
     records: int
     actions: int
     refused: int
     forks: int
 
 
-class TimeOfBatch:
+class FrozenClock:
     """A `Clock` that is frozen, so that all rows of a micro-batch get the same time."""
 
     def __init__(self, now_ms: int) -> None:
@@ -106,16 +106,22 @@ class PartitionTask:
     """Replicates one partition of a micro-batch. `is_retried` means that an earlier attempt may have written."""
 
     def __init__(
-        self, place: TopicPartition, order: PartitionOrder, store: JournalStore, *, now_ms: int, is_retried: bool
+        self,
+        topic_partition: TopicPartition,
+        assignment: PartitionAssignment,
+        store: JournalStore,
+        *,
+        now_ms: int,
+        is_retried: bool,
     ) -> None:
-        self._place = place
-        self._order = order
+        self._topic_partition = topic_partition
+        self._assignment = assignment
         self._is_retried = is_retried
         self._metrics = ReplicationMetrics()
-        journal = store.topic(place.topic).partition(place.partition)
-        self._applier = ActionApplier(place, journal, TimeOfBatch(now_ms), self._metrics)
-        for offset in order.skipped:
-            self._applier.parking.skip(offset)
+        journal = store.topic(topic_partition.topic).partition(topic_partition.partition)
+        self._applier = ActionApplier(topic_partition, journal, FrozenClock(now_ms), self._metrics)
+        for offset in assignment.skipped:
+            self._applier.quarantine.skip(offset)
 
     async def begin(self) -> None:
         """Resume from the store's pointer.
@@ -124,15 +130,16 @@ class PartitionTask:
             OtherReplicatorError: the pointer is not where this job left it.
             Retriable: the store is temporarily unavailable.
         """
-        order, pointer = self._order, await self._applier.read_pointer()
-        if pointer != order.pointer and not (self._is_retried and self._is_between(pointer)):
+        assignment, pointer = self._assignment, await self._applier.read_pointer()
+        if pointer != assignment.pointer and not (self._is_retried and self._is_between(pointer)):
             raise OtherReplicatorError(
-                f"this job left {self._place} replicated up to {_told(order.pointer)}, but it is now at "
-                f"{_told(pointer)}: another replicator writes to the same store, or the store was restored",
+                f"this job left {self._topic_partition} replicated up to {_describe_pointer(assignment.pointer)}, but "
+                f"it is now at {_describe_pointer(pointer)}: another replicator writes to the same store, or the "
+                "store was restored",
                 hint="Run only one replicator for each store. Restart this job, and it resumes from the store's "
                 "pointers.",
             )
-        self._applier.stand_at(max(order.start, 0 if pointer is None else pointer + 1), order.parked)
+        self._applier.seek(max(assignment.start, 0 if pointer is None else pointer + 1), assignment.parked)
 
     async def apply(self, records: list[Record]) -> None:
         """Apply the actions in consecutive records. Raises `Retriable`."""
@@ -142,12 +149,12 @@ class PartitionTask:
 
     async def end(self) -> PartitionOutcome:
         """Advance the pointer to the end of the micro-batch and return the outcome. Raises `Retriable`."""
-        await self._applier.move_to(self._order.end)
+        await self._applier.move_to(self._assignment.end)
         counted = self._metrics
         return PartitionOutcome(
-            place=self._place,
+            topic_partition=self._topic_partition,
             pointer=self._applier.pointer,
-            parked=self._applier.parking.parked,
+            parked=self._applier.quarantine.records,
             records=int(counted.records.value),
             actions=int(counted.actions.value),
             refused=int(counted.refused.value),
@@ -156,11 +163,11 @@ class PartitionTask:
 
     def _is_between(self, pointer: int | None) -> bool:
         """Return whether an earlier attempt of this task could have left the pointer there."""
-        before = -1 if self._order.pointer is None else self._order.pointer
-        return pointer is not None and before < pointer < self._order.end
+        before = -1 if self._assignment.pointer is None else self._assignment.pointer
+        return pointer is not None and before < pointer < self._assignment.end
 
 
-def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, order: BatchOrder) -> "Iterator[pa.RecordBatch]":
+def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, assignment: BatchAssignment) -> "Iterator[pa.RecordBatch]":
     """Map rows with `COLUMNS` to `OUTCOMES`, for `mapInArrow`. One task must get all rows of a partition.
 
     Raises:
@@ -172,10 +179,10 @@ def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, order: BatchOrder) ->
 
     context = TaskContext.get()
     is_retried = context is not None and context.attemptNumber() > 0
-    with hints_kept(), store_of_worker(order.store) as (loop, store):
-        outcomes = loop.wait(_replicate(batches, order, store, is_retried=is_retried))
-    told = [msgspec.json.encode(outcome).decode() for outcome in outcomes]
-    yield pa.RecordBatch.from_pydict({"outcome": pa.array(told, pa.string())})
+    with preserve_hints(), store_of_worker(assignment.store) as (loop, store):
+        outcomes = loop.wait(_replicate(batches, assignment, store, is_retried=is_retried))
+    results = [msgspec.json.encode(outcome).decode() for outcome in outcomes]
+    yield pa.RecordBatch.from_pydict({"outcome": pa.array(results, pa.string())})
 
 
 def decode_outcome(text: str) -> PartitionOutcome:
@@ -183,18 +190,22 @@ def decode_outcome(text: str) -> PartitionOutcome:
 
 
 async def _replicate(
-    batches: "Iterable[pa.RecordBatch]", order: BatchOrder, store: JournalStore, *, is_retried: bool
+    batches: "Iterable[pa.RecordBatch]", assignment: BatchAssignment, store: JournalStore, *, is_retried: bool
 ) -> list[PartitionOutcome]:
     tasks: dict[TopicPartition, PartitionTask] = {}
-    async for place, records in _by_partition(batches):
-        if place not in tasks:
-            if place not in order.partitions:
-                raise InvariantError(f"rows of {place} arrived in a micro-batch that has no offsets of it")
-            tasks[place] = PartitionTask(
-                place, order.partitions[place], store, now_ms=order.now_ms, is_retried=is_retried
+    async for topic_partition, records in _by_partition(batches):
+        if topic_partition not in tasks:
+            if topic_partition not in assignment.partitions:
+                raise InvariantError(f"rows of {topic_partition} arrived in a micro-batch that has no offsets of it")
+            tasks[topic_partition] = PartitionTask(
+                topic_partition,
+                assignment.partitions[topic_partition],
+                store,
+                now_ms=assignment.now_ms,
+                is_retried=is_retried,
             )
-            await tasks[place].begin()
-        await tasks[place].apply(records)
+            await tasks[topic_partition].begin()
+        await tasks[topic_partition].apply(records)
     return [await task.end() for task in tasks.values()]
 
 
@@ -202,12 +213,12 @@ async def _by_partition(batches: "Iterable[pa.RecordBatch]") -> AsyncIterator[tu
     """Convert rows to records, grouping consecutive rows of the same partition."""
     for batch in batches:
         columns: dict[str, list[Any]] = {name: batch.column(name).to_pylist() for name in ("topic", "partition")}
-        places = list(zip(columns["topic"], columns["partition"], strict=True))
+        partitions = list(zip(columns["topic"], columns["partition"], strict=True))
         records = records_of(batch)
         start = 0
-        for at in range(1, len(places) + 1):
-            if at == len(places) or places[at] != places[start]:
-                yield TopicPartition(*places[start]), records[start:at]
+        for at in range(1, len(partitions) + 1):
+            if at == len(partitions) or partitions[at] != partitions[start]:
+                yield TopicPartition(*partitions[start]), records[start:at]
                 start = at
 
 
@@ -229,5 +240,5 @@ def records_of(batch: "pa.RecordBatch") -> list[Record]:
     ]
 
 
-def _told(pointer: int | None) -> str:
+def _describe_pointer(pointer: int | None) -> str:
     return "nothing" if pointer is None else f"offset {pointer}"

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.journal.errors import HeadLost, Repartitioned
-from exactlog.core.journal.read_plan import Stretch
+from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.pipeline.event_journal.checkpoint import START_AGAIN, OtherQueryError, TopicIdentity
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 
-class LookedAt(Struct, frozen=True):
+class LogState(Struct, frozen=True):
     """The extents and topic identities from one poll of a log."""
 
     extents: Mapping[TopicPartition, Extent]
@@ -51,7 +51,7 @@ class JournalTopics:
     def found(self) -> list[str]:
         """List the existing topics that should be replicated. Raises `NotFoundError`."""
         with closing(open_source(self._options, COLUMNS)) as source:
-            names = {place.topic for place in source.extents()}
+            names = {topic_partition.topic for topic_partition in source.extents()}
         return sorted(name for name in names if name.startswith(self._prefixes))
 
     def narrow(self, names: Sequence[str]) -> None:
@@ -59,13 +59,13 @@ class JournalTopics:
         self.close()
         self._source = open_source(replace(self._options, topics=tuple(names)), COLUMNS)
 
-    def look(self) -> LookedAt:
+    def poll(self) -> LogState:
         """Poll the topics that `narrow` set."""
         assert self._source is not None, "narrow was called first"
         extents = self._source.extents()
-        counts = Counter(place.topic for place in extents)
+        counts = Counter(topic_partition.topic for topic_partition in extents)
         ids = self._source.topic_ids
-        return LookedAt(extents, {name: TopicIdentity(ids.get(name), count) for name, count in counts.items()})
+        return LogState(extents, {name: TopicIdentity(ids.get(name), count) for name, count in counts.items()})
 
     def close(self) -> None:
         if self._source is not None:
@@ -79,12 +79,12 @@ class DirectoryLog:
     def __init__(self, options: ReadOptions) -> None:
         self._source = PathSource(options, COLUMNS)
 
-    async def start(self, place: TopicPartition) -> int:
-        return self._source.extents()[place].start_offset
+    async def start(self, topic_partition: TopicPartition) -> int:
+        return self._source.extents()[topic_partition].start_offset
 
-    async def records(self, place: TopicPartition, stretch: Stretch) -> AsyncIterator[Record]:
-        version = self._source.extents()[place].version
-        piece = Slice(*place, stretch.start, stretch.end, version=version)
+    async def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
+        version = self._source.extents()[topic_partition].version
+        piece = Slice(*topic_partition, offsets.start, offsets.end, version=version)
         for batch in read_rows(self._source, [piece], _schema()):
             for record in records_of(batch):
                 yield record
@@ -93,7 +93,7 @@ class DirectoryLog:
         self._source.close()
 
 
-def check_places(
+def check_positions(
     extents: Mapping[TopicPartition, Extent],
     *,
     positions: Mapping[TopicPartition, int],
@@ -115,32 +115,33 @@ def check_places(
         OtherQueryError: the checkpoint is before the log start, although the store has advanced past it.
     """
     wanted = set(names)
-    for place in sorted(positions.keys() | pointers.keys() | extents.keys()):
-        if place.topic not in wanted:
+    for topic_partition in sorted(positions.keys() | pointers.keys() | extents.keys()):
+        if topic_partition.topic not in wanted:
             continue
-        extent, pointer = extents.get(place), pointers.get(place)
+        extent, pointer = extents.get(topic_partition), pointers.get(topic_partition)
         next_offset = 0 if pointer is None else pointer + 1
-        position = positions.get(place)
+        position = positions.get(topic_partition)
         if extent is None:
             raise Repartitioned(
-                f"{place} was replicated, but no longer exists",
+                f"{topic_partition} was replicated, but no longer exists",
                 hint="copy the topic into one of the new number of partitions",
             )
         if max(next_offset, position or 0) > extent.end_offset:
             raise OtherLogError(
-                f"{place} was replicated up to offset {max(next_offset, position or 0) - 1}, but ends before offset "
-                f"{extent.end_offset}: it was deleted and recreated, or belongs to another log",
+                f"{topic_partition} was replicated up to offset {max(next_offset, position or 0) - 1}, but ends "
+                f"before offset {extent.end_offset}: it was deleted and recreated, or belongs to another log",
                 hint="replicate it into another store, or under another name, with a new checkpoint",
             )
         if next_offset < extent.start_offset and (pointer is not None or position is not None):
             raise HeadLost(
-                f"{place}: offsets {next_offset} to {extent.start_offset - 1} are neither replicated nor in the log "
-                "any more",
+                f"{topic_partition}: offsets {next_offset} to {extent.start_offset - 1} are neither replicated nor in "
+                "the log any more",
                 hint="look for their events in a copy; then move the pointer of the store to go on without them",
             )
         if position is not None and position < extent.start_offset:
             raise OtherQueryError(
-                f"the checkpoint is at offset {position} of {place}, which the store has but the log has deleted",
+                f"the checkpoint is at offset {position} of {topic_partition}, which the store has but the log has "
+                "deleted",
                 hint=START_AGAIN,
             )
 

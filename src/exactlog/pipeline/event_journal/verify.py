@@ -35,8 +35,8 @@ from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.event_journal.purge import CLIENT, require_same_topic
-from exactlog.pipeline.event_journal.store_scan import EVERY_EVENT, open_share, reachable_url, replicated_topics
-from exactlog.pipeline.jobs.runner import Progress, carry_out, wait_for
+from exactlog.pipeline.event_journal.store_scan import EVERY_EVENT, open_key_range, reachable_url, replicated_topics
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -155,17 +155,17 @@ def verify_store(
         ExactlogError: any other failure, as `explain` reports it.
     """
     url = reachable_url(store, master=spark.sparkContext.master)
-    places = wait_for(_replicated(url, bootstrap, topics))
+    partitions = wait_for(_replicated(url, bootstrap, topics))
     work = partial(_compare_partition, store=url, bootstrap=bootstrap)
     done: list[VerifiedPartition] = []
-    for told_of_round in carry_out(spark, places, work, VerifiedPartition, is_stopping=is_stopping):
-        done += told_of_round
+    for wave_results in run_in_waves(spark, partitions, work, VerifiedPartition, is_stopping=is_stopping):
+        done += wave_results
         total = _total(done)
         progress(
-            f"partition {len(done)} of {len(places)}: {total['journals']} journals so far, {total['equal']} of them "
-            f"equal, findings of corruption: {total['damage']}"
+            f"partition {len(done)} of {len(partitions)}: {total['journals']} journals so far, {total['equal']} of "
+            f"them equal, findings of corruption: {total['damage']}"
         )
-    left = len(places) - len(done)
+    left = len(partitions) - len(done)
     return StoreReport(**_total(done), partitions_left=left, is_stopped=left > 0, partitions=tuple(done))
 
 
@@ -177,7 +177,7 @@ def _total(partitions: Sequence[VerifiedPartition]) -> Counter[str]:
 async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[tuple[str, int]]:
     """List the partitions that have a pointer."""
     found = []
-    async with open_share(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
+    async with open_key_range(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
         for topic in await replicated_topics(store, topics):
             await require_same_topic(store, client, topic)
             found += [(topic, partition) for partition in sorted(await store.pointers(topic))]
@@ -187,63 +187,69 @@ async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[t
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _compare_partition(place: tuple[str, int], *, store: str, bootstrap: str) -> VerifiedPartition:
-    return wait_for(_compare(TopicPartition(*place), store, bootstrap))
+def _compare_partition(topic_partition: tuple[str, int], *, store: str, bootstrap: str) -> VerifiedPartition:
+    return wait_for(_compare(TopicPartition(*topic_partition), store, bootstrap))
 
 
-async def _compare(place: TopicPartition, store: str, bootstrap: str) -> VerifiedPartition:
+async def _compare(topic_partition: TopicPartition, store: str, bootstrap: str) -> VerifiedPartition:
     with tempfile.TemporaryDirectory(prefix="exactlog-verify-") as folder:
         async with (
-            open_share(store) as stored,
-            SqliteJournalStore(Path(folder) / "made.db") as made,
+            open_key_range(store) as stored,
+            SqliteJournalStore(Path(folder) / "made.db") as rebuilt,
             connect(f"kafka://{bootstrap}", CLIENT) as client,
         ):
-            pointer = await stored.pointer(place)
+            pointer = await stored.pointer(topic_partition)
             end = 0 if pointer is None else pointer.offset + 1
-            comparison = Comparison(place, stored, made, end=end)
-            await comparison.make_from_log(client)
-            return await comparison.run(await client.partition_count(place.topic))
+            comparison = Comparison(topic_partition, stored, rebuilt, end=end)
+            await comparison.rebuild_from_log(client)
+            return await comparison.run(await client.partition_count(topic_partition.topic))
 
 
 class Comparison:
     """Compares one partition of a store with a store rebuilt from the log."""
 
-    def __init__(self, place: TopicPartition, stored: JournalStore, made: JournalStore, *, end: int) -> None:
-        self._place = place
+    def __init__(
+        self, topic_partition: TopicPartition, stored: JournalStore, rebuilt: JournalStore, *, end: int
+    ) -> None:
+        self._topic_partition = topic_partition
         self._stored = stored
-        self._made = made
+        self._rebuilt = rebuilt
         self._end = end
         self._start = 0
         self._findings: list[StoreFinding] = []
         self._counts: Counter[str] = Counter()
 
-    async def make_from_log(self, client: Client) -> None:
+    async def rebuild_from_log(self, client: Client) -> None:
         """Rebuild the partition up to the pointer. An operator must have skipped any bad record before it."""
         clock = SystemClock()
         log = ActionLog(client, clock, no_progress_ms=JournalSettings().no_progress_ms, metrics=JournalMetrics())
-        await log.place_of(JournalKey(self._place.topic, ""))  # Loads the partition count.
-        self._start = await log.start(self._place)
-        journal = self._made.topic(self._place.topic).partition(self._place.partition)
-        replicator = PartitionReplicator(self._place, journal, log, clock, ReplicationMetrics())
+        await log.partition_of(JournalKey(self._topic_partition.topic, ""))  # Loads the partition count.
+        self._start = await log.start(self._topic_partition)
+        journal = self._rebuilt.topic(self._topic_partition.topic).partition(self._topic_partition.partition)
+        replicator = PartitionReplicator(self._topic_partition, journal, log, clock, ReplicationMetrics())
         await replicator.catch_up(self._end)
-        while parked := replicator.parking.parked:
-            first = parked[0]
-            self._tell(StoreFault.SKIPPED, first.key_id, None, f"offset {first.offset} was skipped: {first.reason}")
+        while quarantined := replicator.quarantine.records:
+            first = quarantined[0]
+            self._add_finding(
+                StoreFault.SKIPPED, first.key_id, None, f"offset {first.offset} was skipped: {first.reason}"
+            )
             await replicator.skip(first.offset)
 
     async def run(self, partition_count: int) -> VerifiedPartition:
         """Compare every journal that exists in either store."""
-        async for key in self._keys_made():
+        async for key in self._rebuilt_keys():
             await self._compare_journal(key)
-        async for key_id in self._stored.ids(self._place.topic):
-            key = JournalKey(self._place.topic, key_id)
-            is_here = partition_of_key(key_id.encode(), partition_count=partition_count) == self._place.partition
-            if is_here and await self._made.head(key) is None:
-                await self._judge_unexpected(key)
+        async for key_id in self._stored.ids(self._topic_partition.topic):
+            key = JournalKey(self._topic_partition.topic, key_id)
+            is_here = (
+                partition_of_key(key_id.encode(), partition_count=partition_count) == self._topic_partition.partition
+            )
+            if is_here and await self._rebuilt.head(key) is None:
+                await self._check_unexpected(key)
         counts = {name: self._counts[name] for name in ("journals", "events", "equal", "moved_on", "unjudged")}
         return VerifiedPartition(
-            topic=self._place.topic,
-            partition=self._place.partition,
+            topic=self._topic_partition.topic,
+            partition=self._topic_partition.partition,
             from_offset=self._start,
             pointer=self._end - 1,
             damage=self._counts["damage"],
@@ -251,13 +257,13 @@ class Comparison:
             **counts,
         )
 
-    async def _keys_made(self) -> AsyncIterator[JournalKey]:
-        async for key_id in self._made.ids(self._place.topic):
-            yield JournalKey(self._place.topic, key_id)
+    async def _rebuilt_keys(self) -> AsyncIterator[JournalKey]:
+        async for key_id in self._rebuilt.ids(self._topic_partition.topic):
+            yield JournalKey(self._topic_partition.topic, key_id)
 
     async def _compare_journal(self, key: JournalKey) -> None:
-        made, stored = await self._made.head(key), await self._stored.head(key)
-        assert made is not None, "its id was listed"
+        rebuilt, stored = await self._rebuilt.head(key), await self._stored.head(key)
+        assert rebuilt is not None, "its id was listed"
         self._counts["journals"] += 1
         if self._has_moved_on(stored):
             self._counts["moved_on"] += 1
@@ -266,47 +272,51 @@ class Comparison:
             if await self._is_purged_since(key):
                 self._counts["moved_on"] += 1
             else:
-                self._tell(StoreFault.MISSING, key.id, None, f"the log has its events up to {made.seq_nr}")
+                self._add_finding(StoreFault.MISSING, key.id, None, f"the log has its events up to {rebuilt.seq_nr}")
             return
-        if made.record_id != stored.record_id and self._start > 0:
+        if rebuilt.record_id != stored.record_id and self._start > 0:
             self._counts["unjudged"] += 1
             return
         before = self._counts["damage"]
-        difference = _difference(stored, made)
+        difference = _difference(stored, rebuilt)
         if difference:
-            self._tell(StoreFault.HEAD_DIFFERS, key.id, None, difference)
+            self._add_finding(StoreFault.HEAD_DIFFERS, key.id, None, difference)
         try:
-            await self._compare_events(key, stored, made)
+            await self._compare_events(key, stored, rebuilt)
         except ForkedJournalError as error:
-            self._tell(StoreFault.FORKED, key.id, None, str(error))
+            self._add_finding(StoreFault.FORKED, key.id, None, str(error))
         except DecodeError as error:
-            self._tell(StoreFault.UNREADABLE, key.id, None, str(error))
+            self._add_finding(StoreFault.UNREADABLE, key.id, None, str(error))
         if self._counts["damage"] == before:
             self._counts["equal"] += 1
         elif self._has_moved_on(await self._stored.head(key)):  # It changed during the comparison.
-            self._take_back(key, before)
+            self._retract_findings(key, before)
 
-    async def _compare_events(self, key: JournalKey, stored: HeadRow, made: HeadRow) -> None:
-        theirs, ours = self._stored.rows(key, stored, EVERY_EVENT), self._made.rows(key, made, EVERY_EVENT)
+    async def _compare_events(self, key: JournalKey, stored: HeadRow, rebuilt: HeadRow) -> None:
+        theirs, ours = self._stored.rows(key, stored, EVERY_EVENT), self._rebuilt.rows(key, rebuilt, EVERY_EVENT)
         row, wanted = await anext(theirs, None), await anext(ours, None)
         while row is not None or wanted is not None:
             if wanted is None or (row is not None and row.seq_nr < wanted.seq_nr):
                 assert row is not None, "the loop condition ensures one of the two"
-                self._tell(StoreFault.EVENT_UNEXPECTED, key.id, row.seq_nr, f"it is from {_shown(row)}, not in the log")
+                self._add_finding(
+                    StoreFault.EVENT_UNEXPECTED, key.id, row.seq_nr, f"it is from {_shown(row)}, not in the log"
+                )
                 row = await anext(theirs, None)
                 continue
             self._counts["events"] += 1
             if row is None or wanted.seq_nr < row.seq_nr:
-                self._tell(StoreFault.EVENT_MISSING, key.id, wanted.seq_nr, f"it is at {_shown(wanted)} of the log")
+                self._add_finding(
+                    StoreFault.EVENT_MISSING, key.id, wanted.seq_nr, f"it is at {_shown(wanted)} of the log"
+                )
             else:
                 if row != wanted:
                     names = [name for name in row.__struct_fields__ if getattr(row, name) != getattr(wanted, name)]
                     message = f"the event differs from the log at {_shown(wanted)} in {', '.join(names)}"
-                    self._tell(StoreFault.EVENT_DIFFERS, key.id, row.seq_nr, message)
+                    self._add_finding(StoreFault.EVENT_DIFFERS, key.id, row.seq_nr, message)
                 row = await anext(theirs, None)
             wanted = await anext(ours, None)
 
-    async def _judge_unexpected(self, key: JournalKey) -> None:
+    async def _check_unexpected(self, key: JournalKey) -> None:
         """Classify a journal that the store has and the log does not produce."""
         stored = await self._stored.head(key)
         if stored is None:
@@ -317,31 +327,35 @@ class Comparison:
             self._counts["unjudged"] += 1
         else:
             message = f"the store has its events up to {stored.seq_nr}, but the log produces no such journal"
-            self._tell(StoreFault.UNEXPECTED, key.id, None, message)
+            self._add_finding(StoreFault.UNEXPECTED, key.id, None, message)
 
     def _has_moved_on(self, stored: HeadRow | None) -> bool:
         return stored is not None and stored.offset >= self._end
 
     async def _is_purged_since(self, key: JournalKey) -> bool:
         """Return whether the store has advanced, so that a missing journal may have been purged since."""
-        pointer = await self._stored.pointer(self._place)
+        pointer = await self._stored.pointer(self._topic_partition)
         return pointer is not None and pointer.offset >= self._end and await self._stored.head(key) is None
 
-    def _take_back(self, key: JournalKey, damage_before: int) -> None:
+    def _retract_findings(self, key: JournalKey, damage_before: int) -> None:
         self._counts["damage"] = damage_before
         self._findings = [finding for finding in self._findings if finding.id != key.id or not finding.is_damage]
         self._counts["moved_on"] += 1
 
-    def _tell(self, kind: StoreFault, key_id: str | None, seq_nr: int | None, message: str) -> None:
-        finding = StoreFinding(kind, self._place.topic, self._place.partition, key_id, seq_nr, message)
+    def _add_finding(self, kind: StoreFault, key_id: str | None, seq_nr: int | None, message: str) -> None:
+        finding = StoreFinding(
+            kind, self._topic_partition.topic, self._topic_partition.partition, key_id, seq_nr, message
+        )
         self._counts["damage"] += finding.is_damage
         if len(self._findings) < FINDINGS_MAX:
             self._findings.append(finding)
 
 
-def _difference(stored: HeadRow, made: HeadRow) -> str:
+def _difference(stored: HeadRow, rebuilt: HeadRow) -> str:
     """Describe how two head rows differ. Times and the segment size are chosen by the store, so they are ignored."""
-    alike = replace(made, created_ms=stored.created_ms, updated_ms=stored.updated_ms, segment_size=stored.segment_size)
+    alike = replace(
+        rebuilt, created_ms=stored.created_ms, updated_ms=stored.updated_ms, segment_size=stored.segment_size
+    )
     names = [name for name in stored.__struct_fields__ if getattr(stored, name) != getattr(alike, name)]
     return "; ".join(f"{name} is {getattr(stored, name)}, not {getattr(alike, name)}" for name in names)
 

@@ -20,7 +20,7 @@ CORRUPT: Final = "_corrupt_record"
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
 
-_UNFIT: Final = ("interval", "void", "variant", "char(", "varchar(")
+_UNSUPPORTED: Final = ("interval", "void", "variant", "char(", "varchar(")
 
 
 class ValueSchemaError(ExactlogError):
@@ -105,7 +105,7 @@ def _value_type(spark: "SparkSession", schema: str) -> "StructType":
             f"the value schema contains {CORRUPT}, which the export adds as a separate column",
             hint="Leave it out of the schema.",
         )
-    unfit = next((kind for kind in _types_in(value_type) if kind.startswith(_UNFIT)), None)
+    unfit = next((kind for kind in _types_in(value_type) if kind.startswith(_UNSUPPORTED)), None)
     if unfit is not None:
         raise ValueSchemaError(
             f"the value schema has a field of type {unfit}, which Delta and Parquet tables do not support",

@@ -28,7 +28,7 @@ from exactlog.pipeline.export.driver import (
     read_options_of,
     run_export,
 )
-from exactlog.pipeline.export.plan import BYTES_PER_ROUND_DEFAULT, ExportedUpTo
+from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
 from exactlog.pipeline.export.tasks import DATE, WrittenFile, sync_path
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.spark.spark_requirements import require_lakehouse
@@ -62,7 +62,7 @@ def export_delta(
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
     bytes_per_task: int | None = None,
-    bytes_per_commit: int = BYTES_PER_ROUND_DEFAULT,
+    bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
@@ -106,7 +106,7 @@ def export_delta(
         connector=connector,
         schema=schema,
         is_by_date=partition_by_date,
-        bytes_per_round_max=bytes_per_commit,
+        bytes_per_wave_max=bytes_per_commit,
         fail_on_data_loss=fail_on_data_loss,
     )
     return run_export(spark, delta_target(target), settings, progress=progress, is_stopping=is_stopping)
@@ -210,9 +210,9 @@ class _Table:
         assert self._schema is not None, "open sets the schema first"
         log = self._path / _LOG
         make_directory(log)
-        with tempfile.TemporaryDirectory(prefix=".creating-", dir=self._path) as aside:
-            create_table_with_add_actions(aside, self._schema, [], partition_by=self._partition_by)
-            made = Path(aside) / _LOG / _commit_name(0)
+        with tempfile.TemporaryDirectory(prefix=".creating-", dir=self._path) as temporary:
+            create_table_with_add_actions(temporary, self._schema, [], partition_by=self._partition_by)
+            made = Path(temporary) / _LOG / _commit_name(0)
             sync_path(made)
             try:
                 (log / made.name).hardlink_to(made)
@@ -251,12 +251,16 @@ class _Table:
 
     def _require_same_columns(self) -> None:
         assert self._schema is not None, "the target is open"
-        there = {field.name: str(field.type) for field in self._opened.schema().fields}
+        existing = {field.name: str(field.type) for field in self._opened.schema().fields}
         wanted = {field.name: str(field.type) for field in self._schema.fields}
-        parted_by = self._opened.metadata().partition_columns
-        if there != wanted or parted_by != self._partition_by:
-            differing = sorted(name for name in there | wanted if there.get(name) != wanted.get(name))
-            what = f"in {', '.join(differing)}" if differing else f"in its partition columns ({parted_by or 'none'})"
+        partition_columns = self._opened.metadata().partition_columns
+        if existing != wanted or partition_columns != self._partition_by:
+            differing = sorted(name for name in existing | wanted if existing.get(name) != wanted.get(name))
+            what = (
+                f"in {', '.join(differing)}"
+                if differing
+                else f"in its partition columns ({partition_columns or 'none'})"
+            )
             raise SchemaDiffersError(
                 f"the table {self._path} differs from what is exported {what}",
                 hint="Use the schema and partitioning of the earlier runs, or export into another directory.",

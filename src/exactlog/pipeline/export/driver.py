@@ -18,11 +18,11 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values
 from exactlog.pipeline.export.plan import (
-    BYTES_PER_ROUND_DEFAULT,
+    BYTES_PER_WAVE_DEFAULT,
     ExportedUpTo,
     LogPart,
-    Round,
-    cut_into_rounds,
+    Wave,
+    cut_into_waves,
     pack_into_tasks,
     remaining_part,
 )
@@ -85,7 +85,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     connector: Connector = "exactlog"
     schema: str | None = None
     is_by_date: bool = True
-    bytes_per_round_max: int = BYTES_PER_ROUND_DEFAULT
+    bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
     fail_on_data_loss: bool = True
 
     @property
@@ -241,9 +241,9 @@ def run_export(
             wave is visible.
     """
     require_broker(settings.options, settings.connector)
-    if settings.bytes_per_round_max < 1:
+    if settings.bytes_per_wave_max < 1:
         raise InvalidOptionError(
-            f"the bytes per commit must be a positive integer, not {settings.bytes_per_round_max!r}"
+            f"the bytes per commit must be a positive integer, not {settings.bytes_per_wave_max!r}"
         )
     try:
         columns = export_columns(spark, settings.schema, is_by_date=settings.is_by_date)
@@ -274,27 +274,29 @@ class _Export:
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._rows: Counter[TopicPartition] = Counter()
         self._reached: dict[TopicPartition, int] = {}
-        self._rounds = self._files = self._bytes = 0
+        self._waves = self._files = self._bytes = 0
 
     def run(self, progress: Progress, is_stopping: Callable[[], bool]) -> ExportReport:
         parts = self._plan()
         slices = {
-            part.place: self._source.split(part.as_slice(), bytes_max=self._settings.options.bytes_per_partition_max)
+            part.topic_partition: self._source.split(
+                part.as_slice(), bytes_max=self._settings.options.bytes_per_partition_max
+            )
             for part in parts
         }
-        rounds = list(cut_into_rounds(parts, slices, bytes_max=self._settings.bytes_per_round_max))
-        topic_ids = {part.place: part.topic_id for part in parts}
+        waves = list(cut_into_waves(parts, slices, bytes_max=self._settings.bytes_per_wave_max))
+        topic_ids = {part.topic_partition: part.topic_id for part in parts}
         size = sum(part.size_bytes for part in parts)
         progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
         is_stopped = False
-        for number, work in enumerate(rounds, start=1):
+        for number, work in enumerate(waves, start=1):
             is_stopped = is_stopping()
             if is_stopped:
-                progress(f"stopped before wave {number} of {len(rounds)}; the next run resumes there")
+                progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
                 break
-            self._carry_out(work, topic_ids)
+            self._run_wave(work, topic_ids)
             progress(
-                f"wave {number} of {len(rounds)}: {self._rows.total()} rows in {self._files} files so far, target at "
+                f"wave {number} of {len(waves)}: {self._rows.total()} rows in {self._files} files so far, target at "
                 f"version {self._target.version()}"
             )
         return self._report(parts, is_stopped=is_stopped)
@@ -302,12 +304,12 @@ class _Export:
     def _plan(self) -> list[LogPart]:
         extents = self._source.extents()
         parts = []
-        for place, extent in extents.items():
-            topic_id = self._source.topic_ids.get(place.topic) or place.topic
-            done = self._target.exported(topic_id, place.partition)
-            self._exported[topic_id, place.partition] = None if done is None else done.offset
+        for topic_partition, extent in extents.items():
+            topic_id = self._source.topic_ids.get(topic_partition.topic) or topic_partition.topic
+            done = self._target.exported(topic_id, topic_partition.partition)
+            self._exported[topic_id, topic_partition.partition] = None if done is None else done.offset
             part = remaining_part(
-                place,
+                topic_partition,
                 topic_id,
                 extent,
                 done,
@@ -318,16 +320,19 @@ class _Export:
                 parts.append(part)
         return parts
 
-    def _carry_out(self, work: Round, topic_ids: Mapping[TopicPartition, str]) -> None:
+    def _run_wave(self, work: Wave, topic_ids: Mapping[TopicPartition, str]) -> None:
         files = self._write(work.slices)
-        reached = {(topic_ids[place], place.partition): upto for place, upto in work.reached.items()}
+        reached = {
+            (topic_ids[topic_partition], topic_partition.partition): upto
+            for topic_partition, upto in work.reached.items()
+        }
         self._target.commit(files, reached, before={key: self._exported[key] for key in reached})
         self._exported |= {key: upto.offset for key, upto in reached.items()}
-        self._rounds += 1
+        self._waves += 1
         self._files += len(files)
         self._bytes += sum(file.size_bytes for file in files)
-        for place, upto in work.reached.items():
-            self._reached[place] = upto.offset
+        for topic_partition, upto in work.reached.items():
+            self._reached[topic_partition] = upto.offset
         for file in files:
             for name, count in file.row_counts.items():
                 topic, _, number = name.rpartition("/")
@@ -342,22 +347,22 @@ class _Export:
         write = partial(write_rows, root=str(self._target.root()), is_by_date=settings.is_by_date)
         indexes = self._spark.range(0, len(tasks), 1, len(tasks))
         if columns.value_type is None and settings.connector == "exactlog":
-            told = indexes.mapInArrow(partial(write_slices, read=read, write=write), WRITTEN)
+            results = indexes.mapInArrow(partial(write_slices, read=read, write=write), WRITTEN)
         else:
             if settings.connector == KAFKA:
                 rows = rows_between(self._spark, settings.options, slices).select(*columns.read_type.fieldNames())
             else:
                 rows = indexes.mapInArrow(read, columns.read_type)
             parsed = rows if columns.value_type is None else parse_json_values(rows, columns)
-            told = parsed.mapInArrow(write, WRITTEN)
-        return [decode_written(row["written"]) for row in told.collect()]
+            results = parsed.mapInArrow(write, WRITTEN)
+        return [decode_written(row["written"]) for row in results.collect()]
 
     def _report(self, parts: Sequence[LogPart], *, is_stopped: bool) -> ExportReport:
         now = self._source.extents() if self._settings.is_newest else {}
-        exported = tuple(self._report_part(part, now.get(part.place)) for part in parts)
+        exported = tuple(self._report_part(part, now.get(part.topic_partition)) for part in parts)
         return ExportReport(
             rows=self._rows.total(),
-            batches=self._rounds,
+            batches=self._waves,
             files=self._files,
             bytes=self._bytes,
             lag=sum(part.lag for part in exported),
@@ -367,7 +372,7 @@ class _Export:
         )
 
     def _report_part(self, part: LogPart, now: Extent | None) -> ExportedPartition:
-        reached = self._reached.get(part.place, part.start_offset)
+        reached = self._reached.get(part.topic_partition, part.start_offset)
         end = part.end_offset if now is None else max(part.end_offset, now.end_offset)
         return ExportedPartition(
             topic=part.topic,
@@ -375,7 +380,7 @@ class _Export:
             from_offset=part.start_offset,
             to_offset=reached,
             version=part.version,
-            rows=self._rows[part.place],
+            rows=self._rows[part.topic_partition],
             lag=end - reached,
         )
 

@@ -43,7 +43,7 @@ from exactlog.pipeline.export.driver import (
     read_options_of,
     run_export,
 )
-from exactlog.pipeline.export.plan import BYTES_PER_ROUND_DEFAULT, ExportedUpTo
+from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
 from exactlog.pipeline.export.tasks import WrittenFile, sync_path
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.storage.fs.directory_lock import DirectoryLock
@@ -93,7 +93,7 @@ def export_parquet(
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
     bytes_per_task: int | None = None,
-    bytes_per_batch: int = BYTES_PER_ROUND_DEFAULT,
+    bytes_per_batch: int = BYTES_PER_WAVE_DEFAULT,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
@@ -113,7 +113,7 @@ def export_parquet(
         connector=connector,
         schema=schema,
         is_by_date=partition_by_date,
-        bytes_per_round_max=bytes_per_batch,
+        bytes_per_wave_max=bytes_per_batch,
         fail_on_data_loss=fail_on_data_loss,
     )
     return run_export(spark, parquet_target(target), settings, progress=progress, is_stopping=is_stopping)
@@ -222,11 +222,11 @@ class _Directory:
 
     def _publish(self, manifest: _Manifest) -> None:
         """Link the manifest to its name. This commits the batch."""
-        aside = self.root() / "manifest.json"
-        aside.write_bytes(msgspec.json.encode(manifest) + b"\n")
-        sync_path(aside)
+        temporary = self.root() / "manifest.json"
+        temporary.write_bytes(msgspec.json.encode(manifest) + b"\n")
+        sync_path(temporary)
         try:
-            _manifest_path(self._state, manifest.batch).hardlink_to(aside)
+            _manifest_path(self._state, manifest.batch).hardlink_to(temporary)
         except FileExistsError:
             shutil.rmtree(self._state / manifest.ready)
             raise conflict_at(self._path) from None

@@ -17,7 +17,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice
 
-BYTES_PER_ROUND_DEFAULT = 4 * 1024 * 1024 * 1024
+BYTES_PER_WAVE_DEFAULT = 4 * 1024 * 1024 * 1024
 """The amount of the log in one commit. A killed export loses at most this much work."""
 
 
@@ -64,7 +64,7 @@ class LogPart(Struct, frozen=True):
     size_bytes: int
 
     @property
-    def place(self) -> TopicPartition:
+    def topic_partition(self) -> TopicPartition:
         return TopicPartition(self.topic, self.partition)
 
     def as_slice(self) -> Slice:
@@ -79,7 +79,7 @@ class LogPart(Struct, frozen=True):
 
 
 def remaining_part(
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     topic_id: str,
     extent: Extent,
     done: ExportedUpTo | None,
@@ -104,34 +104,34 @@ def remaining_part(
         is_older = None not in (extent.version, done.version) and (extent.version or 0) < (done.version or 0)
         if is_newest and (is_older or extent.end_offset < done.offset):
             raise LogReplacedError(
-                f"topic {place.topic}, partition {place.partition}: the log {_end_of(extent)}, and has been exported "
-                f"{_up_to(done)}; it is another log, or an older copy",
+                f"topic {topic_partition.topic}, partition {topic_partition.partition}: the log {_end_of(extent)}, "
+                f"and has been exported {_up_to(done)}; it is another log, or an older copy",
                 hint="Export into another directory, or restore the log that was exported.",
             )
         if start < extent.start_offset:
             if fail_on_data_loss:
                 raise RecordsLostError(
-                    f"topic {place.topic}, partition {place.partition}: offsets {start} to {extent.start_offset - 1} "
-                    f"were removed before they were exported",
+                    f"topic {topic_partition.topic}, partition {topic_partition.partition}: offsets {start} to "
+                    f"{extent.start_offset - 1} were removed before they were exported",
                     hint="Export more often than retention deletes. To continue without these records, pass "
                     "--allow-loss or fail_on_data_loss=False.",
                 )
             start = extent.start_offset
     if start >= extent.end_offset:
         return None
-    share = (extent.end_offset - start) / max(1, extent.end_offset - extent.start_offset)
+    fraction = (extent.end_offset - start) / max(1, extent.end_offset - extent.start_offset)
     return LogPart(
-        topic=place.topic,
-        partition=place.partition,
+        topic=topic_partition.topic,
+        partition=topic_partition.partition,
         topic_id=topic_id,
         start_offset=start,
         end_offset=extent.end_offset,
         version=extent.version,
-        size_bytes=int(extent.size_bytes * share),
+        size_bytes=int(extent.size_bytes * fraction),
     )
 
 
-class Round(Struct, frozen=True):
+class Wave(Struct, frozen=True):
     """The work of one commit. Each partition's range continues that of the previous wave.
 
     Attributes:
@@ -143,9 +143,9 @@ class Round(Struct, frozen=True):
     reached: Mapping[TopicPartition, ExportedUpTo]
 
 
-def cut_into_rounds(
+def cut_into_waves(
     parts: Sequence[LogPart], slices: Mapping[TopicPartition, Sequence[Slice]], *, bytes_max: int
-) -> Iterator[Round]:
+) -> Iterator[Wave]:
     """Divide an export into waves of about `bytes_max` or less, each with at least one slice.
 
     Args:
@@ -155,14 +155,14 @@ def cut_into_rounds(
     taken: list[Slice] = []
     taken_bytes = 0
     for part in parts:
-        for piece in slices[part.place]:
+        for piece in slices[part.topic_partition]:
             if taken and taken_bytes + piece.size_bytes > bytes_max:
-                yield _round(taken, parts)
+                yield _wave(taken, parts)
                 taken, taken_bytes = [], 0
             taken.append(piece)
             taken_bytes += piece.size_bytes
     if taken:
-        yield _round(taken, parts)
+        yield _wave(taken, parts)
 
 
 def pack_into_tasks(slices: Sequence[Slice], *, bytes_max: int, tasks_min: int) -> list[tuple[Slice, ...]]:
@@ -183,17 +183,17 @@ def pack_into_tasks(slices: Sequence[Slice], *, bytes_max: int, tasks_min: int) 
     return tasks
 
 
-def _round(taken: Sequence[Slice], parts: Sequence[LogPart]) -> Round:
-    ends = {part.place: part.end_offset for part in parts}
+def _wave(taken: Sequence[Slice], parts: Sequence[LogPart]) -> Wave:
+    ends = {part.topic_partition: part.end_offset for part in parts}
     reached = {}
-    for place, pieces in groupby(taken, key=_place_of):
+    for topic_partition, pieces in groupby(taken, key=_partition_of):
         last = list(pieces)[-1]
-        is_whole = last.end_offset == ends[place]
-        reached[place] = ExportedUpTo(last.end_offset, last.version if is_whole else None)
-    return Round(slices=tuple(taken), reached=reached)
+        is_whole = last.end_offset == ends[topic_partition]
+        reached[topic_partition] = ExportedUpTo(last.end_offset, last.version if is_whole else None)
+    return Wave(slices=tuple(taken), reached=reached)
 
 
-def _place_of(piece: Slice) -> TopicPartition:
+def _partition_of(piece: Slice) -> TopicPartition:
     return TopicPartition(piece.topic, piece.partition)
 
 

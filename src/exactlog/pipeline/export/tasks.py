@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec import Struct
 
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
@@ -80,7 +80,7 @@ def read_slices(
     """Yield the rows of the tasks with the given numbers. This is a `mapInArrow` function."""
     from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  imported only in workers that read
 
-    with hints_kept():
+    with preserve_hints():
         for index in (number.as_py() for batch in indexes for number in batch.column(0)):
             with closing(open_source(options, schema.names)) as source:
                 yield from read_rows(source, tasks[index], schema)

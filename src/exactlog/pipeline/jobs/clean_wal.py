@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError, NotFoundError
-from exactlog.pipeline.jobs.runner import Progress, carry_out, rounds_of, wait_for
+from exactlog.pipeline.jobs.runner import Progress, chunks_of, run_in_waves, wait_for
 from exactlog.wal import Wal
 from exactlog.wal.wal import NAMESPACE_DEFAULT
 
@@ -94,12 +94,12 @@ def clean_regions(
             instead.
     """
     ids = wait_for(_regions(bootstrap, namespace, regions))
-    pieces = list(rounds_of(ids, at_a_time=REGIONS_PER_TASK))
+    pieces = list(chunks_of(ids, at_a_time=REGIONS_PER_TASK))
     work = partial(_clean_some, bootstrap=bootstrap, namespace=namespace, is_dry_run=dry_run)
     outcomes: list[CleanedRegion] = []
-    for told_of_round in carry_out(spark, pieces, work, list[CleanedRegion], is_stopping=is_stopping):
-        for told in told_of_round:
-            outcomes += told
+    for wave_results in run_in_waves(spark, pieces, work, list[CleanedRegion], is_stopping=is_stopping):
+        for result in wave_results:
+            outcomes += result
         deleted = sum(outcome.deleted_offsets for outcome in outcomes)
         progress(f"region {len(outcomes)} of {len(ids)}: {deleted} offsets {'to delete' if dry_run else 'deleted'}")
     return CleanReport(
@@ -116,15 +116,15 @@ def clean_regions(
 
 async def _regions(bootstrap: str, namespace: str, wanted: Sequence[int]) -> list[int]:
     async with _open(bootstrap, namespace) as log:
-        there = await log.regions()
-    missing = sorted(set(wanted) - set(there))
-    if missing or not there:
+        existing = await log.regions()
+    missing = sorted(set(wanted) - set(existing))
+    if missing or not existing:
         which = f"region {', '.join(map(str, missing))}" if missing else "any region"
         raise NotFoundError(
             f"namespace {namespace} does not have {which}",
             hint="Run `exactlog wal regions` to list the regions of a namespace.",
         )
-    return sorted(set(wanted) or there)
+    return sorted(set(wanted) or existing)
 
 
 def _open(bootstrap: str, namespace: str) -> Wal[bytes]:

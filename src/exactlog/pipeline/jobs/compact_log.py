@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.log.compaction import CompactionPlace, CompactionRun, compact_partition, partitions_at
-from exactlog.pipeline.jobs.runner import Progress, carry_out
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.pipeline.write.task_writer import check_attempt
 
 if TYPE_CHECKING:
@@ -97,12 +97,13 @@ def compact_log(
     root, names = partitions_at(Path(str(path).removeprefix("file://")))
     outcomes: list[CompactedLogPartition] = []
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        places = sorted(run.places, key=_size_of, reverse=True)  # Largest first, so that the last task is short.
-        for told in carry_out(spark, places, _compact, CompactedLogPartition, is_stopping=is_stopping):
-            outcomes += told
+        partitions = sorted(run.places, key=_size_of, reverse=True)  # Largest first, so that the last task is short.
+        for results in run_in_waves(spark, partitions, _compact, CompactedLogPartition, is_stopping=is_stopping):
+            outcomes += results
             removed = sum(each.records_removed for each in outcomes)
             progress(
-                f"partition {len(outcomes)} of {len(places)}: {removed} records {'to remove' if dry_run else 'removed'}"
+                f"partition {len(outcomes)} of {len(partitions)}: {removed} records "
+                f"{'to remove' if dry_run else 'removed'}"
             )
     return CompactLogReport(
         partitions=len(outcomes),
@@ -111,30 +112,30 @@ def compact_log(
         bytes_before=sum(each.bytes_before for each in outcomes),
         bytes=sum(each.bytes for each in outcomes),
         failed=sum(each.error is not None for each in outcomes),
-        partitions_left=len(places) - len(outcomes),
-        is_stopped=len(outcomes) < len(places),
+        partitions_left=len(partitions) - len(outcomes),
+        is_stopped=len(outcomes) < len(partitions),
         is_dry_run=dry_run,
-        outcomes=tuple(sorted(outcomes, key=_place_of)),
+        outcomes=tuple(sorted(outcomes, key=_partition_of)),
     )
 
 
-def _size_of(place: CompactionPlace) -> int:
-    directory = f"{place.root}/{place.name}"
+def _size_of(partition: CompactionPlace) -> int:
+    directory = f"{partition.root}/{partition.name}"
     return sum(entry.stat().st_size for entry in os.scandir(directory) if entry.is_file())
 
 
-def _place_of(outcome: CompactedLogPartition) -> tuple[str, int]:
+def _partition_of(outcome: CompactedLogPartition) -> tuple[str, int]:
     return outcome.topic, outcome.partition
 
 
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _compact(place: CompactionPlace) -> CompactedLogPartition:
+def _compact(partition: CompactionPlace) -> CompactedLogPartition:
     try:
-        done = compact_partition(place)
+        done = compact_partition(partition)
     except ExactlogError as error:
-        return CompactedLogPartition(place.topic, place.partition, error_code=error.code, error=str(error))
+        return CompactedLogPartition(partition.topic, partition.partition, error_code=error.code, error=str(error))
     return CompactedLogPartition(
         done.topic,
         done.partition,

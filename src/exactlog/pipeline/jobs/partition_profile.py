@@ -18,7 +18,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import decode_records
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice, VisibleBatch
 from exactlog.pipeline.read.source_factory import open_source
@@ -47,7 +47,7 @@ def count_slices(
 
     for index in (number.as_py() for batch in indexes for number in batch.column(0)):
         found = counted[index]
-        with hints_kept():
+        with preserve_hints():
             counts = count_decided(found.piece, options) if found.is_decided else count_undecided(found.piece, options)
         row = {"topic": found.piece.topic, "partition": found.piece.partition} | {name: counts[name] for name in COUNTS}
         types = [("topic", pa.string()), ("partition", pa.int32()), *((name, pa.int64()) for name in COUNTS)]

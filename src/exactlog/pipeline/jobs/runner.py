@@ -13,23 +13,23 @@ import msgspec
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import ExactlogError, InvariantError
-from exactlog.pipeline.errors import explain, hints_kept
+from exactlog.pipeline.errors import explain, preserve_hints
 
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import SparkSession
 
 Piece = TypeVar("Piece")
-Told = TypeVar("Told")
+Result = TypeVar("Result")
 
 Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
 
-TOLD: Final = "told string"
+RESULT_DDL: Final = "result string"
 """The schema of a task's result, as Spark DDL. Each row is one result in JSON."""
 
 
-def wait_for(work: Coroutine[Any, Any, Told]) -> Told:
+def wait_for(work: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine in its own event loop, because the caller may already be in one, as in a notebook."""
     with closing(BlockingLoop("exactlog-maintenance", closed=_closed)) as loop:
         return loop.wait(work)
@@ -39,20 +39,20 @@ def _closed() -> InvariantError:
     return InvariantError("the event loop of a job was used after the job ended")
 
 
-def rounds_of(pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
+def chunks_of(pieces: Sequence[Piece], *, at_a_time: int) -> Iterator[Sequence[Piece]]:
     """Split the items into consecutive groups of `at_a_time`."""
     for start in range(0, len(pieces), at_a_time):
         yield pieces[start : start + at_a_time]
 
 
-def carry_out(
+def run_in_waves(
     spark: "SparkSession",
     pieces: Sequence[Piece],
-    work: Callable[[Piece], Told],
-    told_type: type[Told],
+    work: Callable[[Piece], Result],
+    result_type: type[Result],
     *,
     is_stopping: Callable[[], bool],
-) -> Iterator[list[Told]]:
+) -> Iterator[list[Result]]:
     """Run one task for each item, and yield the results of each wave in the order of the items.
 
     Args:
@@ -65,33 +65,33 @@ def carry_out(
     Raises:
         ExactlogError: the error that `work` raised, or any other failure as `explain` reports it.
     """
-    for some in rounds_of(pieces, at_a_time=spark.sparkContext.defaultParallelism):
+    for some in chunks_of(pieces, at_a_time=spark.sparkContext.defaultParallelism):
         if is_stopping():
             return
-        yield _carry_out_round(spark, some, work, told_type)
+        yield _run_wave(spark, some, work, result_type)
 
 
-def _carry_out_round(
-    spark: "SparkSession", pieces: Sequence[Piece], work: Callable[[Piece], Told], told_type: type[Told]
-) -> list[Told]:
+def _run_wave(
+    spark: "SparkSession", pieces: Sequence[Piece], work: Callable[[Piece], Result], result_type: type[Result]
+) -> list[Result]:
     try:
         indexes = spark.range(0, len(pieces), 1, len(pieces))
-        rows = indexes.mapInArrow(partial(_told_of, pieces=pieces, work=work), TOLD).collect()
+        rows = indexes.mapInArrow(partial(_run_items, pieces=pieces, work=work), RESULT_DDL).collect()
     except ExactlogError:
         raise
     except Exception as error:
         raise explain(error) from error
-    told = msgspec.json.Decoder(tuple[int, told_type])  # type: ignore[valid-type]
-    by_index: dict[int, Told] = dict(told.decode(row["told"]) for row in rows)
+    decoder = msgspec.json.Decoder(tuple[int, result_type])  # type: ignore[valid-type]
+    by_index: dict[int, Result] = dict(decoder.decode(row["result"]) for row in rows)
     return [by_index[index] for index in range(len(pieces))]
 
 
-def _told_of(
+def _run_items(
     indexes: "Iterable[pa.RecordBatch]", *, pieces: Sequence[Any], work: Callable[[Any], Any]
 ) -> "Iterator[pa.RecordBatch]":
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
-    with hints_kept():
+    with preserve_hints():
         for index in (number.as_py() for batch in indexes for number in batch.column(0)):
-            told = msgspec.json.encode((index, work(pieces[index]))).decode()
-            yield pa.RecordBatch.from_pydict({"told": [told]})
+            result = msgspec.json.encode((index, work(pieces[index]))).decode()
+            yield pa.RecordBatch.from_pydict({"result": [result]})

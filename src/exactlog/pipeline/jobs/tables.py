@@ -20,7 +20,7 @@ from exactlog.pipeline.read.source_factory import open_source
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
-_UNFIT: Final = re.compile(r"[^A-Za-z0-9_]")
+_UNSUPPORTED: Final = re.compile(r"[^A-Za-z0-9_]")
 _EXTENTS_DDL: Final = (
     "topic string, partition int, version bigint, log_start_offset bigint, last_stable_offset bigint, "
     "end_offset bigint, bytes bigint"
@@ -60,10 +60,14 @@ def register_tables(
     given = _options(path, bootstrap, topics, options)
     with closing(open_source(parse_read_options(given))) as source:
         extents = source.extents()
-    names = view_names({place.topic for place in extents} | set(topics), prefix=prefix)
+    names = view_names({topic_partition.topic for topic_partition in extents} | set(topics), prefix=prefix)
     try:
         for topic, name in names.items():
-            ends = {place.partition: extent.end_offset for place, extent in extents.items() if place.topic == topic}
+            ends = {
+                topic_partition.partition: extent.end_offset
+                for topic_partition, extent in extents.items()
+                if topic_partition.topic == topic
+            }
             rows = spark.read.format("exactlog").options(**given | {"topics": topic}).load()
             rows.where(_is_below(ends)).createOrReplaceTempView(name)
     except Exception as error:
@@ -76,7 +80,7 @@ def view_names(topics: Iterable[str], *, prefix: str = "") -> dict[str, str]:
     taken: set[str] = set()
     names = {}
     for topic in sorted(topics):
-        plain = prefix + _UNFIT.sub("_", topic)
+        plain = prefix + _UNSUPPORTED.sub("_", topic)
         plain = f"t_{plain}" if plain[:1].isdigit() else plain
         name, count = plain, 1
         while name.lower() in taken:
@@ -140,12 +144,21 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
     rows: list[tuple[object, ...]] = []
     counted: list[CountedSlice] = []
     with closing(open_source(committed)) as stable, closing(open_source(everything)) as source:
-        stable_ends = {place: extent.end_offset for place, extent in stable.extents().items()}
-        for place, extent in source.extents().items():
-            stable_end = min(stable_ends.get(place, extent.start_offset), extent.end_offset)
+        stable_ends = {topic_partition: extent.end_offset for topic_partition, extent in stable.extents().items()}
+        for topic_partition, extent in source.extents().items():
+            stable_end = min(stable_ends.get(topic_partition, extent.start_offset), extent.end_offset)
             stable_end = max(stable_end, extent.start_offset)
-            rows.append((*place, extent.version, extent.start_offset, stable_end, extent.end_offset, extent.size_bytes))
-            decided = Slice(*place, extent.start_offset, stable_end, version=extent.version)
+            rows.append(
+                (
+                    *topic_partition,
+                    extent.version,
+                    extent.start_offset,
+                    stable_end,
+                    extent.end_offset,
+                    extent.size_bytes,
+                )
+            )
+            decided = Slice(*topic_partition, extent.start_offset, stable_end, version=extent.version)
             open_end = replace(decided, start_offset=stable_end, end_offset=extent.end_offset)
             if decided.start_offset < decided.end_offset:
                 pieces = source.split(decided, bytes_max=options.bytes_per_partition_max)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.pipeline.errors import explain, hints_kept
+from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
 from exactlog.pipeline.read.read_options import (
@@ -28,7 +28,7 @@ BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
 """The amount of the log in one micro-batch, which is one transaction."""
 
 _COPIED: Final = ("key", "value", "headers", "timestamp")
-_LOOK_S: Final = 0.2
+_POLL_INTERVAL_S: Final = 0.2
 
 
 class CopyLoopError(ExactlogError):
@@ -100,13 +100,13 @@ def copy_topics(
     """
     read = options_of_log(path, bootstrap, topics)
     require_broker(parse_read_options(read), connector)
-    found = _refuse_loop(read, to, target_topic)
+    found = _reject_loop(read, to, target_topic)
     sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id)
 
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():
             raise _Stopped
-        with hints_kept():
+        with preserve_hints():
             sink(batch, batch_id)
 
     try:
@@ -142,8 +142,8 @@ class _Run:
     def wait(self, is_stopping: Callable[[], bool]) -> CopyReport:
         is_stopped = False
         try:
-            while not self._query.awaitTermination(_LOOK_S):  # type: ignore[arg-type]  # accepts fractional seconds
-                self._look()
+            while not self._query.awaitTermination(_POLL_INTERVAL_S):  # type: ignore[arg-type]  # accepts fractional seconds
+                self._poll()
                 if is_stopping():
                     is_stopped = True
                     if not self._query.status["isTriggerActive"]:
@@ -154,35 +154,35 @@ class _Run:
             is_stopped = True
         finally:
             self._query.stop()
-        self._look()
+        self._poll()
         return CopyReport(self._rows, self._batches, self._lag(), self._versions(), is_stopped)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Add the progress of the micro-batches that finished since the last call."""
-        for told in self._query.recentProgress:
-            if told["batchId"] <= self._seen or not told["sources"]:
+        for update in self._query.recentProgress:
+            if update["batchId"] <= self._seen or not update["sources"]:
                 continue
-            self._last = json.loads(told.json) if hasattr(told, "json") else dict(told)
-            if not told["numInputRows"]:
+            self._last = json.loads(update.json) if hasattr(update, "json") else dict(update)
+            if not update["numInputRows"]:
                 continue
-            self._seen = told["batchId"]
-            self._rows += told["numInputRows"]
+            self._seen = update["batchId"]
+            self._rows += update["numInputRows"]
             self._batches += 1
             self._progress(f"batch {self._seen}: {self._rows} rows so far, {self._lag()} offsets to go")
 
     def _lag(self) -> int:
-        reached, there = self._offsets("endOffset"), self._offsets("latestOffset")
-        return sum(max(0, end - reached.get(place, 0)) for place, end in there.items())
+        reached, latest = self._offsets("endOffset"), self._offsets("latestOffset")
+        return sum(max(0, end - reached.get(topic_partition, 0)) for topic_partition, end in latest.items())
 
     def _versions(self) -> dict[str, int]:
         return {
-            place: position["version"]
-            for place, position in self._positions("endOffset").items()
+            topic_partition: position["version"]
+            for topic_partition, position in self._positions("endOffset").items()
             if position.get("version") is not None
         }
 
     def _offsets(self, name: str) -> dict[str, int]:
-        return {place: position["offset"] for place, position in self._positions(name).items()}
+        return {topic_partition: position["offset"] for topic_partition, position in self._positions(name).items()}
 
     def _positions(self, name: str) -> dict[str, dict[str, Any]]:
         """Return each partition's position in the last progress report, keyed by `topic/number`."""
@@ -195,12 +195,12 @@ class _Run:
         }
 
 
-def _refuse_loop(read: Mapping[str, str], to: str, target_topic: str | None) -> list[str]:
+def _reject_loop(read: Mapping[str, str], to: str, target_topic: str | None) -> list[str]:
     """Return the source topics, and raise if one is also a target. This compares ids, because names can match."""
     if not to:
         raise InvalidOptionError("the target broker is missing", hint='Pass to="HOST:PORT".')
     with closing(open_source(parse_read_options(read))) as source:
-        found = sorted({place.topic for place in source.extents()})
+        found = sorted({topic_partition.topic for topic_partition in source.extents()})
         read_ids = dict(source.topic_ids)
     with closing(open_source(parse_read_options({"bootstrap": to}))) as target:
         target.extents()

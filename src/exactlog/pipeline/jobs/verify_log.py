@@ -20,7 +20,7 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.topic_name import reason_name_is_invalid
-from exactlog.pipeline.jobs.runner import Progress, carry_out
+from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import find_tables
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -92,7 +92,7 @@ def verify_log(
     if _is_partition(where):
         run = _Run(spark, where.parent, topics=frozenset(), is_deep=deep, progress=progress, is_stopping=is_stopping)
         return run.report(summarise(tuple(run.audit_tables([where.name]).values())))
-    _refuse_other_paths(where, topics)
+    _require_log_path(where, topics)
     return run.report(audit_data_directory(OsFilesystem(), os.fspath(where), audit_tables=run.audit_tables))
 
 
@@ -123,8 +123,10 @@ class _Run:
         count, size = sum(len(part.names) for part in parts), sum(part.size_bytes for part in parts)
         found: dict[str, TableReport] = {}
         work = partial(_audit_part, data_directory=os.fspath(self._data_directory), is_deep=self._is_deep)
-        for told_of_round in carry_out(self._spark, parts, work, dict[str, TableReport], is_stopping=self._is_stopping):
-            for tables in told_of_round:
+        for wave_results in run_in_waves(
+            self._spark, parts, work, dict[str, TableReport], is_stopping=self._is_stopping
+        ):
+            for tables in wave_results:
                 found |= tables
             done = sum(table.bytes for table in found.values())
             damage = sum(finding.is_damage for table in found.values() for finding in table.findings)
@@ -197,7 +199,7 @@ def _is_partition(path: Path) -> bool:
     return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(path.name) is not None
 
 
-def _refuse_other_paths(path: Path, topics: Sequence[str]) -> None:
+def _require_log_path(path: Path, topics: Sequence[str]) -> None:
     """Raise `NotFoundError` for a path without partitions or catalog, and for a missing topic."""
     tables = find_tables(path) if path.is_dir() else []
     if not tables and not (path / CATALOG_NAME).is_file():

@@ -39,8 +39,8 @@ def admit(
     """
     ends = [piece.end_offset for piece in pieces]
     if rows_max is not None:
-        shares = fair_shares([piece.end_offset - piece.start_offset for piece in pieces], rows_max, turn=turn)
-        ends = [piece.start_offset + share for piece, share in zip(pieces, shares, strict=True)]
+        quotas = fair_shares([piece.end_offset - piece.start_offset for piece in pieces], rows_max, turn=turn)
+        ends = [piece.start_offset + quota for piece, quota in zip(pieces, quotas, strict=True)]
     if bytes_max is not None:
         cut = [replace(piece, end_offset=end) for piece, end in zip(pieces, ends, strict=True)]
         ends = _within_bytes(cut, sizes, bytes_max, turn=turn)
@@ -59,36 +59,36 @@ def fair_shares(waiting: Sequence[int], limit: int, *, turn: int = 0) -> list[in
         turn: the position from which the remainder is handed out, in a circle. It increases by one with each batch, so
             every partition advances even if the limit is below the number of partitions.
     """
-    shares = [0] * len(waiting)
+    quotas = [0] * len(waiting)
     room = max(0, limit)
-    places = sorted((index for index, amount in enumerate(waiting) if amount > 0), key=waiting.__getitem__)
-    for position, index in enumerate(places):
-        level, odd = divmod(room, len(places) - position)
+    indexes = sorted((index for index, amount in enumerate(waiting) if amount > 0), key=waiting.__getitem__)
+    for position, index in enumerate(indexes):
+        level, odd = divmod(room, len(indexes) - position)
         if waiting[index] > level:
-            left = sorted(places[position:])
+            left = sorted(indexes[position:])
             for nth, other in enumerate(left):
-                shares[other] = level + ((nth - turn) % len(left) < odd)
+                quotas[other] = level + ((nth - turn) % len(left) < odd)
             break
-        shares[index] = waiting[index]
+        quotas[index] = waiting[index]
         room -= waiting[index]
-    return shares
+    return quotas
 
 
 def _within_bytes(pieces: Sequence[Slice], sizes: Sizes, limit: int, *, turn: int) -> list[int]:
     ends = [piece.start_offset for piece in pieces]
     waiting = [sizes.size(piece) if piece.start_offset < piece.end_offset else 0 for piece in pieces]
     left = limit
-    for index, share in enumerate(fair_shares(waiting, limit, turn=turn)):
-        if waiting[index] <= share:
+    for index, quota in enumerate(fair_shares(waiting, limit, turn=turn)):
+        if waiting[index] <= quota:
             ends[index] = pieces[index].end_offset
             left -= waiting[index]
-        elif share:
-            ends[index] = sizes.end_within(pieces[index], share)
+        elif quota:
+            ends[index] = sizes.end_within(pieces[index], quota)
             left -= sizes.size(replace(pieces[index], end_offset=ends[index]))
     # A record batch can exceed every quota. The partition whose turn it is gets one batch regardless of its size.
-    places = [index for index, amount in enumerate(waiting) if amount > 0]
-    for nth in range(len(places)):
-        index = places[(nth + turn) % len(places)]
+    indexes = [index for index, amount in enumerate(waiting) if amount > 0]
+    for nth in range(len(indexes)):
+        index = indexes[(nth + turn) % len(indexes)]
         if ends[index] == pieces[index].start_offset:
             end = sizes.first_end(pieces[index])
             size = sizes.size(replace(pieces[index], end_offset=end))

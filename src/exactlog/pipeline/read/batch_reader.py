@@ -15,7 +15,7 @@ from pyspark.sql.datasource import DataSourceReader, Filter, InputPartition
 
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.path_source import PathSource
@@ -76,7 +76,7 @@ class BatchReader(DataSourceReader):
 
     def __init__(self, schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None) -> None:
         self._frame_id = frame_id
-        with hints_kept():
+        with preserve_hints():
             self._columns = check_schema(schema)
             parsed = parse_read_options(options)
         if parsed.path is not None:  # Workers may have another working directory.
@@ -87,7 +87,7 @@ class BatchReader(DataSourceReader):
 
     def partitions(self) -> list[InputPartition]:
         """Plan one or more tasks for each partition that has rows."""
-        with hints_kept():
+        with preserve_hints():
             source = open_source(self.options, self._columns)
             try:
                 tasks = plan_tasks(
@@ -102,7 +102,7 @@ class BatchReader(DataSourceReader):
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
         if not isinstance(partition, TaskPieces):  # Spark passes a placeholder if no task was planned.
             return
-        with hints_kept():
+        with preserve_hints():
             source = open_source(self.options, self._columns)
             try:
                 yield from read_rows(source, partition.pieces, arrow_schema(self._schema))
@@ -121,12 +121,12 @@ class BatchReader(DataSourceReader):
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""
         extents = source.extents() if self._frame_id is None else pinned_extents(self._frame_id, source.extents)
-        for place, extent in extents.items():
-            if not self._narrowing.admits(place):
+        for topic_partition, extent in extents.items():
+            if not self._narrowing.admits(topic_partition):
                 continue
             whole = Slice(
-                place.topic,
-                place.partition,
+                topic_partition.topic,
+                topic_partition.partition,
                 extent.start_offset,
                 extent.end_offset,
                 version=extent.version,
@@ -169,14 +169,14 @@ class NarrowedBatchReader(BatchReader):
 
 def _added_by(source: PathSource, piece: Slice, versions: Interval) -> Interval:
     """Return the offsets that a range of versions added. A bound whose version has expired is left open."""
-    place, newest = TopicPartition(piece.topic, piece.partition), piece.version or 0
+    topic_partition, newest = TopicPartition(piece.topic, piece.partition), piece.version or 0
     if versions.low > newest or versions.high < 0:
         return Interval(low=piece.end_offset)
     low, high = piece.start_offset, piece.end_offset - 1
     with suppress(VersionExpiredError):
         if versions.low > 0:
-            low = source.first_added(place, versions.low)
+            low = source.first_added(topic_partition, versions.low)
     with suppress(VersionExpiredError):
         if versions.high < newest:
-            high = source.first_added(place, versions.high + 1) - 1
+            high = source.first_added(topic_partition, versions.high + 1) - 1
     return Interval(low, high)

@@ -76,7 +76,7 @@ class BrokerSource:
         self._offset_counts: dict[TopicPartition, int] = {}
         self._bytes_per_offset: dict[TopicPartition, float] = {}
         self._sizes_due = 0.0
-        self._has_answered = False
+        self._has_responded = False
         self._runner: asyncio.Runner | None = None
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
@@ -93,7 +93,7 @@ class BrokerSource:
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Split a slice into equal offset ranges. A batch that spans a boundary is fetched for both sides."""
         offsets = piece.end_offset - piece.start_offset
-        size = piece.size_bytes or self._size(_place(piece), offsets)
+        size = piece.size_bytes or self._size(_partition_of(piece), offsets)
         wanted = -(-size // bytes_max) if size else -(-offsets // _OFFSETS_PER_PIECE)
         count = max(1, min(wanted, offsets))
         cuts = [piece.start_offset + offsets * index // count for index in range(count + 1)]
@@ -127,23 +127,23 @@ class BrokerSource:
         found = self._run(retry(f"find topic {piece.topic}", lambda: self._cluster.topic(piece.topic), self._settings))
         return _printed_id(found.listing)
 
-    def log_end(self, place: TopicPartition) -> int:
+    def log_end(self, topic_partition: TopicPartition) -> int:
         """Return the high watermark of a partition."""
-        return self._run(self._admin.list_offsets({place: LATEST}))[place].offset or 0
+        return self._run(self._admin.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0
 
     def size(self, piece: Slice) -> int:
         """Estimate a slice's size. Raise `UnsupportedError` if the broker does not report partition sizes."""
-        place, offset_count = _place(piece), piece.end_offset - piece.start_offset
-        if offset_count and place not in self._bytes_per_offset:
+        topic_partition, offset_count = _partition_of(piece), piece.end_offset - piece.start_offset
+        if offset_count and topic_partition not in self._bytes_per_offset:
             with contextlib.suppress(KafkaError, UnsupportedError):
-                self._run(self._ask_for_sizes())
-            if place not in self._bytes_per_offset:
+                self._run(self._fetch_sizes())
+            if topic_partition not in self._bytes_per_offset:
                 raise UnsupportedError(
                     f"cannot apply a byte limit: {self.bootstrap} does not report the size of topic {piece.topic}, "
                     f"partition {piece.partition}",
                     hint="Use maxRowsPerTrigger, or authorize this client to describe log directories.",
                 )
-        return self._size(place, offset_count)
+        return self._size(topic_partition, offset_count)
 
     def end_within(self, piece: Slice, bytes_max: int) -> int:
         fitting = bytes_max * (piece.end_offset - piece.start_offset) // max(1, self.size(piece))
@@ -164,27 +164,27 @@ class BrokerSource:
         return self._runner.run(operation)
 
     def _fetched(self, piece: Slice) -> Iterator[FetchedBatch]:
-        place = _place(piece)
+        topic_partition = _partition_of(piece)
         reading = Reading(
             self._cluster,
             self._admin,
             self._settings,
-            {place: Offset(piece.start_offset)},
-            ends={place: Offset(piece.end_offset)},
+            {topic_partition: Offset(piece.start_offset)},
+            ends={topic_partition: Offset(piece.end_offset)},
             isolation=self._isolation,
             include_control=self._include_control,
         )
         topic_id = self.topic_id(piece)
         while reading.places:
             try:
-                answers = self._run(reading.fetch_round())
+                responses = self._run(reading.fetch_round())
             except OffsetOutOfRangeError as error:
-                raise _removed(piece, reading.positions[place], oldest=error.oldest) from error
-            for fetched in answers.values():
+                raise _removed(piece, reading.positions[topic_partition], oldest=error.oldest) from error
+            for fetched in responses.values():
                 try:
-                    yield from reading.batches(place, fetched)
+                    yield from reading.batches(topic_partition, fetched)
                 except DecodeError as error:
-                    raise _damage(piece, reading.positions[place], error) from error
+                    raise _damage(piece, reading.positions[topic_partition], error) from error
         if self.topic_id(piece) != topic_id:  # The name may now belong to a new topic.
             raise NotFoundError(
                 f"topic {piece.topic} was deleted and recreated while partition {piece.partition} was being read from "
@@ -194,24 +194,27 @@ class BrokerSource:
 
     async def _extents(self) -> dict[TopicPartition, Extent]:
         topics = await self._find_topics()
-        places = [
+        partitions = [
             TopicPartition(topic.name or "", partition.partition)
             for topic in topics
             for partition in describe(topic).partitions
         ]
-        starts = await self._admin.list_offsets(dict.fromkeys(places, EARLIEST))
-        ends = await self._admin.list_offsets(dict.fromkeys(places, LATEST), isolation=self._isolation)
-        bounds = {place: (starts[place].offset or 0, ends[place].offset or 0) for place in places}
-        self._offset_counts = {place: end - start for place, (start, end) in bounds.items()}
+        starts = await self._admin.list_offsets(dict.fromkeys(partitions, EARLIEST))
+        ends = await self._admin.list_offsets(dict.fromkeys(partitions, LATEST), isolation=self._isolation)
+        bounds = {
+            topic_partition: (starts[topic_partition].offset or 0, ends[topic_partition].offset or 0)
+            for topic_partition in partitions
+        }
+        self._offset_counts = {topic_partition: end - start for topic_partition, (start, end) in bounds.items()}
         await self._learn_sizes()
         return {
-            place: Extent(start, max(start, end), size_bytes=self._size(place, end - start))
-            for place, (start, end) in sorted(bounds.items())
+            topic_partition: Extent(start, max(start, end), size_bytes=self._size(topic_partition, end - start))
+            for topic_partition, (start, end) in sorted(bounds.items())
         }
 
     async def _find_topics(self) -> Sequence[MetadataResponseTopic]:
         settings = self._settings
-        if not self._has_answered:
+        if not self._has_responded:
             settings = replace(settings, deadline_ms=min(settings.deadline_ms, CONTACT_MS_MAX))
         try:
             return await retry(f"read from {self.bootstrap}", self._attempt_topics, settings)
@@ -221,8 +224,8 @@ class BrokerSource:
 
     async def _attempt_topics(self) -> Sequence[MetadataResponseTopic]:
         response = await self._cluster.metadata(self._topics or None)
-        self._has_answered = True
-        found = _asked_for(response, self._topics)
+        self._has_responded = True
+        found = _requested_topics(response, self._topics)
         self.cluster_id = response.cluster_id
         self.topic_ids = {topic.name or "": topic_id for topic in found if (topic_id := _printed_id(topic))}
         return found
@@ -233,23 +236,25 @@ class BrokerSource:
         if now >= self._sizes_due:
             self._sizes_due = now + _SIZES_AGAIN_S
             with contextlib.suppress(KafkaError, UnavailableError, UnsupportedError):
-                await self._ask_for_sizes()
+                await self._fetch_sizes()
 
-    async def _ask_for_sizes(self) -> None:
+    async def _fetch_sizes(self) -> None:
         sizes: dict[TopicPartition, int] = {}
         for directory in await self._sizes_admin.describe_log_dirs():
-            for place, size in directory.partitions.items():
-                sizes[place] = max(size, sizes.get(place, 0))
+            for topic_partition, size in directory.partitions.items():
+                sizes[topic_partition] = max(size, sizes.get(topic_partition, 0))
         self._bytes_per_offset = {
-            place: sizes[place] / count for place, count in self._offset_counts.items() if count and place in sizes
+            topic_partition: sizes[topic_partition] / count
+            for topic_partition, count in self._offset_counts.items()
+            if count and topic_partition in sizes
         }
 
-    def _size(self, place: TopicPartition, offset_count: int) -> int:
+    def _size(self, topic_partition: TopicPartition, offset_count: int) -> int:
         """Estimate the size of a number of offsets, or return 0 if it is unknown."""
-        return math.ceil(self._bytes_per_offset.get(place, 0) * offset_count)
+        return math.ceil(self._bytes_per_offset.get(topic_partition, 0) * offset_count)
 
 
-def _asked_for(response: MetadataResponse, names: Sequence[str]) -> list[MetadataResponseTopic]:
+def _requested_topics(response: MetadataResponse, names: Sequence[str]) -> list[MetadataResponseTopic]:
     """Select the topics to read from a Metadata response, sorted by name.
 
     Raises:
@@ -269,7 +274,7 @@ def _printed_id(topic: MetadataResponseTopic) -> str | None:
     return None if topic.topic_id == ZERO_UUID else str(topic.topic_id)
 
 
-def _place(piece: Slice) -> TopicPartition:
+def _partition_of(piece: Slice) -> TopicPartition:
     return TopicPartition(piece.topic, piece.partition)
 
 

@@ -45,9 +45,9 @@ def rows_between(spark: "SparkSession", options: ReadOptions, slices: Iterable[S
         number = str(piece.partition)
         starts[piece.topic][number] = min(piece.start_offset, starts[piece.topic].get(number, piece.start_offset))
         ends[piece.topic][number] = max(piece.end_offset, ends[piece.topic].get(number, 0))
-    places = {topic: [int(number) for number in numbers] for topic, numbers in starts.items()}
-    asked = {"assign": places, "startingOffsets": starts, "endingOffsets": ends}
-    named = {name: json.dumps(value) for name, value in asked.items()}
+    assignment = {topic: [int(number) for number in numbers] for topic, numbers in starts.items()}
+    ranges = {"assign": assignment, "startingOffsets": starts, "endingOffsets": ends}
+    named = {name: json.dumps(value) for name, value in ranges.items()}
     return in_our_columns(spark.read.format(KAFKA).options(**_options(options), **named).load())
 
 
@@ -66,14 +66,14 @@ def in_our_columns(rows: "DataFrame") -> "DataFrame":
     from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
 
     pairs = f.transform("headers", lambda each: f.struct(each["key"].alias("name"), each["value"].alias("value")))
-    told: Mapping[str, Column] = {
+    provided: Mapping[str, Column] = {
         **{name: f.col(name) for name in ("key", "value", "topic", "partition", "offset", "timestamp")},
         "headers": f.coalesce(pairs, f.array()),
         "timestamp_type": f.when(f.col("timestampType") == _LOG_APPEND_TIME, "LogAppendTime").otherwise("CreateTime"),
         "control": f.lit(False),  # noqa: FBT003  a value of the column
     }
     return rows.select(
-        *(told.get(column.name, f.lit(None)).cast(column.spark_type).alias(column.name) for column in COLUMNS)
+        *(provided.get(column.name, f.lit(None)).cast(column.spark_type).alias(column.name) for column in COLUMNS)
     )
 
 

@@ -68,7 +68,7 @@ class PathSource:
         self._needs_records = not _IN_RECORDS.isdisjoint(columns)
         self._needs_versions = not VERSION_COLUMNS.isdisjoint(columns)
         self._tables: dict[TopicPartition, TableReader] = {}
-        self._places: dict[Path, TopicPartition] = {}  # The directory of each entry in `_tables`.
+        self._partitions: dict[Path, TopicPartition] = {}  # The directory of each entry in `_tables`.
         self.topic_ids: dict[str, str] = {}
         self._reads_newest = (options.version_as_of, options.timestamp_as_of_ms, options.ending_version) == (None,) * 3
         self._with_tails: dict[TopicPartition, TableReader] = {}
@@ -85,11 +85,17 @@ class PathSource:
         self._find_tables()
         if self._reads_newest:
             self._find_tails()
-        found = {place: self._extent(place, self._tables[place]) for place in sorted(self._tables)}
-        extents = {place: extent for place, extent in found.items() if extent is not None}
+        found = {
+            topic_partition: self._extent(topic_partition, self._tables[topic_partition])
+            for topic_partition in sorted(self._tables)
+        }
+        extents = {topic_partition: extent for topic_partition, extent in found.items() if extent is not None}
         if found and not extents:
-            place, created = min(((place, self._created(place)) for place in found), key=lambda item: item[1])
-            error = VersionExpiredError(f"{_named(place)} at the time of timestampAsOf", oldest=0)
+            topic_partition, created = min(
+                ((topic_partition, self._created(topic_partition)) for topic_partition in found),
+                key=lambda item: item[1],
+            )
+            error = VersionExpiredError(f"{_named(topic_partition)} at the time of timestampAsOf", oldest=0)
             error.hint = f"Request {created}, when the partition was created, or a later time."
             raise error
         return extents
@@ -111,7 +117,7 @@ class PathSource:
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        with _naming(piece) as place:
+        with _naming(piece) as reached:
             table, as_of_version = self._locate(piece)
             adds = _Adds(table, newest=piece.version) if self._needs_versions else None
             found = table.read_batches(
@@ -123,11 +129,11 @@ class PathSource:
             )
             for batch in found:
                 header = batch.header
-                place.offset = max(piece.start_offset, header.base_offset)
+                reached.offset = max(piece.start_offset, header.base_offset)
                 version, origin_id = adds.of(header.base_offset) if adds else (None, None)
                 records = self._records(header, batch.content)
                 yield VisibleBatch(header, records, batch.start_offset, batch.end_offset, version, origin_id)
-                place.offset = header.next_offset
+                reached.offset = header.next_offset
 
     def skip_older(self, piece: Slice, timestamp_ms: int) -> int:
         """Return the offset of the first batch with a record at or after a time, or the slice's end."""
@@ -135,40 +141,42 @@ class PathSource:
             table, version = self._locate(piece)
             return table.first_not_older(timestamp_ms, piece.start_offset, piece.end_offset, as_of_version=version)
 
-    def first_added(self, place: TopicPartition, version: int) -> int:
+    def first_added(self, topic_partition: TopicPartition, version: int) -> int:
         """Return the first offset that this version or a later one added.
 
         Raises:
             VersionExpiredError, VersionUnknownError: the version has been vacuumed or does not exist yet.
         """
-        with _naming_version(place, version):
-            return self._open(place).first_added(version)
+        with _naming_version(topic_partition, version):
+            return self._open(topic_partition).first_added(version)
 
     def close(self) -> None:
         self._tables.clear()  # A table's files close when its last reader is released.
-        self._places.clear()
+        self._partitions.clear()
         self._with_tails.clear()
 
     def _find_tables(self) -> None:
         """Open new tables, refresh known ones, and drop deleted ones."""
         directories = self._directories()
-        for gone in self._places.keys() - directories:
-            self._tables.pop(self._places.pop(gone))
+        for deleted in self._partitions.keys() - directories:
+            self._tables.pop(self._partitions.pop(deleted))
         for directory in directories:
-            if directory in self._places:
-                self._tables[self._places[directory]].refresh()
+            if directory in self._partitions:
+                self._tables[self._partitions[directory]].refresh()
                 continue
-            table = _open_if_there(directory)
+            table = _open_if_exists(directory)
             if table is None:
                 continue
-            place = TopicPartition(table.metadata.topic, table.metadata.partition)
-            if self._is_wanted(place.topic):
-                self._tables[place] = table
-                self._places[directory] = place
-        self.topic_ids = {place.topic: str(table.metadata.topic_id) for place, table in self._tables.items()}
-        there = {place.topic for place in self._tables}
+            topic_partition = TopicPartition(table.metadata.topic, table.metadata.partition)
+            if self._is_wanted(topic_partition.topic):
+                self._tables[topic_partition] = table
+                self._partitions[directory] = topic_partition
+        self.topic_ids = {
+            topic_partition.topic: str(table.metadata.topic_id) for topic_partition, table in self._tables.items()
+        }
+        existing = {topic_partition.topic for topic_partition in self._tables}
         for topic in self._options.topics:
-            if topic not in there:
+            if topic not in existing:
                 raise NotFoundError(
                     f"{self._path} holds no topic {topic}", hint=nearest_name_hint(topic, self._all_topics())
                 )
@@ -182,18 +190,18 @@ class PathSource:
             return
         data_directory = self._path.resolve().parent if _is_partition(self._path) else self._path
         journaled = journaled_ends(data_directory)
-        for directory, place in self._places.items():
-            table = self._tables[place]
+        for directory, topic_partition in self._partitions.items():
+            table = self._tables[topic_partition]
             table.refresh()
             ends = journaled.get((directory.resolve().name, str(table.metadata.topic_id)), {})
             extended = with_tail(directory, table, ends)
             if extended is not table and not is_published:
-                self._with_tails[place] = extended
+                self._with_tails[topic_partition] = extended
         self._has_read_journal = True
 
     def _await_publication(self) -> bool:
         """Wait until every batch now in the segments has a delta version. Return False after a timeout."""
-        tables = {directory: self._tables[place] for directory, place in self._places.items()}
+        tables = {directory: self._tables[topic_partition] for directory, topic_partition in self._partitions.items()}
         pending = [(table, written_end(directory, table.snapshot())) for directory, table in tables.items()]
         deadline = time.monotonic() + PUBLICATION_WAIT_S
         while pending := [(table, end) for table, end in pending if table.snapshot().next_offset < end]:
@@ -235,26 +243,26 @@ class PathSource:
     def _all_topics(self) -> set[str]:
         """List the topic names that the directory names reveal."""
         if _is_partition(self._path):
-            return {place.topic for place in self._tables}
+            return {topic_partition.topic for topic_partition in self._tables}
         parsed = (parse_partition_directory_name(path.name) for path in find_tables(self._path))
         return {name.topic for name in parsed if name is not None and name.topic is not None}
 
     def _table(self, piece: Slice) -> TableReader:
-        place = TopicPartition(piece.topic, piece.partition)
-        return self._with_tails.get(place) or self._open(place)
+        topic_partition = TopicPartition(piece.topic, piece.partition)
+        return self._with_tails.get(topic_partition) or self._open(topic_partition)
 
     def _locate(self, piece: Slice) -> tuple[TableReader, int | None]:
         """Return the table and version that hold a slice. The version is None if the slice extends past its own."""
-        place = TopicPartition(piece.topic, piece.partition)
-        table = self._open(place)
+        topic_partition = TopicPartition(piece.topic, piece.partition)
+        table = self._open(topic_partition)
         if not self._reads_newest or piece.version is None:
             return table, piece.version
         if piece.end_offset <= self._visible_end(table.bounds(piece.version)):
             return table, piece.version
         # The slice was planned over an unpublished tail, which may have been published since.
-        if place not in self._with_tails:
-            self._with_tails[place] = with_tail(self._directory_of(place), table, None)
-        table = self._with_tails[place]
+        if topic_partition not in self._with_tails:
+            self._with_tails[topic_partition] = with_tail(self._directory_of(topic_partition), table, None)
+        table = self._with_tails[topic_partition]
         if table.snapshot().next_offset < piece.end_offset:
             raise DamageError(
                 f"the partition now ends at offset {table.snapshot().next_offset}, before the planned end",
@@ -266,26 +274,26 @@ class PathSource:
         is_committed_only = self._options.isolation is IsolationLevel.READ_COMMITTED
         return bounds.last_stable_offset if is_committed_only else bounds.end_offset
 
-    def _directory_of(self, place: TopicPartition) -> Path:
+    def _directory_of(self, topic_partition: TopicPartition) -> Path:
         if _is_partition(self._path):
             return self._path
-        return self._path / print_partition_directory_name(place.topic, place.partition)
+        return self._path / print_partition_directory_name(topic_partition.topic, topic_partition.partition)
 
-    def _open(self, place: TopicPartition) -> TableReader:
-        table = self._tables.get(place)
+    def _open(self, topic_partition: TopicPartition) -> TableReader:
+        table = self._tables.get(topic_partition)
         if table is None:
-            directory = self._directory_of(place)
-            table = _open_if_there(directory)
+            directory = self._directory_of(topic_partition)
+            table = _open_if_exists(directory)
             if table is None:
                 raise NotFoundError(
-                    f"cannot read {_named(place)}: the directory {directory} does not exist on this machine",
+                    f"cannot read {_named(topic_partition)}: the directory {directory} does not exist on this machine",
                     hint="Mount the data directory on all machines of the cluster, and check that the topic was not "
                     "deleted.",
                 )
-            self._tables[place] = table
+            self._tables[topic_partition] = table
         return table
 
-    def _extent(self, place: TopicPartition, table: TableReader) -> Extent | None:
+    def _extent(self, topic_partition: TopicPartition, table: TableReader) -> Extent | None:
         """Return a table's readable range, or None if it did not exist at the requested time."""
         options = self._options
         version: int = table.snapshot().version
@@ -297,26 +305,26 @@ class PathSource:
                 if table.oldest_version == 0:
                     return None
                 raise VersionExpiredError(
-                    f"{_named(place)} at the time of timestampAsOf", oldest=error.oldest
+                    f"{_named(topic_partition)} at the time of timestampAsOf", oldest=error.oldest
                 ) from error
-        asked = options.version_as_of if options.ending_version is None else options.ending_version
-        with _naming_version(place, asked, is_one_of_many=len(self._tables) > 1):
-            version = version if asked is None else asked
+        requested = options.version_as_of if options.ending_version is None else options.ending_version
+        with _naming_version(topic_partition, requested, is_one_of_many=len(self._tables) > 1):
+            version = version if requested is None else requested
             bounds = table.bounds(None if version == table.snapshot().version else version)
         if isinstance(options.starting_version, int):
-            with _naming_version(place, options.starting_version, is_one_of_many=len(self._tables) > 1):
+            with _naming_version(topic_partition, options.starting_version, is_one_of_many=len(self._tables) > 1):
                 start = table.first_added(options.starting_version)
         end = self._visible_end(bounds)
-        if place in self._with_tails:
-            published, table = table.snapshot(), self._with_tails[place]
+        if topic_partition in self._with_tails:
+            published, table = table.snapshot(), self._with_tails[topic_partition]
             is_committed_only = options.isolation is IsolationLevel.READ_COMMITTED
             end = last_stable_offset(table, published) if is_committed_only else table.snapshot().next_offset
         start = min(max(start, bounds.log_start_offset), end)
         size = table.size_between(max(start, table.snapshot().log_start_offset), end)  # Deleted offsets have no size.
         return Extent(start, end, version, size)
 
-    def _created(self, place: TopicPartition) -> str:
-        return self._tables[place].bounds(0).timestamp
+    def _created(self, topic_partition: TopicPartition) -> str:
+        return self._tables[topic_partition].bounds(0).timestamp
 
     def _records(self, header: BatchHeader, content: bytes) -> bytes:
         """Decompress a batch's records, or return empty bytes if they are not needed."""
@@ -356,9 +364,11 @@ def _naming(piece: Slice) -> Iterator[_Reached]:
 
 
 @contextmanager
-def _naming_version(place: TopicPartition, version: int | None, *, is_one_of_many: bool = False) -> Iterator[None]:
+def _naming_version(
+    topic_partition: TopicPartition, version: int | None, *, is_one_of_many: bool = False
+) -> Iterator[None]:
     """Add the partition and the requested version to a table's errors."""
-    named = f"{_named(place)}, version {version}"
+    named = f"{_named(topic_partition)}, version {version}"
     try:
         yield
     except VersionExpiredError as error:
@@ -398,9 +408,9 @@ class _Adds:
 def _halve(table: TableReader, piece: Slice, bytes_max: int) -> Iterator[Slice]:
     size = table.size_between(piece.start_offset, piece.end_offset)
     if size > bytes_max:
-        cut, behind = table.batch_bounds((piece.start_offset + piece.end_offset) // 2)
+        cut, batch_end = table.batch_bounds((piece.start_offset + piece.end_offset) // 2)
         if cut <= piece.start_offset:
-            cut = behind
+            cut = batch_end
         if cut < piece.end_offset:
             yield from _halve(table, replace(piece, end_offset=cut), bytes_max)
             yield from _halve(table, replace(piece, start_offset=cut, first_row=None), bytes_max)
@@ -412,7 +422,7 @@ def _is_partition(path: Path) -> bool:
     return (path / DELTA_LOG_DIRECTORY).is_dir()
 
 
-def _open_if_there(directory: Path) -> TableReader | None:
+def _open_if_exists(directory: Path) -> TableReader | None:
     """Open a table, or return None if its directory is missing. A topic can be deleted concurrently."""
     try:
         return open_table(directory)
@@ -422,8 +432,8 @@ def _open_if_there(directory: Path) -> TableReader | None:
         return None
 
 
-def _named(place: TopicPartition | Slice) -> str:
-    return f"topic {place.topic}, partition {place.partition}"
+def _named(topic_partition: TopicPartition | Slice) -> str:
+    return f"topic {topic_partition.topic}, partition {topic_partition.partition}"
 
 
 def _as_of(piece: Slice) -> str:

@@ -62,7 +62,7 @@ def narrow(piece: Slice, *, start_offset: int, end_offset: int) -> Slice:
     """Clip a slice to an offset range, which may leave it empty. This scales its size and clears `first_row`."""
     start = min(max(piece.start_offset, start_offset), piece.end_offset)
     end = max(start, min(piece.end_offset, end_offset))
-    share = (end - start) / max(1, piece.end_offset - piece.start_offset)
+    fraction = (end - start) / max(1, piece.end_offset - piece.start_offset)
     return replace(
-        piece, start_offset=start, end_offset=end, first_row=None, size_bytes=round(piece.size_bytes * share)
+        piece, start_offset=start, end_offset=end, first_row=None, size_bytes=round(piece.size_bytes * fraction)
     )

@@ -64,13 +64,13 @@ class Narrowing(Struct, frozen=True):
     versions: Interval = EVERYTHING
     not_before_ms: int | None = None
 
-    def admits(self, place: TopicPartition) -> bool:
+    def admits(self, topic_partition: TopicPartition) -> bool:
         """Return whether a partition can have matching rows."""
-        if self.topics is not None and place.topic not in self.topics:
+        if self.topics is not None and topic_partition.topic not in self.topics:
             return False
-        if self.partition_numbers is not None and place.partition not in self.partition_numbers:
+        if self.partition_numbers is not None and topic_partition.partition not in self.partition_numbers:
             return False
-        return place.partition in self.partitions
+        return topic_partition.partition in self.partitions
 
 
 class Pushed(Struct, frozen=True):

@@ -126,7 +126,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool = False) -
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
     """
     given = _by_documented_name(options)
-    _refuse_misplaced(given, is_stream=is_stream)
+    _reject_misplaced(given, is_stream=is_stream)
     parsed = ReadOptions(
         path=_parse(given, "path", _parse_path),
         bootstrap=_parse(given, "bootstrap", _parse_text),
@@ -143,7 +143,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool = False) -
         rows_per_trigger_max=_parse(given, "maxRowsPerTrigger", _parse_positive),
         bytes_per_trigger_max=_parse(given, "maxBytesPerTrigger", _parse_size),
     )
-    _check_place(given)
+    _check_source(given)
     _check_versions(parsed)
     return parsed
 
@@ -164,7 +164,7 @@ def _by_documented_name(options: Mapping[str, str]) -> dict[str, str]:
     return given
 
 
-def _refuse_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
+def _reject_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
     """Reject a batch option in a stream, and a stream option in a batch read."""
     for name in _BATCH_OPTIONS if is_stream else _STREAM_OPTIONS:
         if name not in given:
@@ -178,7 +178,7 @@ def _refuse_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
         raise InvalidOptionError(f"{name} is an option of {own}, not of {other}", hint="Remove the option.")
 
 
-def _check_place(given: Mapping[str, str]) -> None:
+def _check_source(given: Mapping[str, str]) -> None:
     """Require exactly one of `path` and `bootstrap`, and only options that suit it."""
     if "path" in given and "bootstrap" in given:
         raise InvalidOptionError(

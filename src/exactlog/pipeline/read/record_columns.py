@@ -16,7 +16,7 @@ from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD
 from exactlog.core.record.record_format import Record, decode_records
 from exactlog.pipeline.read.corruption import damage_at
-from exactlog.pipeline.read.record_positions import Odd, RecordPositions, join_ends, locate_fields
+from exactlog.pipeline.read.record_positions import RecordPositions, SlowPathNeeded, join_ends, locate_fields
 from exactlog.pipeline.read.source import Slice, VisibleBatch
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def decode_gathered(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -> D
     """Decode the visible records into the schema's record columns. Raises `DamageError` if malformed."""
     try:
         return _decode_together(gathered, schema)
-    except Odd:
+    except SlowPathNeeded:
         return _decode_one_by_one(gathered, schema)
 
 
@@ -152,7 +152,7 @@ def _check_deltas(offset_delta: "Int64s", batch_of: "npt.NDArray[np.intp]", last
     is_first = batch_of[1:] != batch_of[:-1]
     rises = (offset_delta[1:] > offset_delta[:-1]) | is_first
     if not rises.all() or (offset_delta < 0).any() or (offset_delta > last[batch_of]).any():
-        raise Odd
+        raise SlowPathNeeded
 
 
 def _binary_array(content: bytes, start: "Int64s", length: "Int64s") -> "pa.Array":
@@ -202,7 +202,7 @@ def _add_headers(
     """Append one record's headers. Repeated names are decoded once, through `known`.
 
     Raises:
-        Odd: the headers do not end where the record ends.
+        SlowPathNeeded: the headers do not end where the record ends.
     """
     try:
         for _ in range(count):
@@ -213,7 +213,7 @@ def _add_headers(
             else:
                 length, at = decode_varint(content, at)
                 if length < 0:
-                    raise Odd
+                    raise SlowPathNeeded
             encoded = content[at : at + length]
             at += length
             name = known.get(encoded)
@@ -232,9 +232,9 @@ def _add_headers(
             values.append(content[at : at + length])
             at += length
     except (IndexError, DecodeError):
-        raise Odd from None
+        raise SlowPathNeeded from None
     if at != end:
-        raise Odd
+        raise SlowPathNeeded
 
 
 def _list_array(
@@ -256,7 +256,7 @@ def _timestamp_array(delta: "Int64s", batches: Sequence[VisibleBatch], batch_of:
 
     headers = [batch.header for batch in batches]
     if any(abs(header.base_timestamp) > _BASE_TIMESTAMP_MAX for header in headers) or (abs(delta) > _DELTA_MAX).any():
-        raise Odd
+        raise SlowPathNeeded
     timestamp = np.array([header.base_timestamp for header in headers], dtype=np.int64)[batch_of] + delta
     is_append_time = np.array([header.is_log_append_time for header in headers])
     if is_append_time.any():

@@ -4,7 +4,7 @@ One Python loop finds where each record ends, and everything else is vectorized.
 microsecond for each record, against several microseconds in `decode_records`. Keys and values are located but not
 copied.
 
-For a malformed or unusual record (a ten-byte varint) this module raises `Odd`. The caller then falls back to
+For a malformed or unusual record (a ten-byte varint) this module raises `SlowPathNeeded`. The caller then falls back to
 `decode_records`, which returns the same values or a precise error.
 """
 
@@ -28,7 +28,7 @@ _HALF_AND_TWO: Final = tuple(((first & 0x7F) >> 1) + 2 for first in range(256))
 """For a two-byte length: the zigzag-decoded value of its first byte, plus the two bytes themselves."""
 
 
-class Odd(Exception):  # noqa: N818  control flow, not an error
+class SlowPathNeeded(Exception):  # noqa: N818  control flow, not an error
     """A record is malformed or unusual, so the caller must decode the records one at a time."""
 
 
@@ -57,10 +57,10 @@ def find_ends(content: bytes, count: int) -> list[int]:
     """Find the end position of each of the `count` records in a decompressed batch.
 
     Raises:
-        Odd: the records do not fill the buffer exactly.
+        SlowPathNeeded: the records do not fill the buffer exactly.
     """
     if not 0 <= count * _RECORD_BYTES_MIN <= len(content):
-        raise Odd
+        raise SlowPathNeeded
     ends = [0] * count
     at = 0
     try:
@@ -77,9 +77,9 @@ def find_ends(content: bytes, count: int) -> list[int]:
                     at += (raw >> 1) + size
             ends[index] = at
     except IndexError:
-        raise Odd from None
+        raise SlowPathNeeded from None
     if at != len(content):
-        raise Odd
+        raise SlowPathNeeded
     return ends
 
 
@@ -87,7 +87,7 @@ def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
     """Locate the fields of all records in a buffer, given the end position of each record.
 
     Raises:
-        Odd: a record is unusual or does not end where its length says. The contents of headers are not checked.
+        SlowPathNeeded: a record is unusual or does not end where its length says. Headers are not checked.
     """
     import numpy as np  # noqa: PLC0415  optional dependency
 
@@ -106,7 +106,7 @@ def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
     header_count, at = _numbers(buffer, at, shift_max=_VARINT_SHIFT_MAX)
     # Positions only increase, so if the last field ends inside the record, all earlier fields do.
     if (length < 0).any() or (header_count < 0).any() or np.where(header_count == 0, at != ends, at > ends).any():
-        raise Odd
+        raise SlowPathNeeded
     return RecordPositions(
         timestamp_delta,
         offset_delta,
@@ -121,7 +121,7 @@ def locate_fields(content: bytes, ends: "Int64s") -> RecordPositions:
 
 
 def join_ends(contents: Sequence[bytes], counts: Iterable[int]) -> "Int64s":
-    """Find the end position of each record in the concatenation of several batches. Raises `Odd`."""
+    """Find the end position of each record in the concatenation of several batches. Raises `SlowPathNeeded`."""
     import numpy as np  # noqa: PLC0415  optional dependency
 
     base = 0
@@ -151,7 +151,7 @@ def _numbers(buffer: "Bytes", at: "Int64s", *, shift_max: int) -> "tuple[Int64s,
         has_more &= second > 0x7F
         _add_further_bytes(buffer, raw, at, np.flatnonzero(has_more), shift_max=shift_max)
     if shift_max == _VARINT_SHIFT_MAX and (raw >> _INT32_BITS).any():
-        raise Odd
+        raise SlowPathNeeded
     return (raw >> 1) ^ -(raw & 1), at
 
 
@@ -162,7 +162,7 @@ def _add_further_bytes(
     shift = 14
     while rows.size:
         if shift > shift_max:
-            raise Odd
+            raise SlowPathNeeded
         group = buffer.take(at[rows], mode="clip")
         raw[rows] |= (group & 0x7F).astype(raw.dtype) << shift
         at[rows] += 1
@@ -180,4 +180,4 @@ def _long_length(content: bytes, at: int) -> tuple[int, int]:
             if raw >> _INT32_BITS:
                 break
             return raw, size
-    raise Odd
+    raise SlowPathNeeded

@@ -103,11 +103,11 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
     def document(self) -> dict[str, object]:
         """Encode the offset for Spark. Equal offsets give identical JSON, including the key order."""
         partitions: dict[str, dict[str, dict[str, int]]] = {}
-        for place, position in sorted(self.positions.items()):
+        for topic_partition, position in sorted(self.positions.items()):
             entry = {"version": position.version, "offset": position.offset, "rows": position.rows}
-            entry["from"] = self.begun.get(place)
+            entry["from"] = self.begun.get(topic_partition)
             known = {name: number for name, number in entry.items() if number is not None}
-            partitions.setdefault(place.topic, {})[str(place.partition)] = known
+            partitions.setdefault(topic_partition.topic, {})[str(topic_partition.partition)] = known
         document: dict[str, object] = {"v": LAYOUT_VERSION}
         if self.cluster_id is not None:
             document["cluster"] = self.cluster_id
@@ -117,23 +117,24 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
             document["initial"] = True
         return document
 
-    def range_of(self, place: TopicPartition, start: "StreamOffset") -> OffsetRange | None:
+    def range_of(self, topic_partition: TopicPartition, start: "StreamOffset") -> OffsetRange | None:
         """Return a partition's range in the batch from `start` to this offset, or None if it is empty.
 
         Raises:
             StreamOffsetError: the position moves backwards, or the partition's start is unknown.
         """
-        end = self.positions[place]
-        position = start.positions.get(place)
+        end = self.positions[topic_partition]
+        position = start.positions.get(topic_partition)
         if position is not None and not start.is_initial:
             first, rows, version = position.offset, position.rows, position.version
         else:
-            first = self.begun.get(place, end.offset if self.is_initial else -1)
+            first = self.begun.get(topic_partition, end.offset if self.is_initial else -1)
             rows = None if end.rows is None else 0
             version = None if position is None else position.version
         if not 0 <= first <= end.offset:
             raise StreamOffsetError(
-                f"the stream cannot go from offset {first} to {end.offset} in {_named(place)}", hint=START_AGAIN
+                f"the stream cannot go from offset {first} to {end.offset} in {_named(topic_partition)}",
+                hint=START_AGAIN,
             )
         return None if first == end.offset else OffsetRange(first, end.offset, version, rows)
 
@@ -143,14 +144,15 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             StreamOffsetError: a position moves backwards, or a partition has disappeared.
         """
-        gone = start.positions.keys() - self.positions.keys()
+        missing = start.positions.keys() - self.positions.keys()
         # A new initial offset may list partitions created after the batch was planned.
-        if gone and not start.is_initial:
+        if missing and not start.is_initial:
             raise StreamOffsetError(
-                f"{_named(min(gone))} is in the start offset of the batch but not in its end offset", hint=START_AGAIN
+                f"{_named(min(missing))} is in the start offset of the batch but not in its end offset",
+                hint=START_AGAIN,
             )
-        ranges = {place: self.range_of(place, start) for place in sorted(self.positions)}
-        return {place: found for place, found in ranges.items() if found is not None}
+        ranges = {topic_partition: self.range_of(topic_partition, start) for topic_partition in sorted(self.positions)}
+        return {topic_partition: found for topic_partition, found in ranges.items() if found is not None}
 
 
 class _Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -188,13 +190,13 @@ def parse_offset(document: object) -> StreamOffset:
         for number, entry in partitions.items():
             if not _PARTITION_NUMBER.fullmatch(number):
                 raise _malformed(f"{number!r} of topic {topic} is not the number of a partition")
-            place = TopicPartition(topic, int(number))
+            topic_partition = TopicPartition(topic, int(number))
             numbers = (entry.offset, entry.version, entry.rows, entry.begun)
             if any(number is not None and number < 0 for number in numbers):
-                raise _malformed(f"a number of {_named(place)} is negative")
-            positions[place] = Position(entry.offset, entry.version, entry.rows)
+                raise _malformed(f"a number of {_named(topic_partition)} is negative")
+            positions[topic_partition] = Position(entry.offset, entry.version, entry.rows)
             if entry.begun is not None:
-                begun[place] = entry.begun
+                begun[topic_partition] = entry.begun
     if read.topics.keys() - read.partitions.keys():
         raise _malformed("a topic has an id, and no partition")
     return StreamOffset(
@@ -220,29 +222,30 @@ def check_same_log(
             f"the checkpoint belongs to cluster {offset.cluster_id}, but the stream reads cluster {cluster_id}",
             hint=f"read the original cluster, or {START_AGAIN}",
         )
-    for place, position in sorted(offset.positions.items()):
+    for topic_partition, position in sorted(offset.positions.items()):
         if (position.version is not None) is not is_path:
             was, now = ("a broker", "a directory") if is_path else ("a directory", "a broker")
             raise OtherLogError(
                 f"the checkpoint belongs to a stream from {was}, but this stream reads {now}",
                 hint=f"read {was} again, or {START_AGAIN}",
             )
-        now_id, kept_id = topic_ids.get(place.topic), offset.topic_ids.get(place.topic)
+        now_id, kept_id = topic_ids.get(topic_partition.topic), offset.topic_ids.get(topic_partition.topic)
         if now_id is not None and kept_id is not None and now_id != kept_id:
             raise OtherLogError(
-                f"topic {place.topic} is not the one that the stream was reading: it was deleted and recreated, or "
-                f"belongs to another log; partition {place.partition} had been read up to {told(position)}",
+                f"topic {topic_partition.topic} is not the one that the stream was reading: it was deleted and "
+                f"recreated, or belongs to another log; partition {topic_partition.partition} had been read up to "
+                f"{describe_position(position)}",
                 hint=START_AGAIN,
             )
 
 
-def told(position: Position) -> str:
+def describe_position(position: Position) -> str:
     """Format a position for an error message."""
     return f"offset {position.offset}" + ("" if position.version is None else f" of version {position.version}")
 
 
-def _named(place: TopicPartition) -> str:
-    return f"topic {place.topic}, partition {place.partition}"
+def _named(topic_partition: TopicPartition) -> str:
+    return f"topic {topic_partition.topic}, partition {topic_partition.partition}"
 
 
 def _malformed(reason: str) -> StreamOffsetError:

@@ -20,7 +20,7 @@ from pyspark.sql.streaming.datasource import (
 
 from exactlog.core.model.errors import NotFoundError, UnsupportedError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.admission import admit
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.planning import plan_tasks
@@ -34,8 +34,8 @@ from exactlog.pipeline.read.stream_offsets import (
     StreamOffsetError,
     StreamRecordsRemovedError,
     check_same_log,
+    describe_position,
     parse_offset,
-    told,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
 from exactlog.pipeline.schema import arrow_schema, check_schema
@@ -71,7 +71,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     """
 
     def __init__(self, schema: "StructType", options: Mapping[str, str]) -> None:
-        with hints_kept():
+        with preserve_hints():
             self._columns = check_schema(schema)
             parsed = parse_read_options(options, is_stream=True)
         if parsed.path is not None:  # Workers may have another working directory.
@@ -86,36 +86,45 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     # --- offsets ------------------------------------------------------------------------------------------------
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802  Spark's name
-        with hints_kept():
-            extents, source = self._look(), self._opened()
+        with preserve_hints():
+            extents, source = self._poll(), self._opened()
             start = self._options.starting_version if self._options.path else self._options.starting_offsets
-            positions = {place: self._counted(source.begin(place, extent, start)) for place, extent in extents.items()}
+            positions = {
+                topic_partition: self._counted(source.begin(topic_partition, extent, start))
+                for topic_partition, extent in extents.items()
+            }
             return self._offset(positions, is_initial=True).document()
 
     def latestOffset(self, start: dict[str, Any], limit: ReadLimit) -> dict[str, Any]:  # noqa: N802  Spark's name
         """Return the end of the next batch, or `start` itself if there is no new data."""
-        with hints_kept():
+        with preserve_hints():
             offset = parse_offset(start)
-            extents, source = self._look(), self._opened()
+            extents, source = self._poll(), self._opened()
             self._check(offset, extents)
             joined = {
-                place: self._counted(source.begin(place, extent, None))
-                for place, extent in extents.items()
-                if place not in offset.positions and extent.start_offset < extent.end_offset
+                topic_partition: self._counted(source.begin(topic_partition, extent, None))
+                for topic_partition, extent in extents.items()
+                if topic_partition not in offset.positions and extent.start_offset < extent.end_offset
             }
             positions = {**offset.positions, **joined}
-            pieces = [_piece(place, positions[place], extents[place]) for place in extents if place in positions]
+            pieces = [
+                _piece(topic_partition, positions[topic_partition], extents[topic_partition])
+                for topic_partition in extents
+                if topic_partition in positions
+            ]
             rows_max, bytes_max = self._limits(limit)
             ends = admit(pieces, source, rows_max=rows_max, bytes_max=bytes_max, turn=self._turn)
             self._turn += 1
             for piece, end in zip(pieces, ends, strict=True):
                 if piece.start_offset < end:
-                    place = TopicPartition(piece.topic, piece.partition)
-                    positions[place] = self._behind(replace(piece, end_offset=end), positions[place], extents[place])
+                    topic_partition = TopicPartition(piece.topic, piece.partition)
+                    positions[topic_partition] = self._position_after(
+                        replace(piece, end_offset=end), positions[topic_partition], extents[topic_partition]
+                    )
             if positions == offset.positions:
                 return start
             began = {**offset.positions, **joined} if offset.is_initial else joined
-            begun = {place: position.offset for place, position in began.items()}
+            begun = {topic_partition: position.offset for topic_partition, position in began.items()}
             return self._offset(positions, begun=begun, before=offset).document()
 
     def getDefaultReadLimit(self) -> ReadLimit:  # noqa: N802  Spark's name
@@ -128,16 +137,19 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def prepareForTriggerAvailableNow(self) -> None:  # noqa: N802  Spark's name
         """Freeze the extents, so that the query ends at the current end of the log."""
-        with hints_kept():
+        with preserve_hints():
             self._is_frozen = False
-            self._look()
+            self._poll()
             self._is_frozen = True
 
     def reportLatestOffset(self) -> dict[str, Any] | None:  # noqa: N802  Spark's name
         """Return the end of the log at the last poll, for progress reports."""
         if self._extents is None:
             return None
-        ends = {place: Position(extent.end_offset, extent.version) for place, extent in self._extents.items()}
+        ends = {
+            topic_partition: Position(extent.end_offset, extent.version)
+            for topic_partition, extent in self._extents.items()
+        }
         return self._offset(ends).document()
 
     def stop(self) -> None:
@@ -149,22 +161,22 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[InputPartition]:
         """Plan one task for each partition with new data, or several if there is much of it."""
-        with hints_kept():
+        with preserve_hints():
             last = parse_offset(end)
             ranges = last.ranges_from(parse_offset(start))
             if not ranges:
                 return []
-            extents = self._look() if self._extents is None else self._extents
+            extents = self._poll() if self._extents is None else self._extents
             source = self._opened()
             check_same_log(last, cluster_id=source.cluster_id, topic_ids=source.topic_ids, is_path=self._is_path)
             pieces = []
-            for place, found in ranges.items():
-                extent = _extent_of(place, last.positions[place], extents)
+            for topic_partition, found in ranges.items():
+                extent = _extent_of(topic_partition, last.positions[topic_partition], extents)
                 begun = Position(found.start, found.start_version)
-                _refuse_removed(place, begun, extent)
+                _reject_removed(topic_partition, begun, extent)
                 if found.end > extent.end_offset:
-                    raise _shrunk(place, last.positions[place], extent.end_offset)
-                piece = _piece(place, begun, replace(extent, end_offset=found.end))
+                    raise _shrunk(topic_partition, last.positions[topic_partition], extent.end_offset)
+                piece = _piece(topic_partition, begun, replace(extent, end_offset=found.end))
                 pieces.append(replace(piece, first_row=found.first_row if self._counts_rows else None))
             # Counting rows over a broker fetches them, so do not split and count them again.
             is_whole = self._counts_rows and not self._is_path
@@ -175,7 +187,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
         if not isinstance(partition, StreamTask):  # Spark passes a placeholder if no task was planned.
             return
-        with hints_kept():
+        with preserve_hints():
             source = open_stream_source(self._options, self._columns)
             try:
                 now_id, piece = source.topic_id(partition.pieces[0]), partition.pieces[0]
@@ -202,7 +214,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             self._source = open_stream_source(self._options, self._columns)
         return self._source
 
-    def _look(self) -> Mapping[TopicPartition, Extent]:
+    def _poll(self) -> Mapping[TopicPartition, Extent]:
         """Poll the source for its extents, unless they are frozen."""
         if self._extents is None or not self._is_frozen:
             self._extents = self._opened().extents()
@@ -223,18 +235,18 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         """Start the row count of a partition's first position, if `row_seq` is requested."""
         return replace(position, rows=0) if self._counts_rows else position
 
-    def _behind(self, piece: Slice, position: Position, extent: Extent) -> Position:
+    def _position_after(self, piece: Slice, position: Position, extent: Extent) -> Position:
         """Return the position after a slice that starts at `position`."""
-        source, place, rows = self._opened(), TopicPartition(piece.topic, piece.partition), None
+        source, topic_partition, rows = self._opened(), TopicPartition(piece.topic, piece.partition), None
         if self._counts_rows:
             if position.rows is None:
                 raise StreamOffsetError(
-                    f"the rows of {_named(place)} have not been counted up to {told(position)}, because the stream "
-                    f"was read without {ROW_COLUMN} until then",
+                    f"the rows of {_named(topic_partition)} have not been counted up to "
+                    f"{describe_position(position)}, because the stream was read without {ROW_COLUMN} until then",
                     hint=f"leave {ROW_COLUMN} out of the schema, or {START_AGAIN}",
                 )
             rows = position.rows + source.count_rows(piece)
-        return source.stand(place, extent, piece.end_offset, rows)
+        return source.position_at(topic_partition, extent, piece.end_offset, rows)
 
     def _offset(
         self,
@@ -257,58 +269,58 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         """Raise if resuming from an offset would lose or repeat records."""
         source, topics = self._opened(), self._options.topics
         check_same_log(offset, cluster_id=source.cluster_id, topic_ids=source.topic_ids, is_path=self._is_path)
-        for place, position in offset.positions.items():
-            if topics and place.topic not in topics:
+        for topic_partition, position in offset.positions.items():
+            if topics and topic_partition.topic not in topics:
                 continue  # Keep its position in case the topic is requested again.
-            extent = _extent_of(place, position, extents)
-            _refuse_removed(place, position, extent)
+            extent = _extent_of(topic_partition, position, extents)
+            _reject_removed(topic_partition, position, extent)
             if position.offset < extent.end_offset:
-                source.check_versions(place, position)
-            elif position.offset > extent.end_offset and position.offset > source.log_end(place):
-                raise _shrunk(place, position, extent.end_offset)
+                source.check_versions(topic_partition, position)
+            elif position.offset > extent.end_offset and position.offset > source.log_end(topic_partition):
+                raise _shrunk(topic_partition, position, extent.end_offset)
 
 
-def _piece(place: TopicPartition, position: Position, extent: Extent) -> Slice:
+def _piece(topic_partition: TopicPartition, position: Position, extent: Extent) -> Slice:
     """Return the unread part of a partition, with a size in proportion to its offsets."""
     end_offset = max(position.offset, extent.end_offset)
-    share = (end_offset - position.offset) / max(1, extent.end_offset - extent.start_offset)
+    fraction = (end_offset - position.offset) / max(1, extent.end_offset - extent.start_offset)
     return Slice(
-        place.topic,
-        place.partition,
+        topic_partition.topic,
+        topic_partition.partition,
         position.offset,
         end_offset,
         version=extent.version,
-        size_bytes=round(extent.size_bytes * min(1, share)),
+        size_bytes=round(extent.size_bytes * min(1, fraction)),
     )
 
 
-def _extent_of(place: TopicPartition, position: Position, extents: Mapping[TopicPartition, Extent]) -> Extent:
-    extent = extents.get(place)
+def _extent_of(topic_partition: TopicPartition, position: Position, extents: Mapping[TopicPartition, Extent]) -> Extent:
+    extent = extents.get(topic_partition)
     if extent is None:
         raise NotFoundError(
-            f"{_named(place)} no longer exists; the stream is at {told(position)} in it",
+            f"{_named(topic_partition)} no longer exists; the stream is at {describe_position(position)} in it",
             hint=f"list the remaining topics in the option topics, or {START_AGAIN}",
         )
     return extent
 
 
-def _refuse_removed(place: TopicPartition, position: Position, extent: Extent) -> None:
+def _reject_removed(topic_partition: TopicPartition, position: Position, extent: Extent) -> None:
     if position.offset < extent.start_offset:
         version = "" if extent.version is None else f", in version {extent.version}"
         raise StreamRecordsRemovedError(
-            f"the stream is at {told(position)} in {_named(place)}, but the records before offset "
-            f"{extent.start_offset} have been deleted{version}",
+            f"the stream is at {describe_position(position)} in {_named(topic_partition)}, but the records before "
+            f"offset {extent.start_offset} have been deleted{version}",
             hint=f"{START_AGAIN}; set retention.ms and retention.bytes to cover the stream's longest lag",
         )
 
 
-def _shrunk(place: TopicPartition, position: Position, end_offset: int) -> OtherLogError:
+def _shrunk(topic_partition: TopicPartition, position: Position, end_offset: int) -> OtherLogError:
     return OtherLogError(
-        f"the stream is at {told(position)} in {_named(place)}, but the partition ends at offset {end_offset}: it is "
-        "another log, it has lost records, or the isolation level has changed",
+        f"the stream is at {describe_position(position)} in {_named(topic_partition)}, but the partition ends at "
+        f"offset {end_offset}: it is another log, it has lost records, or the isolation level has changed",
         hint=f"read the log that the checkpoint belongs to, or {START_AGAIN}",
     )
 
 
-def _named(place: TopicPartition) -> str:
-    return f"topic {place.topic}, partition {place.partition}"
+def _named(topic_partition: TopicPartition) -> str:
+    return f"topic {topic_partition.topic}, partition {topic_partition.partition}"

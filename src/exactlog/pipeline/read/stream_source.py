@@ -14,7 +14,7 @@ from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, Source
-from exactlog.pipeline.read.stream_offsets import START_AGAIN, Position, StreamVersionExpiredError, told
+from exactlog.pipeline.read.stream_offsets import START_AGAIN, Position, StreamVersionExpiredError, describe_position
 from exactlog.storage.deltalog.table_reader import TableReader
 
 
@@ -30,29 +30,31 @@ class StreamSource(Source, Sizes, Protocol):
     def topic_id(self, piece: Slice) -> str | None:
         """Return the current id of a slice's topic, or None if it has none."""
 
-    def log_end(self, place: TopicPartition) -> int:
+    def log_end(self, topic_partition: TopicPartition) -> int:
         """Return a partition's end offset for read_uncommitted."""
 
-    def begin(self, place: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
+    def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
         """Return the starting position for `earliest`, `latest` or a version number."""
 
-    def stand(self, place: TopicPartition, extent: Extent, offset: int, rows: int | None, /) -> Position:
+    def position_at(
+        self, topic_partition: TopicPartition, extent: Extent, offset: int, rows: int | None, /
+    ) -> Position:
         """Return the position after reading a partition up to `offset`."""
 
-    def check_versions(self, place: TopicPartition, position: Position, /) -> None:
+    def check_versions(self, topic_partition: TopicPartition, position: Position, /) -> None:
         """Raise `StreamVersionExpiredError` if unread versions have been vacuumed."""
 
 
 class StreamedBroker(BrokerSource):
     """A broker as a stream source. It has no delta versions."""
 
-    def begin(self, _place: TopicPartition, extent: Extent, start: int | str | None) -> Position:
+    def begin(self, _topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
         return Position(extent.end_offset if start == "latest" else extent.start_offset)
 
-    def stand(self, _place: TopicPartition, _extent: Extent, offset: int, rows: int | None) -> Position:
+    def position_at(self, _topic_partition: TopicPartition, _extent: Extent, offset: int, rows: int | None) -> Position:
         return Position(offset, rows=rows)
 
-    def check_versions(self, _place: TopicPartition, _position: Position) -> None:
+    def check_versions(self, _topic_partition: TopicPartition, _position: Position) -> None:
         """Do nothing, because a broker has no versions."""
 
 
@@ -74,38 +76,38 @@ class StreamedDirectory(PathSource):
     def extents(self) -> Mapping[TopicPartition, Extent]:
         # Reopen a table whose newest commit file has changed. A recreated directory would otherwise appear to have no
         # new data until it had more versions than the old one.
-        for directory in self._places.keys() & self._newest_commits.keys():
+        for directory in self._partitions.keys() & self._newest_commits.keys():
             if self._newest_commit(directory) != self._newest_commits[directory]:
-                del self._tables[self._places.pop(directory)]
+                del self._tables[self._partitions.pop(directory)]
         found = super().extents()
-        self._newest_commits = {directory: self._newest_commit(directory) for directory in self._places}
+        self._newest_commits = {directory: self._newest_commit(directory) for directory in self._partitions}
         return found
 
     def topic_id(self, piece: Slice) -> str | None:
         return str(self._table(piece).metadata.topic_id)
 
-    def log_end(self, place: TopicPartition) -> int:
-        return (self._with_tails.get(place) or self._open(place)).snapshot().next_offset
+    def log_end(self, topic_partition: TopicPartition) -> int:
+        return (self._with_tails.get(topic_partition) or self._open(topic_partition)).snapshot().next_offset
 
-    def begin(self, place: TopicPartition, extent: Extent, start: int | str | None) -> Position:
-        oldest = self._open(place).oldest_version
+    def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
+        oldest = self._open(topic_partition).oldest_version
         if isinstance(start, int):
-            added = max(extent.start_offset, self.first_added(place, start))
+            added = max(extent.start_offset, self.first_added(topic_partition, start))
             return Position(added, max(oldest, start - 1))
         if start == "latest":
             return Position(extent.end_offset, extent.version)
         return Position(extent.start_offset, oldest)
 
-    def stand(self, place: TopicPartition, extent: Extent, offset: int, rows: int | None) -> Position:
+    def position_at(self, topic_partition: TopicPartition, extent: Extent, offset: int, rows: int | None) -> Position:
         """Use the newest version at the end of the log, otherwise the version of the last offset read."""
         if offset >= extent.end_offset:
             return Position(offset, extent.version, rows)
-        table = self._open(place)
+        table = self._open(topic_partition)
         commit = table.version_of(offset - 1)
         return Position(offset, table.oldest_version if commit is None else commit.version, rows)
 
-    def check_versions(self, place: TopicPartition, position: Position) -> None:
-        table = self._open(place)
+    def check_versions(self, topic_partition: TopicPartition, position: Position) -> None:
+        table = self._open(topic_partition)
         oldest = table.oldest_version
         if position.version is None or position.version >= oldest:
             return
@@ -115,15 +117,15 @@ class StreamedDirectory(PathSource):
             known_from = table.bounds(oldest).end_offset
         if position.offset < known_from:
             raise StreamVersionExpiredError(
-                f"the stream is at {told(position)} in topic {place.topic}, partition {place.partition}, but unread "
-                f"versions before {oldest} have been vacuumed",
+                f"the stream is at {describe_position(position)} in topic {topic_partition.topic}, partition "
+                f"{topic_partition.partition}, but unread versions before {oldest} have been vacuumed",
                 hint=f"{START_AGAIN}: startingVersion {oldest} or later, or earliest; keep enough versions in vacuum "
                 "to cover the stream's longest lag",
             )
 
     def _newest_commit(self, directory: Path) -> "_FileIdentity | None":
         """Identify the commit file of the newest known version, or return None if it has none."""
-        version = self._tables[self._places[directory]].snapshot().version
+        version = self._tables[self._partitions[directory]].snapshot().version
         try:
             found = (directory / DELTA_LOG_DIRECTORY / print_commit_name(version)).stat()
         except FileNotFoundError:
@@ -139,9 +141,9 @@ class StreamedDirectory(PathSource):
         low, high = piece.start_offset, piece.end_offset  # Offsets below `low` fit. Offsets from `high` do not.
         while low < high:
             middle = (low + high) // 2
-            first, behind = table.batch_bounds(middle)
-            if table.size_between(piece.start_offset, behind) <= bytes_max:
-                low = behind
+            first, batch_end = table.batch_bounds(middle)
+            if table.size_between(piece.start_offset, batch_end) <= bytes_max:
+                low = batch_end
             else:
                 high = max(low, min(first, middle))
         return min(low, piece.end_offset)

@@ -15,20 +15,20 @@ class StopOnSignal:
     Enter it in the main thread, and after the session has started, because Spark installs its own Ctrl-C handler.
 
     Args:
-        on_asked: called at the first signal.
+        on_request: called at the first signal.
     """
 
-    def __init__(self, on_asked: Callable[[], None] = lambda: None) -> None:
-        self._on_asked = on_asked
-        self._asked = threading.Event()
+    def __init__(self, on_request: Callable[[], None] = lambda: None) -> None:
+        self._on_request = on_request
+        self._requested = threading.Event()
         self._before: dict[int, Callable[[int, FrameType | None], object] | int | None] = {}
 
-    def is_asked(self) -> bool:
-        return self._asked.is_set()
+    def is_requested(self) -> bool:
+        return self._requested.is_set()
 
     def wait(self, timeout_s: float) -> bool:
         """Wait for a stop request until the timeout, and return whether there is one."""
-        return self._asked.wait(timeout_s)
+        return self._requested.wait(timeout_s)
 
     def __enter__(self) -> Self:
         for number in STOP_SIGNALS:
@@ -42,7 +42,7 @@ class StopOnSignal:
             signal.signal(number, handler)
 
     def _note(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002  the signature of a handler
-        if self._asked.is_set():
+        if self._requested.is_set():
             raise KeyboardInterrupt
-        self._asked.set()
-        self._on_asked()
+        self._requested.set()
+        self._on_request()

@@ -51,7 +51,7 @@ def require_spark() -> None:
     except ImportError as error:
         raise SparkMissingError(f"Spark is not installed: PySpark {wanted} is needed", hint=INSTALL_HINT) from error
     installed = str(pyspark.__version__)
-    if not _will_do(installed):
+    if not _is_supported(installed):
         raise SparkMissingError(
             f"PySpark {installed} is installed; {wanted} or a later version of Spark {SPARK_MIN[0]} is needed",
             hint=INSTALL_HINT,
@@ -107,12 +107,12 @@ def java_program() -> str:
 def java_version(program: str) -> int:
     """Return the major version of a Java program, such as 17, or 8 for "1.8". Raises `JavaMissingError`."""
     try:
-        said = subprocess.run(  # noqa: S603  the program that Spark would start
+        output = subprocess.run(  # noqa: S603  the program that Spark would start
             [program, "-version"], capture_output=True, text=True, timeout=60, check=False
         ).stderr
     except (OSError, subprocess.TimeoutExpired) as error:
         raise JavaMissingError(f"{program} cannot be run: {error}") from error
-    match = re.search(r'version "(?:1\.)?(\d+)', said)
+    match = re.search(r'version "(?:1\.)?(\d+)', output)
     if match is None:
         raise JavaMissingError(f"{program} does not say which version of Java it is")
     return int(match[1])
@@ -134,16 +134,16 @@ def require_cluster(master: str) -> None:
     if not master.startswith("spark://"):
         return
     addresses = [_address(each) for each in master.removeprefix("spark://").split(",")]
-    refusals = []
+    failures = []
     for host, port in addresses:
         try:
             socket.create_connection((host, port), timeout=CONNECT_TIMEOUT_S).close()
         except OSError as error:
-            refusals.append(f"{host}:{port} ({error.strerror or error})")
+            failures.append(f"{host}:{port} ({error.strerror or error})")
         else:
             return
     raise UnavailableError(
-        f"no Spark master answers at {', '.join(refusals)}",
+        f"no Spark master answers at {', '.join(failures)}",
         hint="Start the cluster, or omit the master to run locally.",
     )
 
@@ -153,7 +153,7 @@ def _address(text: str) -> tuple[str, int]:
     return (host, int(port)) if host and port.isdecimal() else (text, CLUSTER_PORT_DEFAULT)
 
 
-def _will_do(version: str) -> bool:
+def _is_supported(version: str) -> bool:
     numbers = [int(digits) for digits in re.findall(r"\d+", version)[:2]]
     return SPARK_MIN <= tuple(numbers) < SPARK_BELOW
 

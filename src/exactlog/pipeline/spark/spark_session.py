@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
-from exactlog.pipeline.errors import explain, java_words
+from exactlog.pipeline.errors import explain, java_message
 from exactlog.pipeline.spark.jvm_output import JvmOutput
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
@@ -180,8 +180,8 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
     except ExactlogError:
         raise
     except Exception as error:
-        told = explain(error)
-        raise SparkStartError(f"Spark failed to start: {told}", hint=told.hint) from error
+        explained = explain(error)
+        raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
     if _is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
     register(spark)
@@ -225,10 +225,10 @@ def _include_in_streams() -> None:
     """Make the files of `--py-files` and `addPyFile` visible to the process that plans streams."""
     from pyspark import SparkFiles  # noqa: PLC0415  optional dependency
 
-    brought = Path(SparkFiles.getRootDirectory())
-    folder = brought / _FOLDER_OF_STREAMS
+    root = Path(SparkFiles.getRootDirectory())
+    folder = root / _FOLDER_OF_STREAMS
     if not folder.exists():
-        folder.symlink_to(brought)
+        folder.symlink_to(root)
 
 
 def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
@@ -252,7 +252,7 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
         finally:
             output.release()
     except PySparkRuntimeError as error:
-        raise SparkStartError(f"Spark failed to start: {java_words(output.text()) or error}") from error
+        raise SparkStartError(f"Spark failed to start: {java_message(output.text()) or error}") from error
 
 
 def _reuse(

@@ -13,7 +13,7 @@ from pyspark import TaskContext
 from pyspark.sql.datasource import DataSourceArrowWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _SPECULATION: Final = "spark.speculation"
 
 
-class WroteMessage(WriterCommitMessage):
+class TaskResultMessage(WriterCommitMessage):
     """A task's result for the driver: what it wrote, or why it failed.
 
     A task returns its failure instead of raising it. If it raised, Spark would retry the task and report only the last
@@ -96,7 +96,7 @@ def running_task() -> RunningTask:
 
 def outcomes_of(messages: Sequence[WriterCommitMessage | None]) -> list[TaskOutcome | TaskFailure]:
     """Extract the task results. A task whose Python process died has none."""
-    return [message.outcome for message in messages if isinstance(message, WroteMessage)]
+    return [message.outcome for message in messages if isinstance(message, TaskResultMessage)]
 
 
 class BatchWriter(DataSourceArrowWriter):
@@ -104,21 +104,23 @@ class BatchWriter(DataSourceArrowWriter):
 
     def __init__(self, schema: StructType, options: Mapping[str, str], overwrite: bool) -> None:  # noqa: FBT001
         """Validate the options and begin the transaction."""
-        with hints_kept():
+        with preserve_hints():
             self._options = checked_options(schema, options, overwrite=overwrite, is_stream=False)
             # A write without a txnAppId is never deduplicated, so a random transactional id is enough.
             transactional_id = self._options.group_id or f"{SINK_PREFIX}{uuid4()}"
             self._transaction: SinkTransaction = begin(self._options, transactional_id)
 
-    def write(self, iterator: "Iterator[pa.RecordBatch]") -> WroteMessage:
-        with hints_kept():
+    def write(self, iterator: "Iterator[pa.RecordBatch]") -> TaskResultMessage:
+        with preserve_hints():
             task = running_task()
             version = self._options.txn_version
             batch = BatchId(version, task.query, is_micro_batch=version is not None and version == task.micro_batch)
-            return WroteMessage(run_task(self._options, self._transaction, batch, iterator, spread_from=task.number))
+            return TaskResultMessage(
+                run_task(self._options, self._transaction, batch, iterator, spread_from=task.number)
+            )
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
-        with hints_kept():
+        with preserve_hints():
             commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None]) -> None:  # noqa: ARG002  Spark's signature

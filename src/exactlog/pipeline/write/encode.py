@@ -64,10 +64,10 @@ class RecordRows(msgspec.Struct, frozen=True):
     def __len__(self) -> int:
         return len(self.timestamps_ms)
 
-    def take(self, places: "Int64s") -> "RecordRows":
+    def take(self, indexes: "Int64s") -> "RecordRows":
         """Select rows by index, in the given order."""
         return RecordRows(
-            self.keys.take(places), self.values.take(places), self.headers.take(places), self.timestamps_ms[places]
+            self.keys.take(indexes), self.values.take(indexes), self.headers.take(indexes), self.timestamps_ms[indexes]
         )
 
     def slice(self, start: int, end: int) -> "RecordRows":
@@ -229,11 +229,11 @@ def _varints(values: "Int64s") -> "pa.Array":
         rest = rest >> np.uint64(7)
     offsets = np.concatenate(([0], np.cumsum(sizes)))
     content = np.empty(int(offsets[-1]), dtype=np.uint8)
-    for place in range(int(sizes.max(initial=0))):
-        has = np.flatnonzero(sizes > place)
-        group = (raw[has] >> np.uint64(7 * place)) & np.uint64(0x7F)
-        follows = (sizes[has] > place + 1).astype(np.uint64) << np.uint64(7)
-        content[offsets[has] + place] = (group | follows).astype(np.uint8)
+    for byte_index in range(int(sizes.max(initial=0))):
+        has = np.flatnonzero(sizes > byte_index)
+        group = (raw[has] >> np.uint64(7 * byte_index)) & np.uint64(0x7F)
+        follows = (sizes[has] > byte_index + 1).astype(np.uint64) << np.uint64(7)
+        content[offsets[has] + byte_index] = (group | follows).astype(np.uint8)
     buffers = [None, pa.py_buffer(offsets.astype(np.int32)), pa.py_buffer(content)]
     return pa.Array.from_buffers(pa.binary(), len(raw), buffers)
 

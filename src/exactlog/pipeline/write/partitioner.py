@@ -55,9 +55,9 @@ class PartitionedRows:
             return
         rows = to_record_rows(batch, now_ms=self._now_ms())
         named = batch.column("partition") if "partition" in batch.schema.names else None
-        for topic, places in self._by_topic(batch):
-            of_topic = rows if places is None else rows.take(places)
-            of_named = named if named is None or places is None else named.take(places)
+        for topic, indexes in self._by_topic(batch):
+            of_topic = rows if indexes is None else rows.take(indexes)
+            of_named = named if named is None or indexes is None else named.take(indexes)
             partitions = self._partitions(topic, of_topic, of_named)
             first = int(partitions[0])
             if (partitions == first).all():
@@ -130,9 +130,9 @@ def partitions_of_keys(keys: "pa.Array", *, partition_count: int) -> "Int64s":
     lengths = pc.binary_length(keys).fill_null(-1).to_numpy(zero_copy_only=False)
     chosen = np.full(len(keys), -1, dtype=np.int64)
     for length in np.unique(lengths[lengths >= 0]).tolist():
-        places = np.flatnonzero(lengths == length)
-        digests = _murmur2_of_one_length(keys.take(places), length)
-        chosen[places] = (digests & np.uint32(_SIGN_MASK)).astype(np.int64) % partition_count
+        indexes = np.flatnonzero(lengths == length)
+        digests = _murmur2_of_one_length(keys.take(indexes), length)
+        chosen[indexes] = (digests & np.uint32(_SIGN_MASK)).astype(np.int64) % partition_count
     return chosen
 
 

@@ -50,7 +50,7 @@ BATCH_PROPERTY: Final = "streaming.sql.batchId"
 _IDENTITY_PARTITION: Final = 0
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
 _NEARLY: Final = 0.9  # Allows for clock differences between machines.
-_OVER: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
+_TRANSACTION_ENDED: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
 
 class TakenOverError(ExactlogError):
@@ -77,10 +77,10 @@ class SharedPartitionError(ExactlogError):
 
     code = "shared-partition"
 
-    def __init__(self, place: TopicPartition) -> None:
+    def __init__(self, topic_partition: TopicPartition) -> None:
         super().__init__(
-            f"two tasks write to partition {place.partition} of topic {place.topic} in one transaction, so the broker "
-            "would drop the records of one as duplicates",
+            f"two tasks write to partition {topic_partition.partition} of topic {topic_partition.topic} in one "
+            "transaction, so the broker would drop the records of one as duplicates",
             hint="Use exactlog.pipeline.write_exactly_once, or exactly_once_sink with foreachBatch. They give each "
             "partition to one task.",
         )
@@ -110,7 +110,7 @@ class SinkTransaction(msgspec.Struct, frozen=True):
 class WrittenPartition(msgspec.Struct, frozen=True):
     """What one task wrote to one partition. `first_offset` is None if the broker did not return it."""
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     count: int
     first_offset: int | None
 
@@ -202,7 +202,7 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
     """
     outcomes = _all_written(ends)
     transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
-    written = one_owner_each(outcomes)
+    written = require_one_writer_each(outcomes)
     skipped = {topic for outcome in outcomes for topic in outcome.skipped}
     check_input(options, batch, transaction.recorded, skipped)
     if skipped:
@@ -213,9 +213,9 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
-            await _check_held(client, transaction, written)
+            await _verify_written_records(client, transaction, written)
             if options.group_id is not None and batch.version is not None:
-                topics = {each.place.topic for each in written} if options.topic is None else {options.topic}
+                topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
                 for topic in sorted(topics):
                     offsets = {TopicPartition(topic, _IDENTITY_PARTITION): Offset(batch.version + 1)}
                     metadata = record_metadata(batch, transaction.recorded.get(topic))
@@ -258,20 +258,20 @@ def _rank(kind: type[ExactlogError]) -> int:
     return int(issubclass(kind, TakenOverError | TransactionTimedOutError))
 
 
-def one_owner_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, ...]:
+def require_one_writer_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, ...]:
     """List the written partitions in order. Raise `SharedPartitionError` if two tasks wrote to one."""
     owned: dict[TopicPartition, WrittenPartition] = {}
     for outcome in outcomes:
         for written in outcome.written:
-            if written.place in owned:
-                raise SharedPartitionError(written.place)
-            owned[written.place] = written
-    return tuple(owned[place] for place in sorted(owned))
+            if written.topic_partition in owned:
+                raise SharedPartitionError(written.topic_partition)
+            owned[written.topic_partition] = written
+    return tuple(owned[topic_partition] for topic_partition in sorted(owned))
 
 
-async def is_written_to(client: Client, place: TopicPartition, shared: SharedTransaction) -> bool:
+async def is_written_to(client: Client, topic_partition: TopicPartition, shared: SharedTransaction) -> bool:
     """Return whether the partition already holds records of the transaction."""
-    for producer in (await client.describe_producers([place]))[place]:
+    for producer in (await client.describe_producers([topic_partition]))[topic_partition]:
         if (producer.producer_id, producer.producer_epoch) == (shared.producer_id, shared.producer_epoch):
             return producer.last_sequence is not None
     return False
@@ -281,7 +281,7 @@ async def explained(
     client: Client, options: WriteOptions, transaction: SinkTransaction, error: ExactlogError
 ) -> ExactlogError:
     """Replace an error that means "the transaction has ended" by one that says why. Return others unchanged."""
-    if not isinstance(error, ProducerFencedError) and error.kafka_error not in _OVER:
+    if not isinstance(error, ProducerFencedError) and error.kafka_error not in _TRANSACTION_ENDED:
         return error
     shared = transaction.shared
     try:
@@ -293,10 +293,10 @@ async def explained(
         )
     except ExactlogError:  # Decide from the elapsed time alone.
         description = None
-    return why_over(options, transaction, description, now_ms=_now_ms())
+    return explain_ended_transaction(options, transaction, description, now_ms=_now_ms())
 
 
-def why_over(
+def explain_ended_transaction(
     options: WriteOptions, transaction: SinkTransaction, description: TransactionDescription | None, *, now_ms: int
 ) -> ExactlogError:
     """Determine why a transaction ended, from its coordinator's current description of the transactional id."""
@@ -319,16 +319,20 @@ def why_over(
     )
 
 
-async def _check_held(client: Client, transaction: SinkTransaction, written: Sequence[WrittenPartition]) -> None:
+async def _verify_written_records(
+    client: Client, transaction: SinkTransaction, written: Sequence[WrittenPartition]
+) -> None:
     """Verify that each partition holds exactly the records that its task reported.
 
     A zombie attempt of a task could have added records. And on a broker that does not fence a timed-out producer, a
     later write could have begun a new transaction that lacks the first records.
     """
     shared = transaction.shared
-    producers = await client.describe_producers([partition.place for partition in written])
+    producers = await client.describe_producers([partition.topic_partition for partition in written])
     for partition in written:
-        found = next((each for each in producers[partition.place] if each.producer_id == shared.producer_id), None)
+        found = next(
+            (each for each in producers[partition.topic_partition] if each.producer_id == shared.producer_id), None
+        )
         holds = (
             found is not None
             and found.producer_epoch == shared.producer_epoch
@@ -336,11 +340,13 @@ async def _check_held(client: Client, transaction: SinkTransaction, written: Seq
             and partition.first_offset in {None, found.txn_start_offset}
         )
         if not holds and found is not None and found.producer_epoch > shared.producer_epoch:
-            raise ProducerFencedError(ErrorCode.PRODUCER_FENCED, f"{partition.place} was written to in a later epoch")
+            raise ProducerFencedError(
+                ErrorCode.PRODUCER_FENCED, f"{partition.topic_partition} was written to in a later epoch"
+            )
         if not holds:
             raise UnlikeReportError(
-                f"{partition.place} does not hold the {partition.count} records that a task wrote from offset "
-                f"{partition.first_offset}; its producer state is {found}",
+                f"{partition.topic_partition} does not hold the {partition.count} records that a task wrote from "
+                f"offset {partition.first_offset}; its producer state is {found}",
                 hint="Run the batch again. It was not committed.",
             )
 
@@ -348,12 +354,12 @@ async def _check_held(client: Client, transaction: SinkTransaction, written: Seq
 def _explained_begin(error: KafkaError, options: WriteOptions) -> ExactlogError:
     if error.kafka_error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT:
         return error
-    refused = ConfigError(
+    rejected = ConfigError(
         f"transactionTimeoutMs {options.transaction_timeout_ms} exceeds the broker's limit",
         hint="Lower it, or raise transaction.max.timeout.ms on the broker.",
     )
-    refused.kafka_error = error.kafka_error
-    return refused
+    rejected.kafka_error = error.kafka_error
+    return rejected
 
 
 def _name(options: WriteOptions) -> str:

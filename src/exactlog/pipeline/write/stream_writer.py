@@ -20,10 +20,10 @@ from pyspark import SparkFiles
 from pyspark.sql.datasource import DataSourceStreamArrowWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
-from exactlog.pipeline.errors import hints_kept
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_directory
 from exactlog.pipeline.write.batch_record import BatchId
-from exactlog.pipeline.write.batch_writer import WroteMessage, checked_options, outcomes_of, running_task
+from exactlog.pipeline.write.batch_writer import TaskResultMessage, checked_options, outcomes_of, running_task
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
 
@@ -36,25 +36,25 @@ class StreamWriter(DataSourceStreamArrowWriter):
 
     def __init__(self, schema: StructType, options: Mapping[str, str], overwrite: bool) -> None:  # noqa: FBT001
         """Validate the options only, because Spark also creates a writer just to commit or abort."""
-        with hints_kept():
+        with preserve_hints():
             self._options = checked_options(schema, options, overwrite=overwrite, is_stream=True)
         # The options of two queries in one application differ at least in the checkpoint location.
-        told_apart = hashlib.sha256(json.dumps(sorted(options.items())).encode()).hexdigest()
-        self._note_name = f".exactlog-sink-{told_apart}.json"
+        options_hash = hashlib.sha256(json.dumps(sorted(options.items())).encode()).hexdigest()
+        self._transaction_file_name = f".exactlog-sink-{options_hash}.json"
         self._checkpoint = {name.lower(): value for name, value in options.items()}.get("checkpointlocation")
         self._transaction: SinkTransaction | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         """Begin the transaction, so that the copies for the tasks include it."""
         if self._transaction is None:
-            with hints_kept():
+            with preserve_hints():
                 assert self._options.group_id is not None, "a stream has a txnAppId"
                 self._transaction = begin(self._options, self._options.group_id)
-                self._note().write_bytes(msgspec.json.encode(self._transaction))
+                self._transaction_file().write_bytes(msgspec.json.encode(self._transaction))
         return dict(self.__dict__)
 
-    def write(self, iterator: "Iterator[pa.RecordBatch]") -> WroteMessage:
-        with hints_kept():
+    def write(self, iterator: "Iterator[pa.RecordBatch]") -> TaskResultMessage:
+        with preserve_hints():
             task = running_task()
             if task.micro_batch is None or self._transaction is None:
                 raise TaskContextMissingError(
@@ -62,25 +62,27 @@ class StreamWriter(DataSourceStreamArrowWriter):
                     hint="The sink supports only micro-batches, not continuous processing or real-time mode.",
                 )
             batch = BatchId(task.micro_batch, task.query, is_micro_batch=True)
-            return WroteMessage(run_task(self._options, self._transaction, batch, iterator, spread_from=task.number))
+            return TaskResultMessage(
+                run_task(self._options, self._transaction, batch, iterator, spread_from=task.number)
+            )
 
     def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
-        with hints_kept():
+        with preserve_hints():
             description = input_in_directory(self._checkpoint, batchId)
             commit(self._options, outcomes_of(messages), fingerprint(description))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: ARG002, N803
         outcomes = outcomes_of(messages)
-        transaction = outcomes[0].transaction if outcomes else self._noted()
+        transaction = outcomes[0].transaction if outcomes else self._read_transaction()
         if transaction is not None:
             abort(self._options, transaction)
 
-    def _note(self) -> Path:
-        return Path(SparkFiles.getRootDirectory()) / self._note_name
+    def _transaction_file(self) -> Path:
+        return Path(SparkFiles.getRootDirectory()) / self._transaction_file_name
 
-    def _noted(self) -> SinkTransaction | None:
+    def _read_transaction(self) -> SinkTransaction | None:
         """Read the current micro-batch's transaction from its file, or return None if none has begun."""
         try:
-            return msgspec.json.decode(self._note().read_bytes(), type=SinkTransaction)
+            return msgspec.json.decode(self._transaction_file().read_bytes(), type=SinkTransaction)
         except FileNotFoundError:
             return None

@@ -47,7 +47,7 @@ PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
 IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit on rows in batches that are built but not yet acknowledged."""
 
-_LOST_PLACE: Final = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER})
+_SEQUENCE_CONFLICT: Final = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER})
 
 
 class RetriedTaskError(ExactlogError):
@@ -136,19 +136,19 @@ def write_rows(
         )
         writer = _TransactionWriter(thread, options, transaction)
         for arrow_batch in rows:
-            for place, of_place in partitioned.cut(arrow_batch):
-                if is_recorded(options, batch, transaction.recorded.get(place.topic)):
-                    skipped.add(place.topic)
+            for topic_partition, partition_rows in partitioned.cut(arrow_batch):
+                if is_recorded(options, batch, transaction.recorded.get(topic_partition.topic)):
+                    skipped.add(topic_partition.topic)
                 else:
-                    writer.add(place, of_place)
+                    writer.add(topic_partition, partition_rows)
         return TaskOutcome(transaction, batch, writer.finish(), tuple(sorted(skipped)))
 
 
-class _Lane:
+class _PartitionBuffer:
     """The buffered rows and the send state of one partition."""
 
-    def __init__(self, place: TopicPartition) -> None:
-        self.place = place
+    def __init__(self, topic_partition: TopicPartition) -> None:
+        self.topic_partition = topic_partition
         self.pending: list[RecordRows] = []
         self.pending_bytes = 0
         self.count = 0
@@ -158,7 +158,7 @@ class _Lane:
         self.first_offset: int | None = None
 
     def report(self) -> WrittenPartition:
-        return WrittenPartition(self.place, self.count, self.first_offset)
+        return WrittenPartition(self.topic_partition, self.count, self.first_offset)
 
 
 class _TransactionWriter:
@@ -170,7 +170,7 @@ class _TransactionWriter:
         self._transaction = transaction
         self._shared: SharedTransaction = transaction.shared
         self._part = thread.client.join_transaction(self._shared)
-        self._lanes: dict[TopicPartition, _Lane] = {}
+        self._buffers: dict[TopicPartition, _PartitionBuffer] = {}
         self._pending_bytes = 0
         self._in_flight_bytes = 0
         self._moved = threading.Condition()
@@ -180,17 +180,17 @@ class _TransactionWriter:
         self._rows_max = BATCH_ROWS_MAX - random.randrange(BATCH_ROWS_MAX // 8)  # noqa: S311  not for security
         self._bytes_max = BATCH_BYTES_MAX - random.randrange(BATCH_BYTES_MAX // 8)  # noqa: S311
 
-    def add(self, place: TopicPartition, rows: RecordRows) -> None:
+    def add(self, topic_partition: TopicPartition, rows: RecordRows) -> None:
         """Buffer rows, and send them when there are enough. Raise the error of any earlier send."""
-        lane = self._lanes.get(place)
-        if lane is None:
-            lane = self._lanes[place] = _Lane(place)
+        buffer = self._buffers.get(topic_partition)
+        if buffer is None:
+            buffer = self._buffers[topic_partition] = _PartitionBuffer(topic_partition)
         size = int(rows.sizes().sum())
-        lane.pending.append(rows)
-        lane.pending_bytes += size
+        buffer.pending.append(rows)
+        buffer.pending_bytes += size
         self._pending_bytes += size
-        if lane.pending_bytes >= self._bytes_max:
-            self._cut(lane, is_last=False)
+        if buffer.pending_bytes >= self._bytes_max:
+            self._cut(buffer, is_last=False)
         if self._pending_bytes >= PENDING_BYTES_MAX:
             self._cut_all()
 
@@ -200,16 +200,16 @@ class _TransactionWriter:
         with self._moved:
             self._moved.wait_for(lambda: not self._in_flight_bytes or self._failure is not None)
         self._raise_failure()
-        return tuple(lane.report() for lane in self._lanes.values())
+        return tuple(buffer.report() for buffer in self._buffers.values())
 
     def _cut_all(self) -> None:
-        for lane in self._lanes.values():
-            if lane.pending:
-                self._cut(lane, is_last=True)
+        for buffer in self._buffers.values():
+            if buffer.pending:
+                self._cut(buffer, is_last=True)
 
-    def _cut(self, lane: _Lane, *, is_last: bool) -> None:
+    def _cut(self, buffer: _PartitionBuffer, *, is_last: bool) -> None:
         """Send the buffered rows as batches. Keep an incomplete last batch unless `is_last` is set."""
-        rows = concatenate(lane.pending)
+        rows = concatenate(buffer.pending)
         ends = rows.sizes().cumsum()
         start, sent_bytes = 0, 0
         while start < len(rows):
@@ -218,15 +218,15 @@ class _TransactionWriter:
             if end >= len(rows) and not is_last:
                 break
             end = min(end, len(rows))
-            self._send(lane, rows.slice(start, end), size=int(ends[end - 1]) - sent_bytes)
+            self._send(buffer, rows.slice(start, end), size=int(ends[end - 1]) - sent_bytes)
             start, sent_bytes = end, int(ends[end - 1])
         self._pending_bytes -= sent_bytes
-        lane.pending_bytes -= sent_bytes
-        lane.pending = [rows.slice(start, len(rows)).copied()] if start < len(rows) else []
+        buffer.pending_bytes -= sent_bytes
+        buffer.pending = [rows.slice(start, len(rows)).copied()] if start < len(rows) else []
 
-    def _send(self, lane: _Lane, rows: RecordRows, *, size: int) -> None:
+    def _send(self, buffer: _PartitionBuffer, rows: RecordRows, *, size: int) -> None:
         """Submit one batch, after waiting until the in-flight bytes are below the limit."""
-        sequence = add_to_sequence(0, lane.count)
+        sequence = add_to_sequence(0, buffer.count)
         batch = self._build(rows, sequence)
         with self._moved:
             self._moved.wait_for(
@@ -234,11 +234,11 @@ class _TransactionWriter:
             )
             self._raise_failure()
             self._in_flight_bytes += size
-        lane.count += len(rows)
-        sending = self._thread.submit(self._deliver(lane, rows, sequence, batch))
-        sending.add_done_callback(lambda done: self._settle(done, size))
+        buffer.count += len(rows)
+        sending = self._thread.submit(self._deliver(buffer, rows, sequence, batch))
+        sending.add_done_callback(lambda done: self._on_sent(done, size))
 
-    def _settle(self, done: "Future[None]", size: int) -> None:
+    def _on_sent(self, done: "Future[None]", size: int) -> None:
         with self._moved:
             self._in_flight_bytes -= size
             if self._failure is None and not done.cancelled():
@@ -260,39 +260,39 @@ class _TransactionWriter:
 
     # --- These methods run in the client's thread ---------------------------------------------------------------------
 
-    async def _deliver(self, lane: _Lane, rows: RecordRows, sequence: int, batch: bytearray) -> None:
-        async with lane.turn:
+    async def _deliver(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
+        async with buffer.turn:
             try:
-                if not lane.is_owned:
-                    await self._own(lane)
-                await self._append(lane, rows, sequence, batch)
+                if not buffer.is_owned:
+                    await self._own(buffer)
+                await self._append(buffer, rows, sequence, batch)
             except KafkaError as error:
-                if error.kafka_error in _LOST_PLACE:
-                    raise SharedPartitionError(lane.place) from error
+                if error.kafka_error in _SEQUENCE_CONFLICT:
+                    raise SharedPartitionError(buffer.topic_partition) from error
                 raise await explained(self._thread.client, self._options, self._transaction, error) from error
 
-    async def _own(self, lane: _Lane) -> None:
+    async def _own(self, buffer: _PartitionBuffer) -> None:
         """Raise `SharedPartitionError` if another task, finished or running, has written to the partition."""
-        if await is_written_to(self._thread.client, lane.place, self._shared):
-            raise SharedPartitionError(lane.place)
-        lane.is_owned = True
+        if await is_written_to(self._thread.client, buffer.topic_partition, self._shared):
+            raise SharedPartitionError(buffer.topic_partition)
+        buffer.is_owned = True
 
-    async def _append(self, lane: _Lane, rows: RecordRows, sequence: int, batch: bytearray) -> None:
+    async def _append(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         """Send a batch. If the broker rejects it as too large, send its two halves."""
         try:
-            offset = await self._part.send_batch(lane.place, batch)
+            offset = await self._part.send_batch(buffer.topic_partition, batch)
         except KafkaError as error:
             if error.kafka_error not in TOO_LARGE:
                 raise
             if len(rows) == 1:
                 raise InvalidRowError(
-                    f"a row is too large for topic {lane.place.topic}: its record takes {len(batch)} bytes",
+                    f"a row is too large for topic {buffer.topic_partition.topic}: its record takes {len(batch)} bytes",
                     hint="raise max.message.bytes of the topic, or write smaller rows",
                 ) from error
             middle = len(rows) // 2
             for half, at in ((rows.slice(0, middle), 0), (rows.slice(middle, len(rows)), middle)):
                 half_sequence = add_to_sequence(sequence, at)
-                await self._append(lane, half, half_sequence, self._build(half, half_sequence))
+                await self._append(buffer, half, half_sequence, self._build(half, half_sequence))
             return
-        if not lane.has_offset:
-            lane.has_offset, lane.first_offset = True, offset
+        if not buffer.has_offset:
+            buffer.has_offset, buffer.first_offset = True, offset

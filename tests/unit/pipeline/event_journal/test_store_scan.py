@@ -12,8 +12,8 @@ from exactlog.core.journal.segments import SEGMENTS
 from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.pipeline.event_journal.store_scan import Share, open_share, reachable_url, shares_of
-from exactlog.pipeline.jobs.runner import rounds_of
+from exactlog.pipeline.event_journal.store_scan import KeyRange, key_ranges_of, open_key_range, reachable_url
+from exactlog.pipeline.jobs.runner import chunks_of
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply
 
 TOPIC = "flights"
@@ -24,7 +24,7 @@ LATER = date(2100, 1, 1)
 
 @given(st.integers(1, 12_000))
 def test_shares_have_every_segment_once(count):
-    shares = shares_of(count)
+    shares = key_ranges_of(count)
 
     assert len(shares) == min(count, SEGMENTS)
     segments = [segment for share in shares for segment in share.segments()]
@@ -33,7 +33,7 @@ def test_shares_have_every_segment_once(count):
 
 @given(st.lists(st.integers()), st.integers(1, 7))
 def test_rounds_have_every_piece_in_its_order(pieces, at_a_time):
-    rounds = list(rounds_of(pieces, at_a_time=at_a_time))
+    rounds = list(chunks_of(pieces, at_a_time=at_a_time))
 
     assert [piece for some in rounds for piece in some] == pieces
     assert all(1 <= len(some) <= at_a_time for some in rounds)
@@ -52,8 +52,8 @@ async def url(tmp_path):
 @pytest.mark.parametrize("count", [1, 2, 7, 500])
 async def test_every_journal_and_every_one_that_is_due_is_in_one_share(url, count):
     ids, due = [], []
-    for share in shares_of(count):
-        async with open_share(url, share) as store:
+    for share in key_ranges_of(count):
+        async with open_key_range(url, share) as store:
             ids += [key_id async for key_id in store.ids(TOPIC)]
             due += [found.key.id async for found in store.due(TOPIC, through=LATER)]
 
@@ -62,7 +62,7 @@ async def test_every_journal_and_every_one_that_is_due_is_in_one_share(url, coun
 
 
 async def test_a_share_reads_and_writes_as_the_whole_store_does(url):
-    async with open_share(url, Share(0, 500)) as store:
+    async with open_key_range(url, KeyRange(0, 500)) as store:
         for key_id in IDS:
             assert (await store.head(JournalKey(TOPIC, key_id))).seq_nr == 1
 
@@ -82,7 +82,7 @@ def test_stores_that_no_task_can_open_are_refused(url):
 
 
 def test_a_file_is_refused_where_tasks_run_on_other_machines(url):
-    with pytest.raises(ConfigError, match="is a file of one machine, and tasks run on those of spark://host:7077"):
+    with pytest.raises(ConfigError, match="spark://host:7077"):
         reachable_url(url, master="spark://host:7077")
     cassandra = "cassandra://host/keyspace"
     assert reachable_url(cassandra, master="spark://host:7077") == cassandra

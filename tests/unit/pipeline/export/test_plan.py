@@ -10,7 +10,7 @@ from exactlog.pipeline.export.plan import (
     LogPart,
     LogReplacedError,
     RecordsLostError,
-    cut_into_rounds,
+    cut_into_waves,
     pack_into_tasks,
     remaining_part,
 )
@@ -96,9 +96,9 @@ def test_a_log_emptied_by_retention_behind_the_export_is_no_loss_yet():
 )
 def test_rounds_go_over_every_offset_once_and_in_order(ends, step, bytes_max):
     parts = [part(0, end, partition=number) for number, end in enumerate(ends)]
-    slices = {each.place: cut(each, step=step) for each in parts}
+    slices = {each.topic_partition: cut(each, step=step) for each in parts}
 
-    rounds = list(cut_into_rounds(parts, slices, bytes_max=bytes_max))
+    rounds = list(cut_into_waves(parts, slices, bytes_max=bytes_max))
 
     done = dict.fromkeys(slices, 0)
     versions = {}
@@ -112,16 +112,16 @@ def test_rounds_go_over_every_offset_once_and_in_order(ends, step, bytes_max):
             place: done[place] for place in each.reached
         }
         versions |= {place: upto.version for place, upto in each.reached.items()}
-    assert done == {each.place: each.end_offset for each in parts}
-    assert versions == {each.place: 3 for each in parts if each.end_offset}  # told with the last piece
+    assert done == {each.topic_partition: each.end_offset for each in parts}
+    assert versions == {each.topic_partition: 3 for each in parts if each.end_offset}  # told with the last piece
 
 
 def test_a_version_is_not_told_before_all_of_it_is_exported():
     whole = part(0, 30)
 
-    rounds = cut_into_rounds([whole], {whole.place: cut(whole, step=10)}, bytes_max=10)
+    rounds = cut_into_waves([whole], {whole.topic_partition: cut(whole, step=10)}, bytes_max=10)
 
-    assert [each.reached[whole.place] for each in rounds] == [
+    assert [each.reached[whole.topic_partition] for each in rounds] == [
         ExportedUpTo(10, None),
         ExportedUpTo(20, None),
         ExportedUpTo(30, 3),
@@ -168,7 +168,7 @@ def test_whatever_happens_between_runs_each_offset_is_exported_once(steps, bytes
         whole = remaining_part(PLACE, "id", Extent(start, end, version), done, is_newest=True)
         if whole is None:
             continue
-        rounds = list(cut_into_rounds([whole], {PLACE: cut(whole, step=7)}, bytes_max=bytes_max))
+        rounds = list(cut_into_waves([whole], {PLACE: cut(whole, step=7)}, bytes_max=bytes_max))
         for each in rounds[: len(rounds) // 2] if dies else rounds:  # a round is committed whole or not at all
             exported += [offset for piece in each.slices for offset in range(piece.start_offset, piece.end_offset)]
             upto = each.reached[PLACE]

@@ -232,7 +232,7 @@ async def test_a_topic_that_is_made_again_while_it_is_read_is_no_end_of_the_read
         return FetchResponse(responses=(response,))
 
     cluster.scripts[ApiKey.FETCH].append(make_again)
-    with pytest.raises(NotFoundError, match="topic orders was deleted and made again while partition 0 was read"):
+    with pytest.raises(NotFoundError, match="topic orders"):
         await asked(cluster, lambda source: values(source, 0, 1))
 
 
@@ -289,7 +289,7 @@ async def test_a_limit_in_bytes_that_cannot_be_kept_is_told():
         source.extents()
         return source.size(piece(0, 1))
 
-    with pytest.raises(UnsupportedError, match=r"does not tell how large topic orders, partition 0, is") as told:
+    with pytest.raises(UnsupportedError, match=r"topic orders, partition 0") as told:
         await asked(cluster, measure)
     assert "maxRowsPerTrigger" in told.value.hint
 

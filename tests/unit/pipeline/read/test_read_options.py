@@ -132,9 +132,9 @@ def test_a_time_may_be_written_as_sql_writes_it(text):
 def test_an_unknown_option_is_named_with_the_nearest_there_is():
     message, hint = refusal(PATH | {"versionasoff": "1"})
 
-    assert message == "versionasoff is no option of reading an exactlog"
-    assert hint.startswith("did you mean versionAsOf? There are path, bootstrap, topics, ")
-    assert refusal(PATH | {"zzz": "1"})[1].startswith("There are path, ")
+    assert message == "versionasoff is not a read option of exactlog"
+    assert hint.startswith("did you mean versionAsOf? bootstrap, topics, ")
+    assert refusal(PATH | {"zzz": "1"})[1].startswith("The options are path, ")
 
 
 def test_what_to_read_must_be_said_once():
@@ -153,7 +153,7 @@ def test_a_broker_has_no_versions(name):
 
 def test_a_directory_has_no_offsets_to_start_a_stream_at():
     assert refusal(PATH | {"startingOffsets": "latest"}, is_stream=True) == (
-        "startingOffsets cannot be used with path: such a stream goes by delta versions",
+        "startingOffsets cannot be used with path: a stream from a directory starts at a delta version",
         "use startingVersion",
     )
 
@@ -161,7 +161,7 @@ def test_a_directory_has_no_offsets_to_start_a_stream_at():
 @pytest.mark.parametrize("name", ["versionAsOf", "timestampAsOf", "endingVersion"])
 def test_a_stream_has_no_end(name):
     assert refusal(PATH | {name: "1"}, is_stream=True)[0] == (
-        f"{name} is an option of spark.read; a stream has no end to be set by it"
+        f"{name} is an option of spark.read; a stream has no end version"
     )
 
 
@@ -178,7 +178,7 @@ def test_a_stream_pushes_nothing_down():
 
 def test_a_range_of_versions_ends_behind_its_start():
     assert refusal(PATH | {"startingVersion": "5", "endingVersion": "4"}) == (
-        "endingVersion 4 lies before startingVersion 5",
+        "endingVersion 4 is before startingVersion 5",
         "both ends are part of the range",
     )
 
@@ -186,11 +186,14 @@ def test_a_range_of_versions_ends_behind_its_start():
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"versionAsOf": "1", "timestampAsOf": "1"}, "versionAsOf does not go with timestampAsOf"),
-        ({"versionAsOf": "1", "startingVersion": "1"}, "versionAsOf does not go with startingVersion or endingVersion"),
+        ({"versionAsOf": "1", "timestampAsOf": "1"}, "versionAsOf cannot be combined with timestampAsOf"),
+        (
+            {"versionAsOf": "1", "startingVersion": "1"},
+            "versionAsOf cannot be combined with startingVersion or endingVersion",
+        ),
         (
             {"timestampAsOf": "1", "endingVersion": "1"},
-            "timestampAsOf does not go with startingVersion or endingVersion",
+            "timestampAsOf cannot be combined with startingVersion or endingVersion",
         ),
     ],
 )
@@ -201,14 +204,14 @@ def test_one_version_is_named_in_one_way(options, message):
 @pytest.mark.parametrize("name", ["versionAsOf", "startingVersion", "endingVersion"])
 @pytest.mark.parametrize("text", ["-1", "1.5", "x", "", "१", "1_0", str(2**63)])
 def test_a_version_is_a_number(name, text):
-    assert refusal(PATH | {name: text})[0] == f"{name} must be a number from 0 on, not {text!r}"
+    assert refusal(PATH | {name: text})[0] == f"{name} must be a non-negative integer, not {text!r}"
 
 
 @pytest.mark.parametrize("text", ["yesterday", "-5", "1969-12-31", "2026-13-01T00:00:00Z", ""])
 def test_a_time_is_a_time(text):
     message, hint = refusal(PATH | {"timestampAsOf": text})
 
-    assert message == f"timestampAsOf must be a time from 1970 on, not {text!r}"
+    assert message == f"timestampAsOf must be a time in 1970 or later, not {text!r}"
     assert hint == "for example 2026-11-27T10:00:00Z, or milliseconds since 1970"
 
 
@@ -217,8 +220,8 @@ def test_a_time_is_a_time(text):
     [
         ({"isolation": "serializable"}, "isolation must be read_uncommitted or read_committed, not 'serializable'"),
         ({"includeControl": "yes"}, "includeControl must be true or false, not 'yes'"),
-        ({"maxBytesPerPartition": "0"}, "maxBytesPerPartition must be a number of bytes from 1 on, not '0'"),
-        ({"maxBytesPerPartition": "1t"}, "maxBytesPerPartition must be a number of bytes from 1 on, not '1t'"),
+        ({"maxBytesPerPartition": "0"}, "maxBytesPerPartition must be a positive number of bytes, not '0'"),
+        ({"maxBytesPerPartition": "1t"}, "maxBytesPerPartition must be a positive number of bytes, not '1t'"),
         ({"topics": " , "}, "topics names no topic"),
         ({"path": " "}, "path is empty"),
     ],
@@ -236,7 +239,7 @@ def test_a_value_that_means_nothing_is_refused(option, message):
         ),
         (BROKER | {"startingOffsets": "7"}, "startingOffsets must be earliest or latest, not '7'"),
         (PATH | {"maxRowsPerTrigger": "0"}, "maxRowsPerTrigger must be at least 1"),
-        (PATH | {"maxRowsPerTrigger": "many"}, "maxRowsPerTrigger must be a number from 0 on, not 'many'"),
+        (PATH | {"maxRowsPerTrigger": "many"}, "maxRowsPerTrigger must be a non-negative integer, not 'many'"),
     ],
 )
 def test_a_value_that_means_nothing_to_a_stream_is_refused(options, message):

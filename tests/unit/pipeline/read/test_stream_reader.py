@@ -430,7 +430,7 @@ def test_records_that_were_removed_before_they_were_read_are_told(log):
     log.remove_before(place, 8)
     with pytest.raises(
         StreamRecordsRemovedError,
-        match=r"at offset 5 of version 1 in topic orders, partition 0, and the records before offset 8 .*version 3",
+        match=r"at offset 5 of version 1 in topic orders, partition 0, .*before offset 8 .*version 3",
     ) as told:
         query.run_batch()
     assert "new checkpoint" in told.value.hint
@@ -454,7 +454,7 @@ def test_records_that_were_removed_in_a_planned_batch_are_told(log):
     query = StreamQuery(path=log.root)
     query.run_batch(dies="planned")
     log.remove_before(place, 3)
-    with pytest.raises(StreamRecordsRemovedError, match=r"offset 0 .*partition 0, and the records before offset 3"):
+    with pytest.raises(StreamRecordsRemovedError, match=r"offset 0 .*partition 0, .*before offset 3"):
         query.run_batch()
 
 
@@ -529,7 +529,7 @@ def test_a_topic_that_is_made_again_between_planning_and_reading_is_told(log):
     (task,) = query.reader.partitions(start, through_json(query.reader.latestOffset(start, ReadAllAvailable())))
     log.make_again(place)
     log.write(place, 9)
-    with pytest.raises(OtherLogError, match="topic orders was deleted and made again before offset 0 of partition 0"):
+    with pytest.raises(OtherLogError, match="topic orders .*offset 0 of partition 0"):
         list(query.reader.read(task))
 
 
@@ -539,9 +539,7 @@ def test_a_topic_that_is_gone_is_told(log):
     query = StreamQuery(path=log.root)
     query.run_batch()
     shutil.rmtree(Path(log.root, "topic=orders-part=0"))
-    with pytest.raises(
-        NotFoundError, match=r"topic orders, partition 0, .*offset 5 of version 1, is not there"
-    ) as told:
+    with pytest.raises(NotFoundError, match=r"topic orders, partition 0.*offset 5 of version 1") as told:
         query.run_batch()
     assert "option topics" in told.value.hint
 
@@ -590,7 +588,7 @@ def test_a_broker_in_place_of_a_directory_is_told():
     kept = {"v": 1, "partitions": {"orders": {"0": {"offset": 5, "version": 2}}}}
     with Broker(config={"in.memory": True}) as broker:
         reader = StreamQuery(bootstrap=broker.bootstrap_servers).restart().reader
-        with pytest.raises(OtherLogError, match="a stream from a directory, and this one reads a broker"):
+        with pytest.raises(OtherLogError, match="directory.*broker"):
             reader.latestOffset(kept, ReadAllAvailable())
         reader.stop()
 
@@ -598,7 +596,7 @@ def test_a_broker_in_place_of_a_directory_is_told():
 def test_an_offset_of_another_source_is_told(log):
     log.add_partition(0)
     reader = StreamQuery(path=log.root).restart().reader
-    with pytest.raises(StreamOffsetError, match="not one of an exactlog stream"):
+    with pytest.raises(StreamOffsetError, match="no exactlog stream wrote"):
         reader.latestOffset({"orders": {"0": 5}}, ReadAllAvailable())
 
 

@@ -79,7 +79,7 @@ def test_a_position_lies_in_the_version_of_the_last_offset_before_it(directory, 
     source, spans = directory
     (extent,) = source.extents().values()
     version = next(number for number, (first, behind, _) in enumerate(spans, 1) if first < offset <= behind)
-    assert source.stand(ORDERS, extent, offset, 5) == Position(offset, version, 5)
+    assert source.position_at(ORDERS, extent, offset, 5) == Position(offset, version, 5)
 
 
 def test_the_options_name_the_source():
@@ -93,4 +93,4 @@ def test_a_broker_has_no_versions():
     broker = StreamedBroker(ReadOptions(bootstrap="127.0.0.1:1"))
     place = TopicPartition("orders", 0)
     broker.check_versions(place, Position(7))
-    assert broker.stand(place, None, 7, None) == Position(7)
+    assert broker.position_at(place, None, 7, None) == Position(7)

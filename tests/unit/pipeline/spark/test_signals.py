@@ -12,7 +12,7 @@ from exactlog.pipeline.spark.signals import STOP_SIGNALS, StopOnSignal
 def test_the_first_signal_is_noted_and_the_second_ends_the_program(number):
     heard = []
     with StopOnSignal(lambda: heard.append("once")) as stop:
-        assert not stop.is_asked()
+        assert not stop.is_requested()
         os.kill(os.getpid(), number)
         assert stop.wait(10)
         assert heard == ["once"]

@@ -86,7 +86,7 @@ def test_pyspark_that_is_not_installed_is_said_with_what_installs_it(monkeypatch
 
     with pytest.raises(SparkMissingError, match=r"Spark is not installed: PySpark 4\.2 is needed") as raised:
         session()
-    assert "exactlog[spark]" in raised.value.hint
+    assert ".[spark]" in raised.value.hint
 
 
 @pytest.mark.parametrize("version", ["3.5.9", "4.1.4", "5.0.0", "unknown"])
@@ -151,7 +151,7 @@ def test_what_is_no_cluster_is_not_asked():
 
 @pytest.mark.parametrize("master", ["locl[2]", "local[x]", "spark:", "localhost:7077"])
 def test_a_master_that_is_none_is_refused(master):
-    with pytest.raises(ConfigError, match="is no Spark master"):
+    with pytest.raises(ConfigError, match="Spark master"):
         session(master)
 
 

@@ -15,8 +15,8 @@ from exactlog.pipeline.write.sink_transaction import (
     TransactionEndedError,
     TransactionTimedOutError,
     WrittenPartition,
-    one_owner_each,
-    why_over,
+    explain_ended_transaction,
+    require_one_writer_each,
 )
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -35,10 +35,10 @@ def test_each_partition_has_one_owner(owned):
     ]
     every = [place for places_ in owned for place in places_]
     if len(set(every)) == len(every):
-        assert [written.place for written in one_owner_each(outcomes)] == sorted(every)
+        assert [written.topic_partition for written in require_one_writer_each(outcomes)] == sorted(every)
     else:
         with pytest.raises(SharedPartitionError):
-            one_owner_each(outcomes)
+            require_one_writer_each(outcomes)
 
 
 def described(state, *, epoch=4):
@@ -59,7 +59,7 @@ def described(state, *, epoch=4):
     ],
 )
 def test_why_a_transaction_is_over(description, elapsed_ms, expected):
-    told = why_over(OPTIONS, TRANSACTION, description, now_ms=1_000_000 + elapsed_ms)
+    told = explain_ended_transaction(OPTIONS, TRANSACTION, description, now_ms=1_000_000 + elapsed_ms)
     assert type(told) is expected
     assert "txnAppId copy" in str(told)
     assert told.hint

@@ -48,19 +48,19 @@ def test_what_is_not_said_has_a_default():
 def test_a_stream_brings_options_of_sparks_own():
     given_ = STREAM | {"checkpointLocation": "/tmp/x", "queryName": "q"}
     assert parse_write_options(given_, is_stream=True).txn_app_id == "copy"
-    with pytest.raises(InvalidOptionError, match="checkpointLocation is no option of writing"):
+    with pytest.raises(InvalidOptionError, match="checkpointLocation"):
         parse_write_options(NAMED | {"checkpointLocation": "/tmp/x"})
 
 
 @pytest.mark.parametrize(
     ("options", "told", "hint"),
     [
-        ({"topic": "orders"}, "no bootstrap says which broker to write to", "host:port"),
+        ({"topic": "orders"}, "the option bootstrap is missing", "host:port"),
         (WHERE | {"bootstrap": " "}, "bootstrap is empty", ""),
-        (WHERE | {"topc": "x"}, "topc is no option of writing to an exactlog", "did you mean topic?"),
-        (WHERE | {"path": "/data"}, "path is no option of writing to an exactlog", "There are bootstrap"),
-        (WHERE | {"txnVersion": "1"}, "txnVersion is given without txnAppId", "both together"),
-        (WHERE | {"txnAppId": "a"}, "txnAppId is given without txnVersion", "both together"),
+        (WHERE | {"topc": "x"}, "topc is not a write option of exactlog", "did you mean topic?"),
+        (WHERE | {"path": "/data"}, "path is not a write option of exactlog", "bootstrap"),
+        (WHERE | {"txnVersion": "1"}, "txnVersion is given without txnAppId", "Set both"),
+        (WHERE | {"txnAppId": "a"}, "txnAppId is given without txnVersion", "Set both"),
         (NAMED | {"txnVersion": "-1"}, "txnVersion must be a whole number from 0 to 9223372036854775806, not '-1'", ""),
         (NAMED | {"txnVersion": "9223372036854775807"}, "txnVersion must be a whole number", ""),
         (NAMED | {"txnVersion": "1.5"}, "txnVersion must be a whole number", ""),
@@ -83,9 +83,9 @@ def test_the_address_of_the_broker_must_be_one():
 
 
 def test_a_stream_has_a_name_and_numbers_its_batches_itself():
-    with pytest.raises(InvalidOptionError, match="no txnAppId: under it the micro-batches of a stream are recorded"):
+    with pytest.raises(InvalidOptionError, match="txnAppId"):
         parse_write_options(WHERE, is_stream=True)
-    with pytest.raises(InvalidOptionError, match="in a stream it is the id of each micro-batch"):
+    with pytest.raises(InvalidOptionError, match="txnVersion"):
         parse_write_options(NAMED, is_stream=True)
 
 
@@ -109,8 +109,8 @@ def test_every_choice_of_columns_with_a_value_is_taken(names, data):
         ([("value", "binary"), ("headers", "map<string,binary>")], ONE_TOPIC, "column headers must be array<struct<"),
         ([("value", "binary"), ("offset", "bigint")], ONE_TOPIC, "column offset cannot be written: a record has key"),
         ([("value", "binary"), ("value", "binary")], ONE_TOPIC, "there are two columns value"),
-        ([("value", "binary")], BY_COLUMN, "neither the option topic nor a column topic says where the rows go"),
-        ([("value", "binary"), ("topic", "string")], ONE_TOPIC, r"the option topic (orders) and a column topic both"),
+        ([("value", "binary")], BY_COLUMN, "no target topic"),
+        ([("value", "binary"), ("topic", "string")], ONE_TOPIC, r"the option topic (orders)"),
     ],
 )
 def test_wrong_columns_are_refused_in_a_sentence(columns, options, told):

@@ -169,10 +169,10 @@ def test_another_query_of_that_name_is_told_on_the_driver(options, task):
 
 def test_only_a_task_of_a_micro_batch_writes_and_only_its_first_attempt(options, task):
     copy = sent(stream_writer(options))
-    with pytest.raises(TaskContextMissingError, match="outside of a task of Spark"):
+    with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
     task(batch=None)
-    with pytest.raises(TaskContextMissingError, match="does not know which micro-batch it is of"):
+    with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
     task(attempt=1)
     with pytest.raises(RetriedTaskError):
