@@ -27,6 +27,7 @@ from exactlog.journal.replication.partition_replicator import PartitionReader, P
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
+from exactlog.journal.store_binding import check_topic_id
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
@@ -187,6 +188,8 @@ class JournalDriver:
         self._quarantined = {}
         self._pointers = self._opened.loop.wait(self._read_pointers())
         state = self._poll_until_consistent()
+        for name, identity in state.topics.items():
+            self._opened.loop.wait(check_topic_id(self._opened.store, name, identity.id, record=True))
         for topic_partition in state.extents:
             self._pointers.setdefault(topic_partition, None)
         behind = [

@@ -21,6 +21,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
+from exactlog.journal.store_binding import check_topic_id, describe
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.event_journal.store_scan import (
@@ -187,7 +188,8 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
         LogReplacedError: it ends before the store's pointer.
         StoreMismatch: the store records another topic id.
     """
-    count = len((await client.describe_topic(topic)).partitions)
+    found = await describe(client, topic)
+    count = found.partition_count
     pointers = await store.pointers(topic)
     if any(partition >= count for partition in pointers):
         raise Repartitioned(
@@ -203,6 +205,7 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
                 f"{topic_partition} ends at offset {end}, and is replicated up to offset {offset}: it is another log",
                 hint="The topic was recreated or restored from an older copy. Replicate it into a new store.",
             )
+    await check_topic_id(store, topic, found.topic_id, record=False)
     return count
 
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.journal.errors import HeadLost, Repartitioned
-from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.pipeline.event_journal.checkpoint import START_AGAIN, OtherQueryError, TopicIdentity
@@ -132,12 +132,8 @@ def check_positions(
                 f"before offset {extent.end_offset}: it was deleted and recreated, or belongs to another log",
                 hint="replicate it into another store, or under another name, with a new checkpoint",
             )
-        if next_offset < extent.start_offset and (pointer is not None or position is not None):
-            raise HeadLost(
-                f"{topic_partition}: offsets {next_offset} to {extent.start_offset - 1} are neither replicated nor in "
-                "the log any more",
-                hint="look for their events in a copy; then move the pointer of the store to go on without them",
-            )
+        if next_offset < extent.start_offset:
+            raise head_lost(topic_partition, next_offset, extent.start_offset)
         if position is not None and position < extent.start_offset:
             raise OtherQueryError(
                 f"the checkpoint is at offset {position} of {topic_partition}, which the store has but the log has "

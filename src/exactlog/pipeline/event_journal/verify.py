@@ -226,6 +226,8 @@ class Comparison:
         await log.partition_of(JournalKey(self._topic_partition.topic, ""))  # Loads the partition count.
         self._start = await log.start(self._topic_partition)
         journal = self._rebuilt.topic(self._topic_partition.topic).partition(self._topic_partition.partition)
+        if self._start > 0:  # Start at the log start. Without a pointer, the replicator would report lost records.
+            await journal.create_pointer(self._start - 1, now_ms=clock.now_ms())
         replicator = PartitionReplicator(self._topic_partition, journal, log, clock, ReplicationMetrics())
         await replicator.catch_up(self._end)
         while quarantined := replicator.quarantine.records:

@@ -268,7 +268,7 @@ def test_an_outcome_comes_back_as_it_was():
     ("extent", "position", "pointer", "error", "words"),
     [
         (Extent(0, 10), None, None, None, ""),
-        (Extent(5, 10), None, None, None, ""),  # it begins where the log does
+        (Extent(5, 10), None, None, HeadLost, "offsets 0 to 4"),
         (Extent(5, 10), None, 4, None, ""),
         (Extent(5, 10), None, 3, HeadLost, "offsets 4 to 4"),
         (Extent(5, 10), 5, None, HeadLost, "offsets 0 to 4"),

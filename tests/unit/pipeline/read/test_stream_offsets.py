@@ -108,7 +108,7 @@ def test_what_is_no_offset_of_ours_is_refused_with_what_to_do(document):
 
 
 def test_an_offset_of_a_later_layout_is_told_as_such():
-    with pytest.raises(StreamOffsetError, match="format 2.* 1"):
+    with pytest.raises(StreamOffsetError, match=r"format 2.* 1"):
         parse_offset({"v": 2, "places": []})
 
 
@@ -161,7 +161,7 @@ def test_an_offset_of_the_log_that_is_read_is_taken():
 
 
 def test_an_offset_of_another_cluster_is_refused():
-    with pytest.raises(OtherLogError, match="cluster alpha.*cluster beta") as refused:
+    with pytest.raises(OtherLogError, match=r"cluster alpha.*cluster beta") as refused:
         check_same_log(at(5, cluster_id="alpha"), cluster_id="beta", topic_ids={}, is_path=False)
     assert "new checkpoint" in refused.value.hint
 

@@ -529,7 +529,7 @@ def test_a_topic_that_is_made_again_between_planning_and_reading_is_told(log):
     (task,) = query.reader.partitions(start, through_json(query.reader.latestOffset(start, ReadAllAvailable())))
     log.make_again(place)
     log.write(place, 9)
-    with pytest.raises(OtherLogError, match="topic orders .*offset 0 of partition 0"):
+    with pytest.raises(OtherLogError, match=r"topic orders .*offset 0 of partition 0"):
         list(query.reader.read(task))
 
 
@@ -588,7 +588,7 @@ def test_a_broker_in_place_of_a_directory_is_told():
     kept = {"v": 1, "partitions": {"orders": {"0": {"offset": 5, "version": 2}}}}
     with Broker(config={"in.memory": True}) as broker:
         reader = StreamQuery(bootstrap=broker.bootstrap_servers).restart().reader
-        with pytest.raises(OtherLogError, match="directory.*broker"):
+        with pytest.raises(OtherLogError, match=r"directory.*broker"):
             reader.latestOffset(kept, ReadAllAvailable())
         reader.stop()
 
