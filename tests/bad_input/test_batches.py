@@ -103,7 +103,7 @@ def test_a_small_batch_that_opens_to_gigabytes_takes_no_memory(codec, monkeypatc
     tracemalloc.stop()
 
     assert isinstance(verdict, InvalidRecords)
-    assert "more" in verdict.message
+    assert "decompress" in verdict.message
     assert peak < 3 * opened_max
 
 

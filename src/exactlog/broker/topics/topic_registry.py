@@ -119,7 +119,7 @@ class TopicRegistry:
             read=self._oldest_checkpoint_s,
         )
         self._recoveries = metrics.histogram(
-            "exactlog_recovery_seconds", "How long it took to open a partition.", bounds=_RECOVERY_SECONDS_BOUNDS
+            "exactlog_recovery_seconds", "Time taken to open a partition.", bounds=_RECOVERY_SECONDS_BOUNDS
         )
 
     # --- topics ---

@@ -271,7 +271,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=7 * DAY_MS,
         valid=Between(1),
-        documentation="How long the coordinator keeps an unused transactional id.",
+        documentation="The idle time after which a transactional id expires.",
         acts=True,
     ),
     ConfigKey(
@@ -279,7 +279,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=DAY_MS,
         valid=Between(1),
-        documentation="How long a partition keeps the state of an idle producer.",
+        documentation="The idle time after which a partition drops a producer's state.",
         acts=True,
         is_dynamic=True,
     ),
@@ -289,7 +289,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=0,
         valid=Between(0),
-        documentation="How long the first rebalance of an empty group waits for more members.",
+        documentation="The time that the first rebalance of an empty group waits for more members.",
         acts=True,
     ),
     ConfigKey(
@@ -337,7 +337,7 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.INT,
         default=10_080,
         valid=Between(1),
-        documentation="How long the offsets of an empty group are kept.",
+        documentation="The retention time of the offsets of an empty group.",
         acts=True,
     ),
     ConfigKey(

@@ -53,7 +53,7 @@ class ConfigResourceType(IntEnum):
 
 
 class ConfigSource(IntEnum):
-    """Where a configuration value comes from, by its number in DescribeConfigs 1 and later (KIP-226)."""
+    """The source of a configuration value, by its number in DescribeConfigs 1 and later (KIP-226)."""
 
     UNKNOWN = 0
     TOPIC_CONFIG = 1

@@ -56,7 +56,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=DAY_MS,
         valid=Between(0),
-        documentation="How long a compacted topic keeps tombstones.",
+        documentation="The retention time of tombstones in a compacted topic.",
         acts=True,
     ),
     ConfigKey(
@@ -64,7 +64,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=60_000,
         valid=Between(0),
-        documentation="How long a removed file stays on disk.",
+        documentation="The delay before a removed file is deleted from disk.",
         acts=True,
         broker_key="file.delete.delay.ms",
     ),
@@ -114,7 +114,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=3_600_000,
         valid=Between(0),
-        documentation="How far a CreateTime may be ahead of the broker's clock.",
+        documentation="The most that a CreateTime may be ahead of the broker's clock.",
         acts=True,
     ),
     ConfigKey(
@@ -122,7 +122,7 @@ TOPIC_CONFIG_KEYS: Final = (
         type=ConfigType.LONG,
         default=LONG_MAX,
         valid=Between(0),
-        documentation="How far a CreateTime may be behind the broker's clock.",
+        documentation="The most that a CreateTime may be behind the broker's clock.",
         acts=True,
     ),
     ConfigKey(
