@@ -23,6 +23,7 @@ The first source that sets a key wins:
 
 1. A flag: `exactlog serve --set flush.mode=none`. Some keys have their own flag, such as `--flush-mode none`.
 2. The environment: `EXACTLOG_FLUSH_MODE=none`. Prefix the key with `EXACTLOG_`, in upper case with underscores.
+   The variables that Kubernetes sets for a Service named `exactlog`, such as `EXACTLOG_PORT=tcp://...`, are ignored.
 3. A TOML file, `exactlog serve --config exactlog.toml`. Quote a key whose name is a prefix of another key:
 
    ```toml

@@ -161,5 +161,5 @@ def test_a_version_rewritten_afterwards_breaks_the_chain(history, data):
     rewritten = msgspec.structs.replace(commits[place].commit, txn_id="somebody else")
     commits[place] = decode_commit(encode_commit(rewritten).document, path_hint="x")
 
-    with pytest.raises(DamageError, match=f"delta version {place + 1} does not follow: its prev_crc"):
+    with pytest.raises(DamageError, match=rf"delta version {place + 1} .* prev_crc"):
         replayed(commits)

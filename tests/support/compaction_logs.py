@@ -8,7 +8,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.compaction import (
     AbortedRanges,
-    BatchJudge,
+    BatchFilter,
     Fate,
     KeyOffsets,
     last_of_producers,
@@ -186,7 +186,7 @@ def compact(batches, *, limit, now_ms, retention_ms, keys_max=1_000, last_batche
         rest = batches[len(sealed) :]
         keys = KeyOffsets(start, keys_max=keys_max)
         take_keys(keys, sealed, start, AbortedRanges(aborted))
-        judge = BatchJudge(keys, AbortedRanges(aborted), last, now_ms=now_ms, delete_retention_ms=retention_ms)
+        judge = BatchFilter(keys, AbortedRanges(aborted), last, now_ms=now_ms, delete_retention_ms=retention_ms)
         batches = [left for batch in sealed if (left := one_compacted(batch, judge)) is not None] + rest
         if not sealed or keys.end_offset >= decode_header(sealed[-1]).next_offset:
             return batches
@@ -209,15 +209,15 @@ def take_keys(keys, sealed, start, ranges):
 def one_compacted(batch, judge):
     header = decode_header(batch)
     is_end = header.is_control and decode_marker_batch(batch) is not None
-    judgement = judge.judge(header, lambda: index_records(batch, header), is_end_of_transaction=is_end)
-    match judgement.fate:
+    decision = judge.decide(header, lambda: index_records(batch, header), is_end_of_transaction=is_end)
+    match decision.fate:
         case Fate.AS_IS:
             return batch
         case Fate.EMPTY:
             left = empty_batch(header)
         case Fate.WITH_RECORDS:
-            content = judgement.stored.content
-            left = keep_records(header, content, judgement.kept, delete_horizon_ms=judgement.delete_horizon_ms)
+            content = decision.stored.content
+            left = keep_records(header, content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
         case Fate.GONE:
             return None
     assert crc_is_valid(left)

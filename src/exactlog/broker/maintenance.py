@@ -14,7 +14,7 @@ DELETE = "delete"
 """The `cleanup.policy` value that enables retention."""
 
 
-class Upkeep:
+class TopicMaintenance:
     """The maintenance tasks of one broker. The owner must call `start_retention` and `sweep` periodically."""
 
     def __init__(self, topics: TopicRegistry, clock: Clock) -> None:

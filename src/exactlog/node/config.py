@@ -20,7 +20,7 @@ from exactlog.core.config.broker_configs import (
     validate_broker_config,
 )
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
-from exactlog.core.config.definition import ConfigKey, InvalidConfig, format_config_value, nearest_name
+from exactlog.core.config.definition import ConfigKey, InvalidConfig, format_config_value, unknown_key_hint
 from exactlog.core.model.errors import ConfigError
 
 __all__ = ["BrokerConfig", "load_config"]
@@ -135,12 +135,12 @@ def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
             continue
         suffix = variable.removeprefix(ENVIRONMENT_PREFIX)
         if suffix not in names:
-            nearest = nearest_name(suffix, names)
-            hint = (
-                f"Did you mean {ENVIRONMENT_PREFIX}{nearest}?"
-                if nearest
-                else "Unset the variable. docs/configuration.md lists every key."
+            hint = unknown_key_hint(
+                suffix.lower().replace("_", "."),
+                [name.replace("_", ".") for name in names.values()],
+                spell=lambda name: ENVIRONMENT_PREFIX + _variable_suffix(name),
             )
+            hint = hint or "Unset the variable. docs/configuration.md lists every key."
             raise ConfigError(f"unknown configuration {variable} (from the environment)", hint=hint)
         settings.append(_setting(names[suffix], text, source=f"environment variable {variable}"))
     return settings

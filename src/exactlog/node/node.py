@@ -17,7 +17,7 @@ from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.faults.response_faults import AnswerFaults
-from exactlog.broker.maintenance import Upkeep
+from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.services import Address, BrokerServices, random_topic_id
@@ -240,7 +240,7 @@ class _Parts:
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
-        self.upkeep = Upkeep(self.topics, node.clock)
+        self.upkeep = TopicMaintenance(self.topics, node.clock)
         if self._flush_mode is FlushMode.INTERVAL:
             self._every(config.flush_interval_ms, self.committer.sync)
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
@@ -368,7 +368,7 @@ class _Parts:
     async def stop(self) -> None:
         """Shut down gracefully."""
         if self._node.faults is not None:
-            self._node.faults.let_go()  # release delayed responses, or the server would wait for them
+            self._node.faults.release()  # release delayed responses, or the server would wait for them
         self.groups.resign()
         self.transactions.resign()
         await self.server.stop(drain_ms=DRAIN_MS)

@@ -183,3 +183,10 @@ def test_system_clock_returns_milliseconds_and_is_monotonic():
 
     assert clock.now_ms() > 1_700_000_000_000
     assert clock.monotonic_ms() <= clock.monotonic_ms()
+
+
+def test_variable_in_another_time_unit_gets_a_hint_that_names_the_unit():
+    _, hint = message_of(environment={"EXACTLOG_LOG_RETENTION_HOURS": "168"})
+
+    assert "EXACTLOG_LOG_RETENTION_MS" in hint
+    assert "milliseconds" in hint

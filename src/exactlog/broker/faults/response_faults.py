@@ -151,6 +151,8 @@ class Fault:
             and ("when" not in wanted or wanted["when"](call.request))
         )
 
+    is_about = matches  # the released name
+
     @property
     def is_done(self) -> bool:
         """Whether the fault has matched `times` requests."""
@@ -244,7 +246,7 @@ class AnswerFaults:
     def _release_soon(self, fault: Fault | None) -> None:
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed, and so are all connections
-                self._loop.call_soon_threadsafe(self.let_go, fault)
+                self._loop.call_soon_threadsafe(self.release, fault)
 
     # --- for the broker, on its event loop ------------------------------------------------------------------------
 
@@ -274,17 +276,21 @@ class AnswerFaults:
             slot.send(())
         return None
 
+    meet = apply  # the released name
+
     def _delayed(self, slot: ResponseSlot, call: Call, fault: Fault, delay_ms: int) -> DelayedResponse:
         self._loop = asyncio.get_running_loop()
         late = DelayedResponse(slot, call.broker, delay_ms=delay_ms, on_released=self._delayed_responses.pop)
         self._delayed_responses[late] = fault
         return late
 
-    def let_go(self, fault: Fault | None = None) -> None:
+    def release(self, fault: Fault | None = None) -> None:
         """Release the responses that `fault` delays, or all delayed responses if it is None."""
         for late, held_by in list(self._delayed_responses.items()):
             if fault is None or held_by is fault:
                 late.release()
+
+    let_go = release  # the released name
 
 
 def _slot_for(call: Call, outcome: Outcome | None) -> ResponseSlot:

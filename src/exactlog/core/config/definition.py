@@ -7,7 +7,7 @@ applies.
 
 import difflib
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import IntEnum
 from typing import Final, assert_never
 
@@ -186,21 +186,21 @@ def nearest_name_hint(name: str, known: Iterable[str]) -> str:
     return f"Did you mean {nearest}?" if nearest else ""
 
 
-def unknown_key_hint(name: str, known: Collection[str]) -> str:
+def unknown_key_hint(name: str, known: Collection[str], *, spell: Callable[[str], str] = str) -> str:
     """Suggest what to use instead of an unknown configuration key, or return an empty string.
 
     Many of Kafka's keys resemble one of ours but mean something else, and following such a suggestion can lose data:
     `log.retention.hours=168` must not become 168 ms. So a key in another time unit names the unit, and otherwise only
-    a likely typo gets a suggestion.
+    a likely typo gets a suggestion. `spell` formats the suggested key, for example as an environment variable.
     """
     stem, _, unit = name.rpartition(".")
     if unit in _TIME_UNITS:
         for known_unit, unit_name in _TIME_UNITS.items():
-            if f"{stem}.{known_unit}" in known:
-                return f"Set {stem}.{known_unit} instead, and convert the value to {unit_name}."
+            if (key := f"{stem}.{known_unit}") in known:
+                return f"Set {spell(key)} instead, and convert the value to {unit_name}."
     typo_of = difflib.get_close_matches(name, known, n=1, cutoff=_TYPO_SIMILARITY)
     if typo_of and _differs_in_one_word(name, typo_of[0]):
-        return f"Did you mean {typo_of[0]}?"
+        return f"Did you mean {spell(typo_of[0])}?"
     return ""
 
 

@@ -94,7 +94,7 @@ class Accepted(Struct, frozen=True):
     origin_seq: int | None
 
 
-Judgement = Accepted | Committed | Conflicted | Superseded | PayloadDiffers | TermsRefused
+Evaluation = Accepted | Committed | Conflicted | Superseded | PayloadDiffers | TermsRefused
 
 
 class DecidedIds:
@@ -106,7 +106,7 @@ class DecidedIds:
         self._txn_ids: dict[str, TxnIdEntry] = {}
         self._origins: dict[int, OriginEntry] = {}
 
-    def judge(self, terms: AppendTerms, *, closed_version: int, is_forming: bool) -> Judgement:
+    def judge(self, terms: AppendTerms, *, closed_version: int, is_forming: bool) -> Evaluation:
         """Evaluate an append's conditions without changing any state.
 
         Args:

@@ -106,7 +106,7 @@ class Fate(Enum):
     GONE = "gone"
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class BatchDecision(msgspec.Struct, frozen=True):
     """The compaction decision for one batch.
 
     Attributes:
@@ -121,15 +121,15 @@ class Judgement(msgspec.Struct, frozen=True):
     delete_horizon_ms: int | None = None
 
 
-_AS_IS: Final = Judgement(Fate.AS_IS)
-_EMPTY: Final = Judgement(Fate.EMPTY)
-_GONE: Final = Judgement(Fate.GONE)
+_AS_IS: Final = BatchDecision(Fate.AS_IS)
+_EMPTY: Final = BatchDecision(Fate.EMPTY)
+_GONE: Final = BatchDecision(Fate.GONE)
 
 ReadRecords = Callable[[], StoredRecords]
 """Reads the records of the current batch. It is called only if the decision depends on them."""
 
 
-class BatchJudge:
+class BatchFilter:
     """Decides what to keep of each batch during one pass over the log.
 
     Args:
@@ -158,7 +158,7 @@ class BatchJudge:
             set()
         )  # producers whose current transaction has a retained batch
 
-    def judge(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool = False) -> Judgement:
+    def decide(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool = False) -> BatchDecision:
         """Decide what to keep of the next batch in the log.
 
         Args:
@@ -169,12 +169,12 @@ class BatchJudge:
         """
         if header.is_control:
             return self._decide_control(header, read, is_end_of_transaction=is_end_of_transaction)
-        judgement = self._decide_data(header, read)
-        if header.is_transactional and judgement.fate is not Fate.GONE:
+        decision = self._decide_data(header, read)
+        if header.is_transactional and decision.fate is not Fate.GONE:
             self._producers_with_kept_data.add(header.producer_id)
-        return judgement
+        return decision
 
-    def _decide_control(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool) -> Judgement:
+    def _decide_control(self, header: BatchHeader, read: ReadRecords, *, is_end_of_transaction: bool) -> BatchDecision:
         if not header.record_count:
             return _AS_IS if self._is_last_of_producer(header) else _GONE
         if not is_end_of_transaction:
@@ -185,11 +185,11 @@ class BatchJudge:
             return _AS_IS
         if not header.attributes & DELETE_HORIZON_BIT:
             stored = read()
-            return Judgement(Fate.WITH_RECORDS, stored, stored.spans, self._horizon_ms)
+            return BatchDecision(Fate.WITH_RECORDS, stored, stored.spans, self._horizon_ms)
         is_due = self._now_ms >= header.base_timestamp
         return _GONE if is_due and not self._is_last_of_producer(header) else _AS_IS
 
-    def _decide_data(self, header: BatchHeader, read: ReadRecords) -> Judgement:
+    def _decide_data(self, header: BatchHeader, read: ReadRecords) -> BatchDecision:
         if self._aborted.has(header) or not header.record_count:
             return self._without_records(header)
         if header.base_offset >= self._keys.end_offset:
@@ -203,14 +203,14 @@ class BatchJudge:
         needs_horizon = not has_horizon and any(span.is_tombstone for span in kept)
         if len(kept) == len(stored.spans) and not needs_horizon:
             return _AS_IS
-        return Judgement(Fate.WITH_RECORDS, stored, kept, self._horizon_ms if needs_horizon else None)
+        return BatchDecision(Fate.WITH_RECORDS, stored, kept, self._horizon_ms if needs_horizon else None)
 
     def _is_kept(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
         if span.key is None or (span.is_tombstone and not keeps_tombstones):
             return False
         return not self._keys.has_newer(span.key, span.offset)
 
-    def _without_records(self, header: BatchHeader) -> Judgement:
+    def _without_records(self, header: BatchHeader) -> BatchDecision:
         if not self._is_last_of_producer(header):
             return _GONE
         return _EMPTY if header.record_count else _AS_IS

@@ -21,9 +21,9 @@ from exactlog.core.deltalog.log_path import parse_segment_file_name, print_segme
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.compaction import (
     AbortedRanges,
-    BatchJudge,
+    BatchDecision,
+    BatchFilter,
     Fate,
-    Judgement,
     KeyOffsets,
     LastOfProducer,
 )
@@ -164,7 +164,7 @@ class Compaction:
     ) -> CompactedPart:
         keys = self._take_keys(segments, AbortedRanges(aborted), start_offset)
         _logger.info("%s: %d keys from offset %d to %d", self._directory, len(keys), start_offset, keys.end_offset)
-        judge = BatchJudge(
+        batch_filter = BatchFilter(
             keys,
             AbortedRanges(aborted),
             source.last_batches,
@@ -172,7 +172,9 @@ class Compaction:
             delete_retention_ms=self._rules.delete_retention_ms,
         )
         pieces = [
-            self._compact_segment(segment, judge) for segment in segments if segment.base_offset < keys.end_offset
+            self._compact_segment(segment, batch_filter)
+            for segment in segments
+            if segment.base_offset < keys.end_offset
         ]
         groups = [group for group in self._group(pieces) if len(group) > 1 or group[0].is_changed]
         removed = sum(piece.records_removed for piece in pieces)
@@ -223,19 +225,19 @@ class Compaction:
 
     # --- filtering batches ----------------------------------------------------------------------------------------
 
-    def _compact_segment(self, segment: Segment, judge: BatchJudge) -> SegmentPiece:
+    def _compact_segment(self, segment: Segment, batch_filter: BatchFilter) -> SegmentPiece:
         """Filter one segment. A temporary copy is created only when the first batch changes."""
         temporary_path = f"{self._directory}/{print_temporary_name(f'{segment.name}.compacted')}"
         self._created_paths.append(temporary_path)
         piece = SegmentPiece(self._filesystem, segment, temporary_path)
         for position, header in segment.headers_from(0):
             is_last = position + header.size_bytes == segment.size
-            judgement = self._judge(segment, position, header, judge)
-            match judgement.fate:
+            decision = self._decide(segment, position, header, batch_filter)
+            match decision.fate:
                 case Fate.AS_IS:
                     piece.keep(position, header)
                 case Fate.WITH_RECORDS:
-                    piece.replace(position, header, _with_records(header, judgement), kept=len(judgement.kept))
+                    piece.replace(position, header, _with_records(header, decision), kept=len(decision.kept))
                 case Fate.EMPTY:
                     piece.replace(position, header, empty_batch(header))
                 case Fate.GONE if not is_last:
@@ -245,14 +247,14 @@ class Compaction:
         piece.finish()
         return piece
 
-    def _judge(self, segment: Segment, position: int, header: BatchHeader, judge: BatchJudge) -> Judgement:
+    def _decide(self, segment: Segment, position: int, header: BatchHeader, batch_filter: BatchFilter) -> BatchDecision:
         is_end_of_transaction = False
         if header.is_control and header.record_count:
             try:
                 is_end_of_transaction = decode_marker_batch(self._read_batch(segment, position, header)) is not None
             except DecodeError as error:
                 raise self._undecodable(segment, position, error) from error
-        return judge.judge(
+        return batch_filter.decide(
             header,
             lambda: self._read_records(segment, position, header),
             is_end_of_transaction=is_end_of_transaction,
@@ -341,7 +343,7 @@ class Compaction:
             position += size
 
 
-def _with_records(header: BatchHeader, judgement: Judgement) -> bytes:
-    if judgement.stored is None:
+def _with_records(header: BatchHeader, decision: BatchDecision) -> bytes:
+    if decision.stored is None:
         raise InvariantError(f"the batch at offset {header.base_offset} must keep records that were not read")
-    return keep_records(header, judgement.stored.content, judgement.kept, delete_horizon_ms=judgement.delete_horizon_ms)
+    return keep_records(header, decision.stored.content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)

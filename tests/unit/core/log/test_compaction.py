@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.compaction import (
     AbortedRanges,
-    BatchJudge,
+    BatchFilter,
     Fate,
     KeyOffsets,
     LastOfProducer,
@@ -46,12 +46,14 @@ def keys_of(*batches, keys_max=100):
 
 
 def judge_of(keys, *, aborted=(), last_batches=None, now_ms=NOW_MS):
-    return BatchJudge(keys, AbortedRanges(aborted), last_batches or {}, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
+    return BatchFilter(
+        keys, AbortedRanges(aborted), last_batches or {}, now_ms=now_ms, delete_retention_ms=RETENTION_MS
+    )
 
 
 def fate(judge, each, **options):
     header = decode_header(each)
-    return judge.judge(header, lambda: index_records(each, header), **options).fate
+    return judge.decide(header, lambda: index_records(each, header), **options).fate
 
 
 def test_the_first_records_are_taken_in_however_many_they_are_and_then_only_as_many_as_fit():
@@ -67,10 +69,10 @@ def test_the_first_records_are_taken_in_however_many_they_are_and_then_only_as_m
 def test_records_of_one_batch_supersede_each_other():
     each = batch(b"a", b"b", b"a")
     header = decode_header(each)
-    judgement = judge_of(keys_of(each)).judge(header, lambda: index_records(each, header))
-    assert judgement.fate is Fate.WITH_RECORDS
-    assert [span.offset for span in judgement.kept] == [1, 2]
-    assert judgement.delete_horizon_ms is None
+    decision = judge_of(keys_of(each)).decide(header, lambda: index_records(each, header))
+    assert decision.fate is Fate.WITH_RECORDS
+    assert [span.offset for span in decision.kept] == [1, 2]
+    assert decision.delete_horizon_ms is None
 
 
 def test_what_lies_behind_the_part_whose_keys_are_known_is_not_looked_into():
@@ -78,7 +80,7 @@ def test_what_lies_behind_the_part_whose_keys_are_known_is_not_looked_into():
         pytest.fail("it was read")
 
     judge = judge_of(keys_of(batch(b"a")))
-    assert judge.judge(decode_header(batch(b"a", base_offset=1)), unread).fate is Fate.AS_IS
+    assert judge.decide(decode_header(batch(b"a", base_offset=1)), unread).fate is Fate.AS_IS
 
 
 def test_an_aborted_batch_behind_that_part_goes_all_the_same():
@@ -101,10 +103,10 @@ def test_of_control_batches_only_the_ends_of_transactions_ever_go():
 def test_a_marker_of_nothing_gets_a_horizon_and_goes_behind_it():
     each = marker(base_offset=3)
     header = decode_header(each)
-    judgement = judge_of(keys_of()).judge(header, lambda: index_records(each, header), is_end_of_transaction=True)
-    assert (judgement.fate, judgement.delete_horizon_ms) == (Fate.WITH_RECORDS, NOW_MS + RETENTION_MS)
-    content = judgement.stored.content
-    later = keep_records(header, content, judgement.kept, delete_horizon_ms=judgement.delete_horizon_ms)
+    decision = judge_of(keys_of()).decide(header, lambda: index_records(each, header), is_end_of_transaction=True)
+    assert (decision.fate, decision.delete_horizon_ms) == (Fate.WITH_RECORDS, NOW_MS + RETENTION_MS)
+    content = decision.stored.content
+    later = keep_records(header, content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
     before, behind = NOW_MS + RETENTION_MS - 1, NOW_MS + RETENTION_MS
     assert fate(judge_of(keys_of(), now_ms=before), later, is_end_of_transaction=True) is Fate.AS_IS
     assert fate(judge_of(keys_of(), now_ms=behind), later, is_end_of_transaction=True) is Fate.GONE
