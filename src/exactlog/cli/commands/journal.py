@@ -175,8 +175,8 @@ def pointer(settings: Settings, /, *, topic: str, key_id: str, store: str) -> No
 def delete(settings: Settings, /, *, topic: str, key_id: str, store: str, to: int, yes: bool) -> None:
     """Delete a journal's events up to a sequence number."""
     _check_yes(yes=yes, what=f"this deletes the events of journal {topic}/{key_id} up to {to}")
-    place = _run(settings, store, lambda journals: journals[topic, key_id].delete(to))
-    write_object(_position_row(place), output=settings.output_of_list())
+    position = _run(settings, store, lambda journals: journals[topic, key_id].delete(to))
+    write_object(_position_row(position), output=settings.output_of_list())
 
 
 @journal.command()
@@ -195,8 +195,8 @@ def purge(settings: Settings, /, *, topic: str, key_id: str, store: str, expect:
     """Remove a journal with all its events and snapshots."""
     _check_yes(yes=yes, what=f"this deletes all of journal {topic}/{key_id}")
     expected = _expectation(expect)
-    place = _run(settings, store, lambda journals: journals[topic, key_id].purge(expect=expected))
-    write_object(_position_row(place), output=settings.output_of_list())
+    position = _run(settings, store, lambda journals: journals[topic, key_id].purge(expect=expected))
+    write_object(_position_row(position), output=settings.output_of_list())
 
 
 @journal.command()
@@ -333,11 +333,17 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
                     continue
                 await checked_topic(client, opened, topic.name)
                 pointers = await opened.pointers(topic.name)
-                places = [TopicPartition(topic.name, partition) for partition in range(topic.partition_count)]
-                ends = await client.list_offsets(dict.fromkeys(places, LATEST))
-                for place in places:
-                    found = pointers.get(place.partition)
-                    rows.append(_lag_row(place, None if found is None else found.offset, int(ends[place].offset or 0)))
+                partitions = [TopicPartition(topic.name, partition) for partition in range(topic.partition_count)]
+                ends = await client.list_offsets(dict.fromkeys(partitions, LATEST))
+                for topic_partition in partitions:
+                    found = pointers.get(topic_partition.partition)
+                    rows.append(
+                        _lag_row(
+                            topic_partition,
+                            None if found is None else found.offset,
+                            int(ends[topic_partition].offset or 0),
+                        )
+                    )
             return rows
 
     write_rows(run_with_client(settings, work), columns=_LAG_COLUMNS, output=settings.output_of_list())
@@ -423,17 +429,17 @@ def _shown(value: object) -> object:
     return encode_bytes(value) if isinstance(value, bytes) else value
 
 
-def _position_row(place: Place | None) -> Row:
-    if place is None:
+def _position_row(position: Place | None) -> Row:
+    if position is None:
         return {"partition": None, "offset": None}
-    return {"partition": place.partition, "offset": place.offset}
+    return {"partition": position.partition, "offset": position.offset}
 
 
-def _lag_row(place: TopicPartition, pointer_offset: int | None, end: int) -> Row:
+def _lag_row(topic_partition: TopicPartition, pointer_offset: int | None, end: int) -> Row:
     lag_records = end - 1 - (-1 if pointer_offset is None else pointer_offset)
     return {
-        "topic": place.topic,
-        "partition": place.partition,
+        "topic": topic_partition.topic,
+        "partition": topic_partition.partition,
         "pointer": pointer_offset,
         "end": end,
         "lag": max(0, lag_records),

@@ -190,9 +190,9 @@ class _TopicReplicator:
             if record.place.topic == self._topic:
                 self._skipped.setdefault(record.place, []).append(record.offset)
 
-    async def skip(self, place: TopicPartition, offset: int) -> bool:
+    async def skip(self, topic_partition: TopicPartition, offset: int) -> bool:
         async with self._lock:
-            partition = self._partitions.get(place)
+            partition = self._partitions.get(topic_partition)
             if partition is None:
                 return False
             await partition.skip(offset)
@@ -234,14 +234,14 @@ class _TopicReplicator:
             prefix = f"replicator-{await store.store_id()}-" if isinstance(store, IdentifiedStore) else "replicator-"
         return prefix + self._topic
 
-    async def _find_start(self, place: TopicPartition) -> Offset:
+    async def _find_start(self, topic_partition: TopicPartition) -> Offset:
         """Return the offset after the store's pointer. The group's committed offset may be ahead of the store."""
         assert self._log is not None, "set before the group is joined"
-        log_start = await self._log.start(place)
-        pointer = await self._shared.store.topic(place.topic).partition(place.partition).pointer()
+        log_start = await self._log.start(topic_partition)
+        pointer = await self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition).pointer()
         start = 0 if pointer is None else pointer.offset + 1
         if start < log_start:
-            self._report(place, head_lost(place, start, log_start))
+            self._report(topic_partition, head_lost(topic_partition, start, log_start))
         return Offset(start)
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -318,32 +318,36 @@ class _TopicReplicator:
         for found in self._unapplied:
             by_partition[found.place].append(found.record)
         async with self._lock:
-            await all_of(self._apply_partition(place, records) for place, records in by_partition.items())
+            await all_of(
+                self._apply_partition(topic_partition, records) for topic_partition, records in by_partition.items()
+            )
         now_ms = self._shared.clock.now_ms()
         for records in by_partition.values():
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)
         self._shared.metrics.polls.inc()
         self._unapplied = []
 
-    async def _apply_partition(self, place: TopicPartition, records: list[Record]) -> None:
+    async def _apply_partition(self, topic_partition: TopicPartition, records: list[Record]) -> None:
         try:
-            await self._partition(place).apply(records)
+            await self._partition(topic_partition).apply(records)
         except HeadLost as error:
             # The other partitions continue, before retention reaches them too. This one's pointer stays, so the
             # records that are dropped here are read again once the loss has been accepted.
-            self._report(place, error)
+            self._report(topic_partition, error)
         else:
-            self.failures.pop(place, None)
+            self.failures.pop(topic_partition, None)
 
-    def _partition(self, place: TopicPartition) -> PartitionReplicator:
-        partition = self._partitions.get(place)
+    def _partition(self, topic_partition: TopicPartition) -> PartitionReplicator:
+        partition = self._partitions.get(topic_partition)
         if partition is None:
             assert self._log is not None, "set before the group is joined"
-            journal = self._shared.store.topic(place.topic).partition(place.partition)
-            partition = PartitionReplicator(place, journal, self._log, self._shared.clock, self._shared.metrics)
-            for offset in self._skipped.get(place, ()):
+            journal = self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition)
+            partition = PartitionReplicator(
+                topic_partition, journal, self._log, self._shared.clock, self._shared.metrics
+            )
+            for offset in self._skipped.get(topic_partition, ()):
                 partition.quarantine.skip(offset)
-            self._partitions[place] = partition
+            self._partitions[topic_partition] = partition
         return partition
 
 

@@ -13,7 +13,7 @@ The cases check the behavior that `exactlog.journal.store_ports` specifies.
 
 from exactlog.testing.journal_store_contract.action_cases import ActionCases
 from exactlog.testing.journal_store_contract.expiry_cases import ExpiryCases
-from exactlog.testing.journal_store_contract.life_cases import LifeCases
+from exactlog.testing.journal_store_contract.incarnation_cases import IncarnationCases
 from exactlog.testing.journal_store_contract.opened_store import OpenedStore, StoreOpener
 from exactlog.testing.journal_store_contract.pointer_cases import PointerCases
 from exactlog.testing.journal_store_contract.read_cases import ReadCases
@@ -28,7 +28,7 @@ class JournalStoreContract(
     ActionCases,
     StorageCases,
     RepetitionCases,
-    LifeCases,
+    IncarnationCases,
     ReadCases,
     ExpiryCases,
     PointerCases,

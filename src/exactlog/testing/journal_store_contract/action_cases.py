@@ -14,7 +14,7 @@ from exactlog.testing.journal_store_contract.action_script import (
     ActionScript,
     apply,
     head_of,
-    life_from,
+    record_id_at,
     rows_of,
     seq_nrs,
 )
@@ -53,7 +53,7 @@ class ActionCases(Opened):
             delete_to=None,
             created_ms=NOW_MS,
             updated_ms=NOW_MS,
-            record_id=life_from(key, partition=3, offset=17),
+            record_id=record_id_at(key, partition=3, offset=17),
             origin="writer",
         )
         rows = await rows_of(opened.store, key)
@@ -175,7 +175,7 @@ class ActionCases(Opened):
 
         head = await head_of(opened.store, key)
         assert (head.seq_nr, head.delete_to, head.created_ms) == (2, None, NOW_MS + 7)
-        assert head.record_id == life_from(key, offset=3)
+        assert head.record_id == record_id_at(key, offset=3)
         assert await seq_nrs(opened.store, key) == [1, 2]
 
     async def test_the_last_append_says_when_a_journal_expires(self, opened: OpenedStore, key: JournalKey) -> None:

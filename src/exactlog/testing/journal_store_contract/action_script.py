@@ -112,6 +112,6 @@ async def seq_nrs(store: JournalStore, key: JournalKey, first: int = 1, last: in
     return [row.seq_nr for row in await rows_of(store, key, SeqRange(SeqNr(first), SeqNr(last)))]
 
 
-def life_from(key: JournalKey, *, offset: int, partition: int = 0) -> UUID:
+def record_id_at(key: JournalKey, *, offset: int, partition: int = 0) -> UUID:
     """Return the record id of the incarnation that starts at this offset."""
     return record_id_of(TopicPartition(key.topic, partition), offset)

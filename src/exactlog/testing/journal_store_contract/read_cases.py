@@ -99,12 +99,12 @@ class ReadCases(Opened):
         )
 
         rows = await rows_of(opened.store, key)
-        life = (await head_of(opened.store, key)).record_id
+        incarnation = (await head_of(opened.store, key)).record_id
         assert [row.event for row in rows] == events
         assert [row.event_id for row in rows] == [f"id-{number}" for number in range(1, 7)]
         for row in rows:
             assert (row.timestamp_ms, row.place) == (1_700_000_000_123, (2, 2**40))
-            assert (row.origin, row.version, row.record_id) == ("host, not a name", "1.0", life)
+            assert (row.origin, row.version, row.record_id) == ("host, not a name", "1.0", incarnation)
             assert row.headers == {"trace": "1", "": "ü"}
             assert row.metadata == RecordMetadata('{"who": "ü"}', "[1]", ExpireAfter(1_500_000_001))
 

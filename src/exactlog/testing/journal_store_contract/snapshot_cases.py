@@ -69,15 +69,15 @@ class SnapshotCases(Opened):
         await opened.store.save_snapshot(key, snapshot(3, record_id=LIFE))
         await opened.store.save_snapshot(key, snapshot(9, record_id=None))
 
-        for life, number in ((LIFE, 3), (OTHER_LIFE, 9), (None, 9)):
-            found = await opened.store.latest_snapshot(key, record_id=life)
-            assert found == snapshot(number, record_id=life)
+        for incarnation, number in ((LIFE, 3), (OTHER_LIFE, 9), (None, 9)):
+            found = await opened.store.latest_snapshot(key, record_id=incarnation)
+            assert found == snapshot(number, record_id=incarnation)
 
     async def test_snapshots_are_dropped_up_to_a_number_of_whichever_life(
         self, opened: OpenedStore, key: JournalKey
     ) -> None:
-        for number, life in ((1, LIFE), (2, OTHER_LIFE), (3, LIFE), (4, None)):
-            await opened.store.save_snapshot(key, snapshot(number, record_id=life))
+        for number, incarnation in ((1, LIFE), (2, OTHER_LIFE), (3, LIFE), (4, None)):
+            await opened.store.save_snapshot(key, snapshot(number, record_id=incarnation))
 
         await opened.store.delete_snapshots(key, to_seq_nr=2)
         assert await opened.store.latest_snapshot(key, record_id=OTHER_LIFE) is None
@@ -127,33 +127,33 @@ class SnapshotCases(Opened):
     async def test_a_purge_takes_the_snapshots_from_before_it(self, opened: OpenedStore, key: JournalKey) -> None:
         script = ActionScript(key, offset=10)
         await apply(opened.store, script.append(1, 2, 3))
-        life = (await head_of(opened.store, key)).record_id
+        incarnation = (await head_of(opened.store, key)).record_id
         other = JournalKey(key.topic, "other")
         for saved_in, saved in (
-            (key, snapshot(3, record_id=life, offset=10)),
+            (key, snapshot(3, record_id=incarnation, offset=10)),
             (key, snapshot(2, record_id=OTHER_LIFE, offset=11)),
             (key, snapshot(9, record_id=OTHER_LIFE, offset=12)),
             (key, snapshot(4, record_id=None, offset=0, partition=1)),
-            (other, snapshot(1, record_id=life, offset=0)),
+            (other, snapshot(1, record_id=incarnation, offset=0)),
         ):
             await opened.store.save_snapshot(saved_in, saved)
 
         await apply(opened.store, script.purge())
 
-        assert await opened.store.latest_snapshot(key, record_id=life) is None
+        assert await opened.store.latest_snapshot(key, record_id=incarnation) is None
         assert await opened.store.latest_snapshot(key, record_id=OTHER_LIFE, to_seq_nr=8) is None
         behind = await opened.store.latest_snapshot(key, record_id=OTHER_LIFE)
         assert behind == snapshot(9, record_id=OTHER_LIFE, offset=12)
         elsewhere = await opened.store.latest_snapshot(key, record_id=None)
         assert elsewhere == snapshot(4, record_id=None, partition=1)
-        assert await opened.store.latest_snapshot(other, record_id=life) is not None
+        assert await opened.store.latest_snapshot(other, record_id=incarnation) is not None
 
     async def test_a_delete_leaves_the_snapshots(self, opened: OpenedStore, key: JournalKey) -> None:
         script = ActionScript(key)
         await apply(opened.store, script.append(1, 2, 3))
-        life = (await head_of(opened.store, key)).record_id
-        await opened.store.save_snapshot(key, snapshot(3, record_id=life))
+        incarnation = (await head_of(opened.store, key)).record_id
+        await opened.store.save_snapshot(key, snapshot(3, record_id=incarnation))
 
         await apply(opened.store, script.delete(3))
 
-        assert await opened.store.latest_snapshot(key, record_id=life) == snapshot(3, record_id=life)
+        assert await opened.store.latest_snapshot(key, record_id=incarnation) == snapshot(3, record_id=incarnation)

@@ -35,7 +35,7 @@ def row(seq_nr: int, *, record_id: UUID | None, timestamp_ms: int = NOON_MS - 1,
     )
 
 
-class LifeCases(Opened):
+class IncarnationCases(Opened):
     """Record ids and expectations."""
 
     async def test_rows_that_a_purge_left_are_no_part_of_the_next_life(
@@ -125,11 +125,11 @@ class LifeCases(Opened):
     async def test_an_action_whose_expectation_holds_is_carried_out(self, opened: OpenedStore, key: JournalKey) -> None:
         script = ActionScript(key)
         await apply(opened.store, script.append(1, 2, expect=Expectation(exists=False)))
-        life = (await head_of(opened.store, key)).record_id
+        incarnation = (await head_of(opened.store, key)).record_id
 
         await apply(
             opened.store,
-            script.append(3, expect=Expectation(seq_nr=SeqNr(2), record_id=life)),
+            script.append(3, expect=Expectation(seq_nr=SeqNr(2), record_id=incarnation)),
             script.append(3, expect=Expectation(seq_nr=SeqNr(2))),
             script.append(4, expect=Expectation(exists=True)),
         )
