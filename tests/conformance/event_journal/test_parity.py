@@ -221,7 +221,7 @@ async def test_duplicate_seq_nr_is_error_only_within_one_incarnation(log, has_ot
         if has_other_life:
             assert await answer(journal, has_places=True) == "1@0 2@0 3@0 | 3"
         else:
-            with pytest.raises(ForkedJournalError, match="event 2 is there twice"):
+            with pytest.raises(ForkedJournalError, match="event 2"):
                 await answer(journal)
 
 

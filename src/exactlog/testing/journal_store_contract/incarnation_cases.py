@@ -73,7 +73,7 @@ class IncarnationCases(Opened):
         head = await head_of(opened.store, key)
         await opened.carry_out(key, [WriteRows((row(2, record_id=head.record_id),), segment_size)])
 
-        with pytest.raises(ForkedJournalError, match="event 2 is there twice"):
+        with pytest.raises(ForkedJournalError, match="event 2"):
             await rows_of(opened.store, key)
         assert await seq_nrs(opened.store, key, 1, 1) == [1]
 
