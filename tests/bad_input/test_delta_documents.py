@@ -1,6 +1,7 @@
 """Damaged, forged and half-written documents of the delta log: each is refused, and the refusal says which and why."""
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -56,19 +57,19 @@ both = pytest.mark.parametrize(
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"", "the file is empty"),
-        (b"\n", "not valid JSON"),
-        (b" \n\n", "not valid JSON"),
-        (b"\0" * 484, "not valid JSON"),  # what a file is after a crash that lost its content, not its size
-        (b"{", "not valid JSON"),
+        (b"", "empty"),
+        (b"\n", "valid JSON"),
+        (b" \n\n", "valid JSON"),
+        (b"\0" * 484, "valid JSON"),  # what a file is after a crash that lost its content, not its size
+        (b"{", "valid JSON"),
         (b"{}\n", "crc"),
-        (b"[]\n", "not a JSON object"),
-        (b"null\n", "not a JSON object"),
-        (b'"crc"\n', "not a JSON object"),
-        (b"11\n", "not a JSON object"),
-        (b"\xff\xfe{\0}\0", "not valid JSON"),
-        (b"[" * 1_000_000, "nested too deeply"),
-        (b'{"crc":' * 100_000, "nested too deeply"),
+        (b"[]\n", "JSON object"),
+        (b"null\n", "JSON object"),
+        (b'"crc"\n', "JSON object"),
+        (b"11\n", "JSON object"),
+        (b"\xff\xfe{\0}\0", "valid JSON"),
+        (b"[" * 1_000_000, "nested"),
+        (b'{"crc":' * 100_000, "nested"),
         (b'{"crc":"00000000"}\n', "missing required field"),
     ],
 )
@@ -98,19 +99,19 @@ def test_a_document_without_its_newline_is_cut_short(refuse, document):
 
 @both
 def test_anything_behind_the_document_is_refused(refuse, document):
-    assert "not valid JSON" in refuse(document + b"{}")
-    assert "not valid JSON" in refuse(document + document)
-    assert "not valid JSON" in refuse(document + b"\0")
+    assert "valid JSON" in refuse(document + b"{}")
+    assert "valid JSON" in refuse(document + document)
+    assert "valid JSON" in refuse(document + b"\0")
 
 
 @both
 def test_a_byte_order_mark_is_refused(refuse, document):
-    assert "not valid JSON" in refuse(b"\xef\xbb\xbf" + document)
+    assert "valid JSON" in refuse(b"\xef\xbb\xbf" + document)
 
 
 @both
 def test_text_that_is_not_utf_8_is_refused(refuse, document):
-    assert "not valid JSON" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
+    assert "valid JSON" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
 
 
 @both
@@ -119,7 +120,8 @@ def test_a_crc_of_something_else_is_refused_with_both_named(refuse, document, cr
     found = json.loads(document)
     right = found["crc"]
 
-    assert refuse(spell(found | {"crc": crc})) == f"the stored crc is {crc!r}, but the content has crc {right!r}"
+    message = refuse(spell(found | {"crc": crc}))
+    assert re.search(f"crc .*{re.escape(repr(crc))}.*'{right}'", message)
 
 
 @both

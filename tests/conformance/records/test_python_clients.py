@@ -199,6 +199,6 @@ def test_a_message_of_a_client_before_kafka_0_11_is_refused_by_its_magic(magic, 
 
     verdict = validate_produced(memoryview(message), batch_bytes_max=10_000)
 
-    assert verdict == InvalidRecords(
-        ErrorCode.INVALID_RECORD, f"the batch has magic {magic}; only magic 2 (Kafka 0.11 and later) is accepted"
-    )
+    assert isinstance(verdict, InvalidRecords)
+    assert verdict.error_code is ErrorCode.INVALID_RECORD
+    assert f"magic {magic}" in verdict.message

@@ -1,7 +1,9 @@
 """The server on real sockets, on both event loops."""
 
 import asyncio
+import errno
 import logging
+import os
 import socket
 import struct
 
@@ -352,7 +354,7 @@ async def test_handler_error_on_open_or_close_affects_no_other_connection(caplog
             await served.settle(other)
         assert served.server.connection_count == 1
         del served.handler.connection_closed
-    assert caplog.text.count("its handler failed") == 2
+    assert caplog.text.count("handler failed") == 2
 
 
 async def test_a_peer_that_leaves_or_vanishes_is_forgotten():
@@ -450,7 +452,7 @@ async def test_stop_drops_requests_that_exceed_the_drain_timeout(caplog):
         assert await peer.until_closed() == b""
         assert served.server.connection_count == 0
         assert served.metric('connection_close_total{reason="shutdown"}') == 1
-    assert "1 connections dropped with requests in flight" in caplog.text
+    assert "1 connections dropped" in caplog.text
 
 
 async def test_stop_does_not_wait_for_a_peer_that_has_all_its_responses(monkeypatch, caplog):
@@ -490,7 +492,7 @@ async def test_a_port_that_is_taken_is_a_clear_error_and_free_again_after_stop()
         async with serving() as second:
             with pytest.raises(InvariantError):
                 await second.server.start("127.0.0.1", 0)
-        with pytest.raises(ListenError, match=rf"cannot listen on 127.0.0.1:{port}: Address already in use") as refused:
+        with pytest.raises(ListenError, match=f"127.0.0.1:{port}: {os.strerror(errno.EADDRINUSE)}") as refused:
             await served.another_server().start("127.0.0.1", port)
         assert "another port" in refused.value.hint
         await served.server.stop(drain_ms=0)

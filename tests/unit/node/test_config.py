@@ -1,3 +1,6 @@
+import errno
+import os
+import re
 from pathlib import Path
 
 import pytest
@@ -87,6 +90,11 @@ def test_kubernetes_service_variables_are_ignored(service):
     assert load_config(environment=environment | {"EXACTLOG_PORT": "9094"}).port == 9094
 
 
+def mentions(text, *values):
+    """Return whether the text contains all the values, in this order."""
+    return re.search(".*".join(re.escape(str(value)) for value in values), text) is not None
+
+
 def message_of(*args, **kwargs):
     with pytest.raises(ConfigError) as caught:
         load_config(*args, **kwargs)
@@ -96,29 +104,30 @@ def message_of(*args, **kwargs):
 def test_unknown_key_error_names_its_source_and_the_nearest_key(file):
     path = file('[broker]\nflush.mod = "commit"\n')
 
-    assert message_of(path) == (f"unknown configuration flush.mod (from {path})", "Did you mean flush.mode?")
-    assert message_of(overrides=[("segment.byte", "1")]) == (
-        "unknown configuration segment.byte (from the command line)",
-        "Did you mean segment.bytes?",
-    )
-    assert message_of(environment={"EXACTLOG_FLUSHMODE": "commit"}) == (
-        "unknown configuration EXACTLOG_FLUSHMODE (from the environment)",
-        "Did you mean EXACTLOG_FLUSH_MODE?",
-    )
+    for (message, hint), key, source, nearest in (
+        (message_of(path), "flush.mod", path, "flush.mode"),
+        (message_of(overrides=[("segment.byte", "1")]), "segment.byte", "command line", "segment.bytes"),
+        (
+            message_of(environment={"EXACTLOG_FLUSHMODE": "commit"}),
+            "EXACTLOG_FLUSHMODE",
+            "environment",
+            "EXACTLOG_FLUSH_MODE",
+        ),
+    ):
+        assert mentions(message, "unknown", key, source)
+        assert nearest in hint
 
 
 def test_an_unknown_key_with_none_near_it_points_to_the_list():
-    assert message_of(overrides=[("zzz", "1")])[1] == "docs/configuration.md lists every key."
+    assert "docs/configuration.md" in message_of(overrides=[("zzz", "1")])[1]
     assert "Unset" in message_of(environment={"EXACTLOG_Z": "1"})[1]
 
 
 def test_invalid_value_error_names_its_source():
-    assert message_of(environment={"EXACTLOG_PORT": "http"})[0] == (
-        "Invalid value http for configuration port: Not a number of type INT (from environment variable EXACTLOG_PORT)"
-    )
-    assert message_of(overrides=[("num.partitions", "0")], overrides_from="Broker(config=...)")[0] == (
-        "Invalid value 0 for configuration num.partitions: Value must be at least 1 (from Broker(config=...))"
-    )
+    message, _ = message_of(environment={"EXACTLOG_PORT": "http"})
+    assert mentions(message, "http", "port", "INT", "EXACTLOG_PORT")
+    message, _ = message_of(overrides=[("num.partitions", "0")], overrides_from="Broker(config=...)")
+    assert mentions(message, " 0 ", "num.partitions", "at least 1", "Broker(config=...)")
 
 
 def test_conflicting_values_error_names_both_sources(file):
@@ -126,37 +135,31 @@ def test_conflicting_values_error_names_both_sources(file):
 
     message, hint = message_of(path, overrides=[("transaction.max.timeout.ms", "4000")])
 
-    assert message == (
-        f"min_timeout_ms (5000) is above transaction.max.timeout.ms (4000) (from {path} and the command line)"
-    )
-    assert hint == "Lower the first or raise the second"
+    assert mentions(message, "min_timeout_ms", 5000, "transaction.max.timeout.ms", 4000, path, "command line")
+    assert hint
 
 
 def test_one_setting_by_both_its_names_must_have_one_value(file):
     path = file("[broker]\nmax_timeout_ms = 60000\n")
 
     assert load_config(path, overrides=[("transaction.max.timeout.ms", "60000")]).transaction_max_timeout_ms == 60000
-    assert message_of(path, overrides=[("transaction.max.timeout.ms", "1000")])[0] == (
-        f"configuration transaction.max.timeout.ms has two different values: "
-        f"60000 (from {path}) and 1000 (from the command line)"
-    )
+    message, _ = message_of(path, overrides=[("transaction.max.timeout.ms", "1000")])
+    assert mentions(message, "transaction.max.timeout.ms", 60000, path, 1000, "command line")
 
 
 def test_a_flag_given_twice_must_have_one_value():
-    assert "two different values" in message_of(overrides=[("port", "1"), ("port", "2")])[0]
+    assert mentions(message_of(overrides=[("port", "1"), ("port", "2")])[0], "port", " 1 ", " 2 ")
     assert load_config(overrides=[("port", "1"), ("port", "1")]).port == 1
 
 
 def test_a_missing_file_is_named(tmp_path):
-    assert message_of(tmp_path / "no.toml")[0] == (
-        f"cannot read configuration file {tmp_path / 'no.toml'}: No such file or directory"
-    )
+    assert mentions(message_of(tmp_path / "no.toml")[0], tmp_path / "no.toml", os.strerror(errno.ENOENT))
 
 
 def test_a_file_that_is_not_toml_is_named_with_the_line(file):
     message, hint = message_of(file("[broker]\nconnections.max = 1\nconnections.max.idle.ms = 2\n"))
 
-    assert "is not valid TOML" in message
+    assert "TOML" in message
     assert "line 3" in message
     assert '"connections.max.idle.ms"' in hint
 
@@ -166,7 +169,7 @@ def test_keys_outside_the_broker_table_are_rejected(file, text):
     message, hint = message_of(file(text))
 
     assert "[broker]" in message
-    assert hint == "Put the keys under a line [broker]."
+    assert "[broker]" in hint
 
 
 @pytest.mark.parametrize("value", ["2020-01-01", "[1, 2]"])

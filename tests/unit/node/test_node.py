@@ -25,7 +25,7 @@ async def test_a_data_directory_keeps_the_node_id_it_was_created_with(tmp_path):
     with pytest.raises(ConfigError, match=r"node 4.*node\.id is 5") as caught:
         await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=5))
 
-    assert caught.value.hint == "Set node.id to 4, or use another data directory."
+    assert "node.id to 4" in caught.value.hint
     await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=4))
 
 

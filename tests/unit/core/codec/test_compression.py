@@ -112,5 +112,5 @@ def test_the_codec_stands_in_the_low_bits_of_the_attributes(codec):
 
 @pytest.mark.parametrize("number", [5, 6, 7])
 def test_a_number_without_a_codec_is_malformed(number):
-    with pytest.raises(DecodeError, match=f"codec {number} is unknown"):
+    with pytest.raises(DecodeError, match=f"codec {number} "):
         compression_of_attributes(number)

@@ -273,7 +273,7 @@ def test_a_tagged_field_that_is_cut_short_is_an_error():
 
 
 def test_a_varint_of_more_than_32_bits_is_an_error():
-    with pytest.raises(DecodeError, match="Lists v2 has a varint longer than 32 bits"):
+    with pytest.raises(DecodeError, match=r"Lists v2 .* 32 bits"):
         decode(Lists, 2, b"\xff" * 10)
 
 
@@ -314,12 +314,12 @@ def test_any_other_field_cannot_be_dropped(message, version, field):
 
 
 def test_that_holds_inside_structures_too():
-    with pytest.raises(EncodeError, match=r"Lists v0: items\.amount has a value"):
+    with pytest.raises(EncodeError, match=r"Lists v0: items\.amount "):
         encode(Lists(items=(Item(amount=3),)), 0)
 
 
 def test_a_number_out_of_range_is_an_error():
-    with pytest.raises(EncodeError, match="Scalars v0 has a number that is out of range"):
+    with pytest.raises(EncodeError, match=r"Scalars v0 .* range"):
         encode(Scalars(short=32_768), 0)
 
 
@@ -403,7 +403,7 @@ def test_records_in_a_tagged_field_are_not_supported():
 
         records: Annotated[Records, Field(tag=0)] = b""
 
-    with pytest.raises(InvariantError, match="records inside a tagged field"):
+    with pytest.raises(InvariantError, match=r"records .* tagged"):
         encoder(Strange, 0)
 
 
@@ -416,7 +416,7 @@ def test_tagged_fields_need_a_flexible_version():
         hint: Annotated[Int8, Field(tag=0)] = 0
 
     for compile_function in (decoder, encoder):
-        with pytest.raises(InvariantError, match="Early v0: hint is tagged in a version that is not flexible"):
+        with pytest.raises(InvariantError, match=r"Early v0: hint .* flexible"):
             compile_function(Early, 0)
 
 

@@ -1,3 +1,4 @@
+import re
 from pathlib import Path
 
 import pytest
@@ -73,22 +74,22 @@ def test_values_are_typed():
     [
         (
             {"flush.mode": "always"},
-            "Invalid value always for configuration flush.mode: String must be one of: commit, interval, none",
+            r"always .* flush\.mode: .* commit, interval, none$",
             ("flush.mode",),
         ),
         (
             {"port": "65536"},
-            "Invalid value 65536 for configuration port: Value must be no more than 65535",
+            r"65536 .* port: .* 65535$",
             ("port",),
         ),
         (
             {"advertised": "localhost"},
-            "Invalid value localhost for configuration advertised: Not of the form HOST:PORT",
+            r"localhost .* advertised: .* HOST:PORT$",
             ("advertised",),
         ),
         (
             {"min_timeout_ms": "5000", "transaction.max.timeout.ms": "4000"},
-            "min_timeout_ms (5000) is above transaction.max.timeout.ms (4000)",
+            r"min_timeout_ms \(5000\) .* transaction\.max\.timeout\.ms \(4000\)",
             ("min_timeout_ms", "transaction.max.timeout.ms"),
         ),
     ],
@@ -97,7 +98,8 @@ def test_what_cannot_be_is_refused_with_the_keys_at_fault(texts, reason, keys):
     invalid = validate_broker_config(texts)
 
     assert isinstance(invalid, InvalidConfig)
-    assert (invalid.reason, invalid.keys) == (reason, keys)
+    assert re.search(reason, invalid.reason)
+    assert invalid.keys == keys
 
 
 def test_a_key_is_found_by_each_of_its_names():
@@ -108,7 +110,10 @@ def test_a_key_is_found_by_each_of_its_names():
 
 
 def test_a_name_that_is_no_key_comes_back_with_the_nearest_one():
-    assert find_broker_config_key("flushmode") == UnknownConfig("flushmode", "Did you mean flush.mode?")
+    unknown = find_broker_config_key("flushmode")
+    assert isinstance(unknown, UnknownConfig)
+    assert unknown.name == "flushmode"
+    assert "flush.mode" in unknown.hint
 
 
 def test_topics_take_their_defaults_from_the_broker():

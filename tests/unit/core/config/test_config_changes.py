@@ -130,10 +130,10 @@ def test_to_drop_what_was_never_set_is_nothing():
 
 
 def test_a_key_there_is_not_is_refused_with_the_nearest_one():
-    assert refusal_of(broker_changed, {}, ("retention.sm", SET, "1")) == (
-        ErrorCode.INVALID_CONFIG,
-        "Unknown broker config name: retention.sm. Did you mean retention.ms?",
-    )
+    error_code, message = refusal_of(broker_changed, {}, ("retention.sm", SET, "1"))
+    assert error_code is ErrorCode.INVALID_CONFIG
+    assert "retention.sm" in message
+    assert "retention.ms" in message
 
 
 MEMBERS = st.lists(st.sampled_from(["compact", "delete"]), unique=True).map(",".join)

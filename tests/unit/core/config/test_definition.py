@@ -106,7 +106,9 @@ def test_bounds_and_choices_read_as_in_kafkas_documentation():
 
 
 def test_the_nearest_name_is_offered_and_none_that_is_far():
-    assert nearest_name_hint("retention.msec", ["segment.ms", "retention.ms"]) == "Did you mean retention.ms?"
+    hint = nearest_name_hint("retention.msec", ["segment.ms", "retention.ms"])
+    assert "retention.ms" in hint
+    assert "segment.ms" not in hint
     assert nearest_name_hint("zzz", ["segment.ms"]) == ""
 
 

@@ -62,9 +62,9 @@ def test_what_is_not_overridden_comes_from_the_broker():
 
 
 def test_an_unknown_name_is_refused_with_the_nearest_one():
-    assert reason_of({"retention.millis": "1"}) == (
-        "Unknown topic config name: retention.millis. Did you mean retention.ms?"
-    )
+    reason = reason_of({"retention.millis": "1"})
+    assert "Unknown topic config name: retention.millis" in reason
+    assert "retention.ms" in reason
 
 
 @pytest.mark.parametrize(

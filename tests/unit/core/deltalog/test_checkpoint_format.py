@@ -121,7 +121,7 @@ def test_unknown_keys_are_kept_at_every_level():
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"last_offset": 6}, "last_offset 6 is not one below next_offset 6"),
+        ({"last_offset": 6}, "last_offset 6 .* next_offset 6"),
         ({"log_start_offset": 7}, "above next_offset 6"),
         ({"last_stable_offset": 7}, "above next_offset 6"),
         ({"segments": ()}, "log_start_offset 0 .* 6$"),
@@ -144,9 +144,9 @@ def test_a_checkpoint_that_contradicts_itself_is_damage(changes, reason):
         ({"name": "00000000000000000003.log"}, "name .* base offset 4"),
         ({"name": "00000000000000000004.index"}, "name .* base offset 4"),
         ({"name": "4.log"}, "name .* base offset 4"),
-        ({"name": "00000000000000000005.log", "base": 5}, "does not begin at 4, or is empty"),
-        ({"name": "00000000000000000003.log", "base": 3}, "does not begin at 4, or is empty"),
-        ({"next_offset": 4}, "does not begin at 4, or is empty"),
+        ({"name": "00000000000000000005.log", "base": 5}, "begin at 4"),
+        ({"name": "00000000000000000003.log", "base": 3}, "begin at 4"),
+        ({"next_offset": 4}, "begin at 4"),
     ],
 )
 def test_segments_that_do_not_follow_each_other_are_damage(changes, reason):

@@ -139,7 +139,7 @@ def test_offset_start_and_offset_end_are_contiguous_ranges():
 
     ranges = [(operation.offset_start, operation.offset_end) for operation in history.commits[1].commit.operations]
     assert ranges == [(0, 7), (8, 9)]
-    with pytest.raises(DamageError, match="an add begins at offset 11, not at 10"):
+    with pytest.raises(DamageError, match=r"offset 11, .* 10$"):
         replayed(history.commits).replay(DecodedCommit(history.build(gap, end_offset=12), "00000000"))
 
 

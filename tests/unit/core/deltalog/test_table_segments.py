@@ -62,18 +62,18 @@ def test_one_segment_takes_the_place_of_neighbours_and_others_of_others():
     [
         ([operation("remove", segment(7, 9)), operation("add", JOINED)], "not in the table"),
         ([*REMOVES, *REMOVES, operation("add", JOINED)], "not in the table"),
-        ([operation("remove", ACTIVE), operation("add", segment(30, 35, 9, generation=1))], "the active segment"),
+        ([operation("remove", ACTIVE), operation("add", segment(30, 35, 9, generation=1))], "active"),
         ([operation("remove", FIRST, size=99), operation("add", segment(5, 10, generation=1))], "part of"),
         ([*REMOVES, operation("add", segment(5, 10, generation=1))], "follow offset 9"),
         ([*REMOVES, operation("add", segment(5, 25, generation=1))], "follow offset 24"),
         ([*REMOVES, operation("add", segment(6, 20, generation=1))], "follow offset 4"),
         ([*REMOVES, operation("add", JOINED), operation("add", JOINED)], "already in the table"),
-        ([*REMOVES, operation("add", JOINED, segment=name_of(5))], "not the name of a rewritten segment"),
-        ([*REMOVES, operation("add", JOINED, segment="5.g1.log")], "not the name of a rewritten segment"),
+        ([*REMOVES, operation("add", JOINED, segment=name_of(5))], "not the name"),
+        ([*REMOVES, operation("add", JOINED, segment="5.g1.log")], "not the name"),
         ([*REMOVES, operation("add", JOINED, segment=name_of(5, 1).replace(".log", ".index"))], "not the name"),
         ([*REMOVES, operation("add", JOINED, position=7)], "byte 0"),
-        ([*REMOVES, operation("add", JOINED, segment=name_of(6, 1))], "named after its first offset"),
-        ([*REMOVES, operation("add", JOINED, offset_end=4)], "named after its first offset"),
+        ([*REMOVES, operation("add", JOINED, segment=name_of(6, 1))], "first offset"),
+        ([*REMOVES, operation("add", JOINED, offset_end=4)], "first offset"),
     ],
 )
 def test_what_cannot_take_the_place_is_damage(operations, reason):

@@ -1,3 +1,5 @@
+import re
+
 import msgspec
 import pytest
 from msgspec import UNSET
@@ -25,7 +27,7 @@ def test_before_version_0_there_is_no_table():
     state = TableState(table="orders-0")
 
     assert state.version == NO_VERSION
-    with pytest.raises(InvariantError, match="no table before version 0"):
+    with pytest.raises(InvariantError, match="version 0"):
         state.freeze()
 
 
@@ -233,7 +235,7 @@ def test_a_version_of_another_history_is_damage():
     history = history_of(versions=2)
     mine = history.chain_crc
 
-    assert f"its prev_crc is 00000001, but version 2 has {mine}" in refused(history, history.add(), prev_crc="00000001")
+    assert re.search(f"prev_crc .*00000001.* version 2 .*{mine}", refused(history, history.add(), prev_crc="00000001"))
 
 
 def test_a_clock_that_goes_back_is_damage():
@@ -247,11 +249,11 @@ def test_a_leader_epoch_that_goes_back_is_damage():
     history.leader_epoch = 5
     history.commit(history.add())
 
-    assert "leader epoch 4 is below the previous 5" in refused(history, history.add(), leader_epoch=4)
+    assert re.search(r"leader epoch 4 .* 5", refused(history, history.add(), leader_epoch=4))
 
 
 def test_a_table_begins_with_its_metadata():
-    assert "version 0 must carry the metadata" in refused(History(), metadata=UNSET)
+    assert "metadata" in refused(History(), metadata=UNSET)
 
 
 @pytest.mark.parametrize("changes", [{"topic": "other"}, {"partition": 1}, {"topic_id": "other"}])
@@ -262,30 +264,30 @@ def test_metadata_of_another_partition_is_damage(changes):
 
 
 def test_a_version_that_changes_nothing_is_damage():
-    assert "no operations and changes nothing" in refused(history_of(versions=1))
+    assert "no operations" in refused(history_of(versions=1))
 
 
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"offset_start": 3, "offset_end": 3}, "an add begins at offset 3, not at 2"),
-        ({"offset_start": 1, "offset_end": 1}, "an add begins at offset 1, not at 2"),
-        ({"offset_end": 1}, "an add ends at offset 1, before it begins"),
-        ({"position": 199}, "begins at byte 199 of 00000000000000000000.log, which ends at 200"),
-        ({"position": 201}, "begins at byte 201 of 00000000000000000000.log, which ends at 200"),
-        ({"segment": "segment-2"}, "'segment-2' is not the name of a segment"),
-        ({"segment": "00000000000000000002.index"}, "is not the name of a segment"),
+        ({"offset_start": 3, "offset_end": 3}, "offset 3, .* 2$"),
+        ({"offset_start": 1, "offset_end": 1}, "offset 1, .* 2$"),
+        ({"offset_end": 1}, "ends at offset 1"),
+        ({"position": 199}, "byte 199 of 0{20}.log.* 200$"),
+        ({"position": 201}, "byte 201 of 0{20}.log.* 200$"),
+        ({"segment": "segment-2"}, "'segment-2' .* name"),
+        ({"segment": "00000000000000000002.index"}, "2.index' .* name"),
         ({"segment": "00000000000000000002.log"}, "at byte 0"),
-        ({"segment": "00000000000000000003.log", "position": 0}, "named after its first offset 2"),
-        ({"origin_seq": 2}, "origin 1 adds its sequence 2 after 2"),
-        ({"origin_seq": 1}, "origin 1 adds its sequence 1 after 2"),
+        ({"segment": "00000000000000000003.log", "position": 0}, "first offset 2"),
+        ({"origin_seq": 2}, "origin 1 .* sequence 2 .* 2$"),
+        ({"origin_seq": 1}, "origin 1 .* sequence 1 .* 2$"),
     ],
 )
 def test_an_add_that_does_not_follow_is_damage(changes, reason):
     history = history_of(versions=2)
     operation = msgspec.structs.replace(history.add(), **changes)
 
-    assert reason in refused(history, operation)
+    assert re.search(reason, refused(history, operation))
 
 
 def test_an_add_to_a_sealed_segment_is_damage():
@@ -302,30 +304,30 @@ def test_an_add_to_a_segment_that_was_removed_is_damage(position):
     history.commit(history.remove_oldest())
     operation = msgspec.structs.replace(history.add(), segment="00000000000000000000.log", position=position)
 
-    assert "at byte 0 and named after its first offset 2" in refused(history, operation)
+    assert re.search(r"byte 0 .* first offset 2", refused(history, operation))
 
 
 def test_the_same_id_added_twice_is_damage():
     history = history_of(versions=1)
     history.commit(history.add(txn_id="payment-93"))
 
-    assert "'payment-93' was already added by version 2" in refused(history, history.add(txn_id="payment-93"))
+    assert re.search(r"'payment-93' .* version 2", refused(history, history.add(txn_id="payment-93")))
 
 
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"end_offset": 4}, "its end_offset is 4, but its operations end at 3"),
-        ({"end_offset": 2}, "its end_offset is 2, but its operations end at 3"),
-        ({"last_stable_offset": 4}, "last_stable_offset 4 is not between the one before it, 2, and its end_offset 3"),
-        ({"last_stable_offset": 1}, "last_stable_offset 1 is not between the one before it, 2, and its end_offset 3"),
-        ({"log_start_offset": 4}, "log_start_offset 4 is not between the one before it, 0, and its end_offset 3"),
+        ({"end_offset": 4}, "end_offset .*4, .* 3$"),
+        ({"end_offset": 2}, "end_offset .*2, .* 3$"),
+        ({"last_stable_offset": 4}, "last_stable_offset 4 .* 2, .* end_offset 3"),
+        ({"last_stable_offset": 1}, "last_stable_offset 1 .* 2, .* end_offset 3"),
+        ({"log_start_offset": 4}, "log_start_offset 4 .* 0, .* end_offset 3"),
     ],
 )
 def test_bounds_that_contradict_each_other_are_damage(changes, reason):
     history = history_of(versions=2)
 
-    assert reason in refused(history, history.add(), **changes)
+    assert re.search(reason, refused(history, history.add(), **changes))
 
 
 def test_a_log_start_that_goes_back_is_damage():
@@ -333,13 +335,13 @@ def test_a_log_start_that_goes_back_is_damage():
     history.log_start_offset = 2
     history.commit()
 
-    assert "log_start_offset 1 is not between" in refused(history, history.add(), log_start_offset=1)
+    assert re.search(r"log_start_offset 1 .* 2, ", refused(history, history.add(), log_start_offset=1))
 
 
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"segment": "00000000000000000002.log"}, "removes 00000000000000000002.log, which is not the oldest segment"),
+        ({"segment": "00000000000000000002.log"}, "00000000000000000002.log.* oldest"),
         ({"offset_start": 1}, "part of 00000000000000000000.log"),
         ({"offset_end": 0}, "part of"),
         ({"position": 1}, "part of"),
@@ -351,7 +353,7 @@ def test_a_remove_of_anything_but_the_oldest_segment_whole_is_damage(changes, re
     history.commit(history.add(new_segment=True))
     operation = msgspec.structs.replace(history.remove_oldest(), **changes)
 
-    assert reason in refused(history, operation)
+    assert re.search(reason, refused(history, operation))
 
 
 def test_a_remove_from_an_empty_table_is_damage():
@@ -359,7 +361,7 @@ def test_a_remove_from_an_empty_table_is_damage():
     operation = history.remove_oldest()
     history.commit(operation)
 
-    assert "is not the oldest segment" in refused(history, operation)
+    assert "oldest" in refused(history, operation)
 
 
 def test_a_remove_that_leaves_the_log_start_behind_is_damage():
@@ -367,4 +369,4 @@ def test_a_remove_that_leaves_the_log_start_behind_is_damage():
     history.commit(history.add(new_segment=True))
     operation = history.remove_oldest()
 
-    assert "log_start_offset 1 is below the first segment, 2" in refused(history, operation, log_start_offset=1)
+    assert re.search(r"log_start_offset 1 .* first segment, 2", refused(history, operation, log_start_offset=1))

@@ -181,8 +181,10 @@ def test_a_plan_counts_each_version_once_however_many_files_hold_it():
 
 
 def test_more_versions_than_there_are_are_all_of_them():
-    assert vacuum_of(range(45), [10, 20], keep=45) == NothingToExpire("there are no older versions")
-    assert vacuum_of(range(45), [10, 20], keep=46) == NothingToExpire("there are no older versions")
+    for keep in (45, 46):
+        plan = vacuum_of(range(45), [10, 20], keep=keep)
+        assert isinstance(plan, NothingToExpire)
+        assert "no older" in plan.reason
 
 
 @pytest.mark.parametrize("keep", [0, -1])

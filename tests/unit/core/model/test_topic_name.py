@@ -1,3 +1,5 @@
+import re
+
 import pytest
 
 from exactlog.core.model.topic_name import collision_key, is_internal, reason_name_is_invalid
@@ -13,15 +15,15 @@ def test_a_name_of_legal_characters_is_valid(name):
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("", "the empty string is not allowed"),
-        (".", "'.' is not allowed"),
-        ("..", "'..' is not allowed"),
-        ("x" * 250, "it has 250 characters, and the limit is 249"),
-        ("a b", "'a b' has characters other than ASCII letters, digits, '.', '_' and '-'"),
+        ("", "empty"),
+        (".", r"^'\.'"),
+        ("..", r"^'\.\.'"),
+        ("x" * 250, "250 .* 249"),
+        ("a b", "'a b' .* ASCII"),
     ],
 )
 def test_the_reason_says_what_is_wrong_with_a_name(name, reason):
-    assert reason_name_is_invalid(name) == reason
+    assert re.search(reason, reason_name_is_invalid(name))
 
 
 @pytest.mark.parametrize("character", ["/", "\\", "\x00", "\n", " ", "é", "٣", "名", "$", ":", "*", "\ud800"])

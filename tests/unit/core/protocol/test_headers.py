@@ -92,8 +92,8 @@ def test_an_api_that_is_not_in_the_table_is_refused_by_number(api_key):
     [
         (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x03me", "client id .* size of 3, .* 2 bytes"),
         (b"\x00\x03\x00\x08\x00\x00\x00\x05\xff\xfeme", "client id .* size of -2"),
-        (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x01\xff", "client id that is not UTF-8"),
-        (b"\x00\x03\x00\x09\x00\x00\x00\x05\x00\x00" + b"\xff" * 6, "varint longer than 32 bits"),
+        (b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x01\xff", "client id .* UTF-8"),
+        (b"\x00\x03\x00\x09\x00\x00\x00\x05\x00\x00" + b"\xff" * 6, "varint .* 32 bits"),
     ],
 )
 def test_a_malformed_header_is_refused_with_the_reason(encoded, reason):

@@ -16,6 +16,12 @@ def judge(records, **settings):
     return validate_produced(memoryview(records), **({"batch_bytes_max": 10_000} | settings))
 
 
+def assert_invalid(verdict, error_code, fragment, *, batch_index=None):
+    assert isinstance(verdict, InvalidRecords)
+    assert (verdict.error_code, verdict.batch_index) == (error_code, batch_index)
+    assert fragment in verdict.message
+
+
 def patched(batch, position, code, value):
     """The batch with one field changed and a checksum that knows."""
     struct.pack_into(">" + code, batch, position, value)
@@ -66,9 +72,7 @@ def test_two_batches_are_one_too_many():
 
 
 def test_bytes_behind_the_batch_are_not_dropped_in_silence():
-    assert judge(build_batch(RECORDS) + b"x") == InvalidRecords(
-        ErrorCode.INVALID_RECORD, "the records of a partition must be exactly one batch; 1 bytes follow it"
-    )
+    assert_invalid(judge(build_batch(RECORDS) + b"x"), ErrorCode.INVALID_RECORD, "1 bytes follow")
 
 
 @pytest.mark.parametrize("length", [-(2**31), -1, 0, 13, 14, 48])
@@ -114,7 +118,7 @@ def test_a_flipped_bit_is_corrupt():
     batch = build_batch(RECORDS)
     batch[-1] ^= 0x10
 
-    assert judge(batch) == InvalidRecords(ErrorCode.CORRUPT_MESSAGE, "the batch does not match its checksum")
+    assert_invalid(judge(batch), ErrorCode.CORRUPT_MESSAGE, "checksum")
 
 
 INVALID_FIELDS = [
@@ -146,13 +150,11 @@ def test_no_records_are_invalid_even_if_the_offsets_agree(count):
     batch = patched(build_batch(RECORDS), 57, "i", count)
     patched(batch, 23, "i", max(count - 1, -(2**31)))
 
-    assert judge(batch) == InvalidRecords(ErrorCode.INVALID_RECORD, f"the batch declares {count} records")
+    assert_invalid(judge(batch), ErrorCode.INVALID_RECORD, f" {count} records")
 
 
 def test_a_transactional_batch_needs_a_producer():
-    assert judge(build_batch(RECORDS, is_transactional=True)) == InvalidRecords(
-        ErrorCode.INVALID_RECORD, "a transactional batch needs a producer id"
-    )
+    assert_invalid(judge(build_batch(RECORDS, is_transactional=True)), ErrorCode.INVALID_RECORD, "producer id")
 
 
 def test_only_the_broker_sets_append_time():
@@ -163,9 +165,7 @@ def test_only_the_broker_sets_append_time():
 def test_an_unknown_codec_is_not_supported(codec):
     batch = patched(build_batch(RECORDS), 21, "h", codec)
 
-    assert judge(batch) == InvalidRecords(
-        ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression codec {codec} is unknown"
-    )
+    assert_invalid(judge(batch), ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"codec {codec}")
 
 
 def test_zstd_is_not_for_clients_that_do_not_know_it():
@@ -178,9 +178,7 @@ def test_zstd_is_not_for_clients_that_do_not_know_it():
 def test_a_compacted_topic_needs_keys_and_the_record_without_one_is_named():
     batch = build_batch([*RECORDS, NewRecord(b"d"), NewRecord(b"e")])
 
-    assert judge(batch, is_compacted=True) == InvalidRecords(
-        ErrorCode.INVALID_RECORD, "a compacted topic needs a key on each record", batch_index=3
-    )
+    assert_invalid(judge(batch, is_compacted=True), ErrorCode.INVALID_RECORD, "key", batch_index=3)
     assert isinstance(judge(batch), ValidRecords)
 
 

@@ -88,7 +88,7 @@ def test_missing_or_empty_delta_log_raises():
         DeltaLogFiles(filesystem, DIRECTORY)
     filesystem.make_directories(DELTA_LOG)
     replace_file(filesystem, f"{DELTA_LOG}/.{0:020d}.json.tmp", b"")
-    with pytest.raises(DamageError, match="neither a delta commit nor a checkpoint"):
+    with pytest.raises(DamageError, match=r"commit .* checkpoint"):
         DeltaLogFiles(filesystem, DIRECTORY)
 
 

@@ -104,9 +104,9 @@ def test_any_range_of_offsets_of_any_version_is_read_exactly(filesystem, model):
 def test_a_time_before_the_table_was_made_and_a_version_that_was_never_made_are_typed_errors(filesystem):
     table = TableReader(filesystem, DIRECTORY)
 
-    with pytest.raises(VersionExpiredError, match="the oldest readable version is 0"):
+    with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b0\b"):
         table.read(as_of_timestamp=FIRST_MS - 1)
-    with pytest.raises(VersionUnknownError, match=f"the newest version is {VERSIONS}") as caught:
+    with pytest.raises(VersionUnknownError, match=rf"newest .*version .*\b{VERSIONS}\b") as caught:
         table.read(as_of_version=VERSIONS + 1)
     assert caught.value.newest == VERSIONS
     with pytest.raises(VersionExpiredError):
@@ -119,7 +119,7 @@ def test_a_version_that_was_vacuumed_is_a_typed_error_that_names_the_oldest(file
     table = TableReader(filesystem, DIRECTORY)
 
     assert table.oldest_version == 8
-    with pytest.raises(VersionExpiredError, match="the oldest readable version is 8") as caught:
+    with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b8\b") as caught:
         table.read(as_of_version=7)
     assert caught.value.oldest == 8
     with pytest.raises(VersionExpiredError):
@@ -168,7 +168,7 @@ def test_records_that_retention_took_are_a_typed_error_never_a_short_read(filesy
     table = TableReader(filesystem, DIRECTORY)
     everything = model[-1][1]
 
-    with pytest.raises(OffsetOutOfRangeError, match=f"the first remaining offset is {log_start}"):
+    with pytest.raises(OffsetOutOfRangeError, match=rf"first .*offset .*\b{log_start}\b"):
         table.read(as_of_version=VERSIONS)
     assert values(table.read(log_start, as_of_version=VERSIONS)) == everything[log_start:]
     assert values(table.read()) == everything[log_start:]

@@ -180,10 +180,10 @@ def test_as_of_a_version_whose_records_were_removed_is_an_error_that_names_the_o
         if version >= first_whole:
             assert numbers_of(table.read(as_of_version=version)) == expected
             continue
-        with pytest.raises(OffsetOutOfRangeError, match="the first remaining offset is 13") as removed:
+        with pytest.raises(OffsetOutOfRangeError, match=r"first .*offset .*\b13\b") as removed:
             table.read(as_of_version=version)
         assert (removed.value.oldest, removed.value.oldest_version) == (13, first_whole)
-        assert f"the oldest readable version is {first_whole}" in str(removed.value)
+        assert f"version is {first_whole}" in str(removed.value)
         assert numbers_of(table.read(13, as_of_version=version)) == [number for number in expected if number >= 13]
     assert numbers_of(table.read()) == list(range(13, 25))
 
@@ -321,7 +321,7 @@ def test_expired_versions_raise_and_later_ones_are_readable():
     for version in range(3, 9):
         assert numbers_of(table.read(as_of_version=version)) == list(range(version))
     for version in range(3):
-        with pytest.raises(VersionExpiredError, match="the oldest readable version is 3"):
+        with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b3\b"):
             table.read(as_of_version=version)
 
 

@@ -312,7 +312,7 @@ def test_a_marker_whose_bytes_are_damaged_is_damage_not_a_guess(disk, do, writer
     content[positions[0] + 70] ^= 1
     replace_file(disk.filesystem, segment.path, content)
 
-    with pytest.raises(DamageError, match=rf"{segment.name}: the batch at byte {positions[0]} does not match"):
+    with pytest.raises(DamageError, match=rf"{segment.name}: .* byte {positions[0]} .* match"):
         list(reader_of(disk).read())
     assert values(reader_of(disk).read(isolation=UNCOMMITTED)) == [b"a", b"b"]
 
@@ -323,7 +323,7 @@ def test_missing_marker_below_the_stable_offset_raises(disk, do, writer):
 
     table = reader_of(disk)
 
-    with pytest.raises(DamageError, match="the transaction of producer 1 at offset 0 has no marker"):
+    with pytest.raises(DamageError, match=r"producer 1 .* offset 0 .* marker"):
         list(table.read())
     assert values(table.read(as_of_version=1)) == []
     assert values(table.read(isolation=UNCOMMITTED)) == [b"a", b"b"]

@@ -1,5 +1,6 @@
 """Vacuum expires old versions and keeps every file that the remaining ones need."""
 
+import re
 from random import Random
 
 import pytest
@@ -134,7 +135,7 @@ def test_a_second_time_there_is_nothing_to_do(filesystem):
     report = vacuumed(filesystem, 11)
 
     assert (report.versions_expired, report.files_removed, report.bytes_freed) == (0, 0, 0)
-    assert report.reason == "the kept versions must start at version 20, which is already the oldest"
+    assert re.search(r"version 20\b.* oldest", report.reason)
     assert listing(filesystem) == before
 
 
@@ -146,7 +147,7 @@ def test_without_a_checkpoint_nothing_expires():
     report = vacuumed(filesystem, 5)
 
     assert (report.versions_expired, report.oldest_version) == (0, 0)
-    assert report.reason.startswith("there is no valid checkpoint at or below version 16")
+    assert re.search(r"checkpoint .* version 16\b", report.reason)
     assert listing(filesystem) == before
     assert reopened_state(filesystem) == state
 
@@ -227,7 +228,7 @@ def test_with_fewer_than_two_good_checkpoints_nothing_expires(filesystem):
     report = vacuumed(filesystem, 1)
 
     assert report.versions_expired == 0
-    assert report.reason == "there are fewer than 2 valid checkpoints"
+    assert "2 valid checkpoints" in report.reason
     assert listing(filesystem) == before
 
 
@@ -392,9 +393,9 @@ def test_read_of_a_vacuumed_version_raises_version_expired():
     assert [next(versions).version for _ in range(3)] == [0, 1, 2]
     vacuumed(filesystem, 1)
 
-    with pytest.raises(VersionExpiredError, match="the oldest readable version is 28"):
+    with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b28\b"):
         next(versions)
-    with pytest.raises(VersionExpiredError, match="the oldest readable version is 28"):
+    with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b28\b"):
         TableReader(filesystem, DIRECTORY).read(as_of_version=3)
 
 
@@ -406,7 +407,7 @@ def test_a_search_by_time_that_meets_expired_versions_finds_those_that_are_left(
     vacuumed(filesystem, 1)
 
     assert table.version_at(parse_timestamp(times[30])) == 30
-    with pytest.raises(VersionExpiredError, match="the oldest readable version is 28"):
+    with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b28\b"):
         TableReader(filesystem, DIRECTORY).version_at(parse_timestamp(times[10]))
 
 

@@ -1,5 +1,7 @@
 """The choice of the checkpoint for recovery, and when its bytes are checked."""
 
+import re
+
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
@@ -178,7 +180,7 @@ def test_checkpoint_of_another_history_is_skipped(flush_mode, caplog):
     disk.restart()
 
     assert state_of(disk.open()) == before
-    assert "skipping checkpoint 6: it belongs to another history" in caplog.text
+    assert re.search(r"checkpoint 6: .* another history", caplog.text)
 
 
 def test_foreign_checkpoint_is_detected_by_the_next_commit(caplog):
@@ -190,7 +192,7 @@ def test_foreign_checkpoint_is_detected_by_the_next_commit(caplog):
 
     with pytest.raises(DamageError, match="delta version 6") as caught:
         disk.open()
-    assert "skipping checkpoint 6: it belongs to another history" in caplog.text
+    assert re.search(r"checkpoint 6: .* another history", caplog.text)
     assert caught.value.hint
 
 

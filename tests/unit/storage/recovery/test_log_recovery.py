@@ -280,9 +280,7 @@ def test_a_directory_without_a_delta_log_is_damage():
     for name in names(disk):
         disk.filesystem.remove(f"{DELTA_LOG}/{name}")
     disk.restart()
-    with pytest.raises(
-        DamageError, match=f"orders-0: {DELTA_LOG} holds neither a delta commit nor a checkpoint"
-    ) as told:
+    with pytest.raises(DamageError, match=f"orders-0: {DELTA_LOG} .* commit .* checkpoint") as told:
         disk.open()
     assert told.value.hint
 

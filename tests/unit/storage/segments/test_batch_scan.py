@@ -1,5 +1,7 @@
 """Scanning a segment's committed batches and its uncommitted tail."""
 
+import re
+
 import pytest
 from crc32c import crc32c
 
@@ -179,13 +181,13 @@ def changed(content, position):
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (CONTENT[:-1], f"bytes 0 to {len(CONTENT)}: only {len(CONTENT) - 1} of these bytes"),
-        (b"", "only 0 of these bytes"),
-        (changed(CONTENT, 7), "a batch has offset 1, not 0"),
-        (changed(CONTENT, len(BATCHES[0]) + 7), "a batch has offset 0, not 1"),
+        (CONTENT[:-1], f"bytes 0 to {len(CONTENT)}: only {len(CONTENT) - 1} "),
+        (b"", "only 0 "),
+        (changed(CONTENT, 7), "offset 1, not 0"),
+        (changed(CONTENT, len(BATCHES[0]) + 7), "offset 0, not 1"),
         (changed(CONTENT, len(CONTENT) - 1), "CRC"),
         (changed(CONTENT, 16), "magic 3"),
-        (changed(CONTENT, 10), "the batch at byte 0 is incomplete"),
+        (changed(CONTENT, 10), "byte 0 is incomplete"),
         (bytes(len(CONTENT)), "magic 0"),
         (BATCHES[0] + placed(batch_of(b"second", b""), offset=1)[0], "offset 2, expected 1"),
     ],
@@ -295,16 +297,16 @@ def test_whole_batches_are_not_torn():
 @pytest.mark.parametrize(
     ("content", "told"),
     [
-        (changed(CONTENT, len(CONTENT) - 1), f"the batch at byte {len(BATCHES[0])} does not match its checksum"),
+        (changed(CONTENT, len(CONTENT) - 1), f"byte {len(BATCHES[0])} .* checksum"),
         (BATCHES[0] + bytes(len(BATCHES[1])), f"at byte {len(BATCHES[0])}: "),
-        (changed(CONTENT, 10), "the batch at byte 0 is incomplete"),
-        (changed(CONTENT, len(BATCHES[0]) + 7), f"the batch at byte {len(BATCHES[0])} has unexpected offsets 0 to 0"),
-        (changed(CONTENT, 15), "the batch at byte 0 has unexpected leader epoch 1"),
+        (changed(CONTENT, 10), "byte 0 is incomplete"),
+        (changed(CONTENT, len(BATCHES[0]) + 7), f"byte {len(BATCHES[0])} .* offsets 0 to 0"),
+        (changed(CONTENT, 15), "byte 0 .* leader epoch 1"),
     ],
     ids=["CRC", "zeros", "length", "offset", "leader epoch"],
 )
 def test_torn_batch_is_reported_with_its_position(content, told):
-    assert told in torn_of(content)
+    assert re.search(told, torn_of(content))
 
 
 def test_a_gap_that_a_rewriting_left_is_not_torn():

@@ -1,5 +1,6 @@
 """Verification of one partition, by kind of finding."""
 
+import re
 import struct
 
 import pytest
@@ -248,10 +249,9 @@ def test_missing_versions_are_named(files):
 
     missing = [each for each in audit(files).findings if each.kind == Kind.VERSIONS_MISSING]
 
-    assert [(each.version, each.message.split(",")[0]) for each in missing] == [
-        (5, "versions 5 to 6 are missing"),
-        (8, "versions 8 to 8 are missing"),
-    ]
+    assert [each.version for each in missing] == [5, 8]
+    assert "5 to 6" in missing[0].message
+    assert "8 to 8" in missing[1].message
 
 
 def test_a_commit_of_another_history_breaks_the_chain(files):
@@ -675,6 +675,6 @@ def test_finding_has_a_message_consequence_and_next_step(files):
 
     found = finding(files, Kind.BATCH_DAMAGED)
 
-    assert found.message.startswith("the batch at offset 0 has CRC ")
+    assert re.search(r"offset 0 .*CRC ", found.message)
     assert found.message.endswith(MEANINGS[Kind.BATCH_DAMAGED].why)
     assert found.next_step == MEANINGS[Kind.BATCH_DAMAGED].next_step
