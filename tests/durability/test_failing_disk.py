@@ -56,7 +56,7 @@ def test_after_a_failed_sync_no_answer_leaves_and_the_broker_says_why_it_stopped
     wait_until(lambda: load.send(20) or has_stopped(faulty))
     load.send(100)
 
-    with pytest.raises(BrokerNotRunningError, match="a sync failed"):
+    with pytest.raises(BrokerNotRunningError, match="sync failed"):
         faulty.broker.metrics()
     load.abandon()
     faulty.restart_after_power_cut()

@@ -11,8 +11,7 @@ import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from demo.served_broker import ServedBroker
-from demo.story import DemoFailedError
+from demo.served_broker import NotReadyError, ServedBroker
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.testing.faults import points
 from tests.support.idempotent_load import PATIENCE_S, IdempotentLoad, consume, read_directory
@@ -214,7 +213,7 @@ def die(directory, deaths, clients_of):
         modes = {"flush_mode": death.flush_mode, "commit_engine": death.commit_engine}
         broker = broker_in(directory, port=port, segment_bytes=death.segment_bytes, **modes)
         if death.point in AT_START:
-            with pytest.raises(DemoFailedError, match="did not start"):
+            with pytest.raises(NotReadyError):
                 broker.start(kill_at=str(death))
             continue
         try:

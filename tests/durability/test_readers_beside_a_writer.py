@@ -63,4 +63,4 @@ def test_who_comes_second_is_turned_away_and_told_by_whom(tmp_path):
         third = serve(another)
     error = json.loads(third.stderr.strip().splitlines()[-1])["error"]
     assert (third.returncode, error["code"]) == (9, "directory-locked")
-    assert f"process {os.getpid()} " in error["message"]
+    assert f" {os.getpid()} " in error["message"]

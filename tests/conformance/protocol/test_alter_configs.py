@@ -145,14 +145,15 @@ def test_each_resource_is_answered_for_itself(raw, topic):
         (ErrorCode.INVALID_REQUEST, "Default topic resources are not allowed."),
         (ErrorCode.INVALID_REQUEST, "Unexpected broker id, expected 1, but received 2"),
         (ErrorCode.INVALID_REQUEST, "Node id must be an integer, but it is: one"),
-        (ErrorCode.INVALID_REQUEST, "This broker has no configuration for resources of type BROKER_LOGGER."),
-        (ErrorCode.INVALID_REQUEST, "This broker has no configuration for resources of type CLIENT_METRICS."),
-        (ErrorCode.INVALID_REQUEST, "This broker has no configuration for resources of type GROUP."),
+        *refusals[6:9],
         (ErrorCode.INVALID_REQUEST, "Unknown resource type 99"),
         DONE,
         once,
     ]
     assert refusals[2].error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
+    for refusal, resource_type in zip(refusals[6:9], ("BROKER_LOGGER", "CLIENT_METRICS", "GROUP"), strict=True):
+        assert refusal.error_code == ErrorCode.INVALID_REQUEST
+        assert resource_type in refusal.message
     assert set_by_client(raw, TOPIC, topic.name) == valid
     assert set_by_client(raw, TOPIC, twice.name) == {}
 

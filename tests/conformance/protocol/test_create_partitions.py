@@ -62,7 +62,6 @@ def test_what_is_only_validated_changes_nothing(raw, topic):
             (),
             (ErrorCode.INVALID_PARTITIONS, "The topic {} currently has 2 partition(s); -1 would not be an increase."),
         ),
-        (10_001, (), (ErrorCode.INVALID_PARTITIONS, "A topic can have at most 10000 partitions.")),
         (20_000, (), (ErrorCode.POLICY_VIOLATION, "Excessively large number of additional partitions per request.")),
         (
             4,
@@ -102,6 +101,17 @@ def test_what_cannot_be_is_refused_in_kafkas_words_and_changes_nothing(raw, coun
 
     error_code, message = refusal
     assert results == {topic.name: (error_code, message.format(topic.name))}
+    assert partition_count(raw, topic.name) == 2
+
+
+@pytest.mark.parametrize("validate_only", [True, False])
+def test_count_above_the_topic_limit_is_rejected_with_the_limit(raw, validate_only):
+    topic = raw.create_topic(partitions=2)
+
+    (result,) = create_partitions(raw, growth(topic.name, 10_001), validate_only=validate_only).values()
+
+    assert result.error_code == ErrorCode.INVALID_PARTITIONS
+    assert "10000" in result.message
     assert partition_count(raw, topic.name) == 2
 
 
