@@ -82,8 +82,6 @@ class ActionLog:
             raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 
-    place_of = partition_of
-
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action and return it with its position.
 

@@ -44,9 +44,6 @@ class PartitionReader(Protocol):
         """Yield the committed records of an offset range. Raises `HeadLost` and `Retriable`."""
 
 
-PartitionLog = PartitionReader
-
-
 class ActionApplier:
     """Applies one partition's records to a store, in log order for each journal, and quarantines bad records.
 
@@ -64,7 +61,7 @@ class ActionApplier:
         self, topic_partition: TopicPartition, journal: PartitionJournal, clock: Clock, metrics: ReplicationMetrics
     ) -> None:
         self.topic_partition = topic_partition
-        self.quarantine = self.parking = Quarantine(topic_partition)
+        self.quarantine = Quarantine(topic_partition)
         self._journal = journal
         self._clock = clock
         self._metrics = metrics
@@ -91,8 +88,6 @@ class ActionApplier:
         """Set the position, and replace the quarantine by these records from before it."""
         self._position = position
         self.quarantine.restore(quarantined)
-
-    stand_at = seek
 
     async def move_to(self, position: int) -> None:
         """Advance the position, and move the pointer up to it or to just before the first quarantined record."""

@@ -80,3 +80,4 @@ class Quarantine:
 
 
 ParkedRecord = QuarantinedRecord
+"""Former name, which applications may import."""

@@ -51,3 +51,4 @@ class CassandraLocation(Struct, frozen=True, kw_only=True):
 
 
 CassandraPlace = CassandraLocation
+"""Former name, which applications may import."""
