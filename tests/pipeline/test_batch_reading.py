@@ -1,10 +1,9 @@
-"""`spark.read.format("exactlog")` against a naive reader: real Spark, real directories, a real broker."""
+"""Compares `spark.read.format("exactlog")` in real Spark with a naive reader, on directories and on a broker."""
 
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import confluent_kafka
-import pyspark
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
@@ -14,6 +13,7 @@ from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import explain
+from exactlog.pipeline.read.batch_reader import _KEEPS_FILTERS_WITH_SCAN
 from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum
@@ -76,7 +76,7 @@ def directory_of(root, place):
 
 
 @pytest.mark.quick
-def test_every_column_of_every_partition_is_what_the_naive_reader_finds(spark, log, trimmed):
+def test_all_columns_match_the_naive_reader(spark, log, trimmed):
     for root in (log, trimmed):
         assert rows_of(read(spark, root)) == naive_rows(root)
         assert rows_of(read(spark, root, isolation="read_uncommitted", includeControl="true")) == naive_rows(
@@ -84,7 +84,7 @@ def test_every_column_of_every_partition_is_what_the_naive_reader_finds(spark, l
         )
 
 
-def test_the_log_has_all_that_it_should_have(log):
+def test_generated_log_covers_every_record_feature(log):
     tables = [NaiveTable(directory_of(log, place)) for place in PLACES]
     rows = naive_rows(log, committed=False, control=True)
 
@@ -98,7 +98,7 @@ def test_the_log_has_all_that_it_should_have(log):
     assert any(value is None for row in rows for _, value in row["headers"])
 
 
-def test_every_version_of_a_partition_is_what_the_naive_reader_finds(spark, log, trimmed):
+def test_every_version_matches_the_naive_reader(spark, log, trimmed):
     for root in (log, trimmed):
         table = NaiveTable(directory_of(root, ORDERS))
         oldest = table.commits[table.newest]["log_start_offset"]
@@ -107,7 +107,7 @@ def test_every_version_of_a_partition_is_what_the_naive_reader_finds(spark, log,
                 assert rows_of(read(spark, table.directory, versionAsOf=version)) == table.rows(version=version)
 
 
-def test_a_range_of_versions_has_what_they_added(spark, log):
+def test_version_range_returns_the_rows_that_it_added(spark, log):
     table = NaiveTable(directory_of(log, ORDERS))
 
     for first, last in ((0, 9), (7, 7), (12, table.newest)):
@@ -116,7 +116,7 @@ def test_a_range_of_versions_has_what_they_added(spark, log):
     assert rows_of(read(spark, log, topics="orders", startingVersion=20)) == naive_rows(log, ["orders"], starting=20)
 
 
-def test_a_time_is_the_version_of_that_time_in_each_partition(spark, log):
+def test_timestamp_selects_each_partitions_version(spark, log):
     tables = [NaiveTable(directory_of(log, place)) for place in PLACES]
     moment = tables[0].time_of(tables[0].newest - 5)
     text = datetime.fromtimestamp(moment / 1_000, UTC).isoformat(timespec="milliseconds")
@@ -143,7 +143,7 @@ def test_a_time_is_the_version_of_that_time_in_each_partition(spark, log):
         "delta_version bigint, origin_id string, control boolean, offset bigint",
     ],
 )
-def test_a_schema_leaves_all_other_columns_out(spark, log, schema):
+def test_schema_selects_its_columns(spark, log, schema):
     frame = read(spark, log, schema=schema, includeControl="true")
     names = [part.split()[0] for part in schema.replace("<name: string, value: binary>", "").split(", ")]
     names = [name for name in names if name in COLUMN_NAMES]
@@ -174,7 +174,7 @@ PREDICATES = [
 
 
 @pytest.mark.parametrize(("condition", "holds"), PREDICATES, ids=[condition for condition, _ in PREDICATES])
-def test_a_predicate_leaves_the_rows_it_should_as_they_are(spark, log, condition, holds):
+def test_filter_returns_the_matching_rows(spark, log, condition, holds):
     expected = [row for row in naive_rows(log) if holds(row)]
 
     assert rows_of(read(spark, log, pushDown=True).where(condition)) == expected
@@ -183,7 +183,7 @@ def test_a_predicate_leaves_the_rows_it_should_as_they_are(spark, log, condition
 
 
 @pytest.mark.parametrize("compare", ["=", "<", "<=", ">", ">="])
-def test_a_predicate_on_the_time_leaves_the_rows_it_should(spark, log, compare):
+def test_timestamp_filter_returns_the_matching_rows(spark, log, compare):
     rows = naive_rows(log)
     moment = sorted(row["timestamp"] for row in rows if row["timestamp"])[len(rows) // 2]
     holds = {"=": "__eq__", "<": "__lt__", "<=": "__le__", ">": "__gt__", ">=": "__ge__"}[compare]
@@ -194,8 +194,8 @@ def test_a_predicate_on_the_time_leaves_the_rows_it_should(spark, log, compare):
     assert found
 
 
-@pytest.mark.skipif(pyspark.__version__.startswith("4.2."), reason="Spark 4.2 ignores pushDown")
-def test_what_is_read_of_a_predicate_is_only_what_meets_it(spark, log):
+@pytest.mark.skipif(not _KEEPS_FILTERS_WITH_SCAN, reason="this Spark version ignores pushDown")
+def test_pushed_filter_is_removed_from_the_plan(spark, log):
     schema = "topic string, partition int, offset bigint"
     condition = "topic = 'payments' AND partition = 0 AND offset BETWEEN 20 AND 22"
     one = read(spark, log, schema=schema, pushDown=True).where(condition)
@@ -218,7 +218,7 @@ def test_filter_of_one_query_does_not_narrow_other_queries_of_the_frame(spark, l
     assert low.count() == sum(row["offset"] < 30 for row in whole)
     both = sum(row["topic"] == "orders" for row in whole) + sum(row["offset"] < 30 for row in whole)
     assert orders.union(low).count() == both
-    assert ("pushDown" in caplog.text) == (push_down and pyspark.__version__.startswith("4.2."))
+    assert ("pushDown" in caplog.text) == (push_down and not _KEEPS_FILTERS_WITH_SCAN)
 
 
 @pytest.mark.quick
@@ -235,7 +235,7 @@ def test_all_queries_of_a_frame_see_the_log_that_its_first_query_saw(spark):
         assert (frame.where("offset >= 0").count(), frame.count(), reader.load().count()) == (2, 2, 3)
 
 
-def test_it_is_a_table_of_sql(spark, log):
+def test_source_works_as_a_sql_view(spark, log):
     spark.sql(f"CREATE OR REPLACE TEMPORARY VIEW log_in_sql USING exactlog OPTIONS (path '{log}', topics 'orders')")
     rows = naive_rows(log, ["orders"])
 
@@ -250,21 +250,21 @@ def test_it_is_a_table_of_sql(spark, log):
 # --- tasks ----------------------------------------------------------------------------------------------------------
 
 
-def test_each_partition_has_a_task_of_its_own_however_many_segments_it_has(spark, log):
+def test_partition_with_many_segments_is_one_task(spark, log):
     assert len(list(directory_of(log, ORDERS).glob("*.log"))) > 5
 
     assert read(spark, directory_of(log, ORDERS)).rdd.getNumPartitions() == 1
     assert read(spark, log).rdd.getNumPartitions() == 3
 
 
-def test_a_large_partition_has_several_tasks_and_counts_on_from_one_to_the_next(spark, log):
+def test_row_seq_continues_across_the_tasks_of_a_large_partition(spark, log):
     frame = read(spark, log, maxBytesPerPartition="2k", isolation="read_uncommitted")
 
     assert frame.rdd.getNumPartitions() > 12
     assert rows_of(frame) == naive_rows(log, committed=False)
 
 
-def test_a_partition_without_rows_has_no_task(spark, tmp_path):
+def test_empty_partition_has_no_rows(spark, tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path)) as disk:
         disk.make(ORDERS)
 
@@ -281,7 +281,7 @@ def producing(broker, **config):
     producer.flush()
 
 
-def test_a_running_broker_is_read_and_a_killed_one_and_one_that_was_started_again(spark, tmp_path):
+def test_directory_reads_the_same_with_a_running_killed_or_restarted_broker(spark, tmp_path):
     config = {"segment.bytes": 20_000}
     with Broker(data_dir=tmp_path, config={"num.partitions": 2}) as broker:
         broker.create_topic("orders", partitions=2, config=config)
@@ -320,7 +320,7 @@ def test_a_running_broker_is_read_and_a_killed_one_and_one_that_was_started_agai
     assert naive_rows(tmp_path)[-1]["value"] is not None
 
 
-def test_rows_from_a_broker_are_counted_from_the_first_whatever_is_left_out(spark, tmp_path):
+def test_row_seq_from_a_broker_counts_filtered_rows_too(spark, tmp_path):
     with Broker(data_dir=tmp_path) as broker:
         broker.create_topic("orders", partitions=2)
         for partition in (0, 1):
@@ -342,7 +342,7 @@ def test_rows_from_a_broker_are_counted_from_the_first_whatever_is_left_out(spar
         assert len(rows_of(uncounted)) == sum(row["offset"] >= 9 for row in whole)
 
 
-def test_b108_rows_are_records_whatever_offsets_markers_and_aborted_records_take(spark, tmp_path):
+def test_row_seq_skips_markers_and_aborted_records(spark, tmp_path):
     with Broker(data_dir=tmp_path) as broker:
         broker.create_topic("orders")
         writer = BrokerWriter(broker, "orders")
@@ -363,7 +363,7 @@ def test_b108_rows_are_records_whatever_offsets_markers_and_aborted_records_take
         assert read(spark, tmp_path, includeControl="true").where("control").count() == 30
 
 
-def test_records_that_retention_has_taken_are_not_there_and_their_versions_are_refused(spark, tmp_path):
+def test_deleted_records_are_absent_and_their_versions_fail(spark, tmp_path):
     with Broker(data_dir=tmp_path) as broker:
         broker.create_topic("orders", config={"segment.bytes": 2_000})
         writer = BrokerWriter(broker, "orders")
@@ -420,7 +420,7 @@ def refusal(frame):
         ({"topics": "oders"}, "not-found", "{root} holds no topic oders"),
     ],
 )
-def test_what_cannot_be_asked_for_is_told_in_one_sentence(spark, tmp_path, options, code, message):
+def test_invalid_read_fails_with_a_one_line_error(spark, tmp_path, options, code, message):
     make_log(tmp_path)
 
     told = refusal(read(spark, tmp_path, **options))
@@ -431,13 +431,13 @@ def test_what_cannot_be_asked_for_is_told_in_one_sentence(spark, tmp_path, optio
     assert "Traceback" not in str(told)
 
 
-def test_a_hint_comes_along(spark, tmp_path):
+def test_worker_error_keeps_its_hint(spark, tmp_path):
     make_log(tmp_path)
 
     assert refusal(read(spark, tmp_path, versionAsOff=1)).hint.startswith("did you mean versionAsOf? ")
 
 
-def test_a_path_that_is_no_log_is_told(spark, tmp_path):
+def test_path_without_a_log_is_rejected(spark, tmp_path):
     assert str(refusal(read(spark, tmp_path))) == f"{tmp_path} is not a partition or a data directory"
 
 
@@ -449,7 +449,7 @@ def test_a_path_that_is_no_log_is_told(spark, tmp_path):
         ("key binary NOT NULL", "column key of a log may be NULL, but the schema declares it NOT NULL"),
     ],
 )
-def test_a_schema_that_does_not_fit_is_told(spark, tmp_path, schema, message):
+def test_invalid_schema_is_rejected(spark, tmp_path, schema, message):
     make_log(tmp_path)
 
     told = refusal(read(spark, tmp_path, schema=schema))
@@ -459,7 +459,7 @@ def test_a_schema_that_does_not_fit_is_told(spark, tmp_path, schema, message):
 
 
 @pytest.mark.parametrize("schema", [None, "offset bigint"])
-def test_damage_is_told_by_topic_partition_offset_and_version(spark, tmp_path, schema):
+def test_corruption_error_names_topic_partition_offset_and_version(spark, tmp_path, schema):
     make_log(tmp_path)
     (segment,) = directory_of(tmp_path, ORDERS).glob("*.log")
     content = bytearray(segment.read_bytes())
@@ -473,7 +473,7 @@ def test_damage_is_told_by_topic_partition_offset_and_version(spark, tmp_path, s
     assert read(spark, tmp_path, schema="offset bigint", versionAsOf=2).count() == 2
 
 
-def test_a_version_that_has_expired_is_told(spark, tmp_path):
+def test_expired_version_is_rejected(spark, tmp_path):
     make_log(tmp_path, count=20)
     vacuum(OsFilesystem(), str(directory_of(tmp_path, ORDERS)), versions_keep=2)
 

@@ -1,4 +1,4 @@
-"""Exports against a naive reader of the log: each committed record once, whatever happens between and during runs."""
+"""Compares exports with a naive reader: each committed record appears once, despite failures and concurrent runs."""
 
 import json
 import threading
@@ -107,7 +107,7 @@ def values(kind, target):
 # --- what is exported -------------------------------------------------------------------------------------------------
 
 
-def test_every_column_of_every_committed_record_is_what_the_naive_reader_finds(spark, kind, log, target):
+def test_exported_columns_match_the_naive_reader(spark, kind, log, target):
     report = kind.run(spark, target=target, path=log)
 
     assert exported(kind, target) == expected(naive_rows(log))
@@ -118,7 +118,7 @@ def test_every_column_of_every_committed_record_is_what_the_naive_reader_finds(s
     }
 
 
-def test_as_of_any_version_an_export_goes_on_to_what_that_version_shows(spark, kind, log, target):
+def test_export_as_of_a_version_advances_to_that_version(spark, kind, log, target):
     """Records that were open at one version come with the first run that reads a version at which they are decided."""
     table = NaiveTable(log / "topic=orders-part=0")
     steps = range(1, table.newest + 1, max(1, table.newest // 7))
@@ -135,7 +135,7 @@ def test_as_of_any_version_an_export_goes_on_to_what_that_version_shows(spark, k
     assert exported(kind, target) == expected(table.rows())
 
 
-def test_a_time_stands_for_the_version_of_that_time(spark, kind, log, target):
+def test_export_as_of_a_time_uses_the_version_of_that_time(spark, kind, log, target):
     table = NaiveTable(log / "topic=orders-part=1")  # the other one is older
     moment = table.time_of(table.newest // 2)
 
@@ -146,7 +146,7 @@ def test_a_time_stands_for_the_version_of_that_time(spark, kind, log, target):
     assert exported(kind, target) == expected(rows)
 
 
-def test_a_second_run_adds_nothing_and_makes_no_version(spark, kind, log, target):
+def test_second_run_adds_no_rows_and_no_version(spark, kind, log, target):
     first = kind.run(spark, target=target, path=log)
     second = kind.run(spark, target=target, path=log)
 
@@ -155,7 +155,7 @@ def test_a_second_run_adds_nothing_and_makes_no_version(spark, kind, log, target
 
 
 @pytest.mark.quick
-def test_what_was_open_at_the_end_comes_when_it_is_decided(spark, kind, broker, writers, target):
+def test_open_transaction_is_exported_after_it_commits(spark, kind, broker, writers, target):
     zero, one = writers
     zero.write(1, b"a")
     zero.plain(b"b")
@@ -171,7 +171,7 @@ def test_what_was_open_at_the_end_comes_when_it_is_decided(spark, kind, broker, 
     assert values(kind, target) == [b"a", b"b", b"d", b"c"]
 
 
-def test_a_broker_is_exported_as_its_directory_is_but_for_versions(spark, kind, broker, writers, target):
+def test_broker_export_equals_directory_export_except_for_versions(spark, kind, broker, writers, target):
     zero, one = writers
     zero.write(1, b"a")
     zero.commit(1)
@@ -187,7 +187,7 @@ def test_a_broker_is_exported_as_its_directory_is_but_for_versions(spark, kind, 
     assert (report.rows, values(kind, target)) == (1, [b"a", b"b", b"c", b"open"])
 
 
-def test_a_topic_that_is_made_again_is_exported_from_its_start(spark, kind, broker, writers, target):
+def test_recreated_topic_is_exported_from_its_start(spark, kind, broker, writers, target):
     writers[0].plain(b"old", b"older")
     kind.run(spark, target=target, path=broker.data_dir)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap_servers})
@@ -200,7 +200,7 @@ def test_a_topic_that_is_made_again_is_exported_from_its_start(spark, kind, brok
     assert sorted(values(kind, target)) == [b"new", b"old", b"older"]
 
 
-def test_only_the_topics_that_were_asked_for_are_exported(spark, kind, broker, writers, target):
+def test_only_requested_topics_are_exported(spark, kind, broker, writers, target):
     broker.create_topic("payments")
     writers[0].plain(b"a")
     BrokerWriter(broker, "payments").plain(b"b")
@@ -223,7 +223,7 @@ def test_spark_reads_the_same_rows_from_the_files(spark, log, target):
 # --- JSON -------------------------------------------------------------------------------------------------------------
 
 
-def test_json_values_become_columns_and_what_is_none_is_kept(spark, kind, broker, writers, target):
+def test_json_values_are_parsed_and_corrupt_ones_are_kept(spark, kind, broker, writers, target):
     good = json.dumps({"id": 7, "name": "é", "tags": ["x"], "more": 1}).encode()
     odd = [b"not json", b"", b"\xff\xfe", b"[1]", b'{"id": "seven"}', b"null"]
     writers[0].plain(good, None, b"{}", *odd)
@@ -248,7 +248,7 @@ def test_json_values_become_columns_and_what_is_none_is_kept(spark, kind, broker
         ("a STRUCT<b: ARRAY<VARCHAR(3)>>", r"is varchar\(3\)"),
     ],
 )
-def test_a_schema_that_will_not_do_is_refused_in_a_sentence(spark, kind, log, target, *, schema, told):
+def test_invalid_value_schema_is_rejected(spark, kind, log, target, *, schema, told):
     with pytest.raises(ValueSchemaError, match=told):
         kind.run(spark, target=target, path=log, schema=schema)
     assert not target.exists()
@@ -257,7 +257,7 @@ def test_a_schema_that_will_not_do_is_refused_in_a_sentence(spark, kind, log, ta
 # --- in steps, killed, and twice at once ------------------------------------------------------------------------------
 
 
-def test_in_small_steps_the_rows_are_the_same(spark, kind, log, target):
+def test_small_commits_export_the_same_rows(spark, kind, log, target):
     told = []
     report = kind.run(
         spark, target=target, path=log, bytes_per_task=500, progress=told.append, **{kind.in_steps_of: 2_000}
@@ -269,7 +269,7 @@ def test_in_small_steps_the_rows_are_the_same(spark, kind, log, target):
     assert f"{report.rows} rows" in told[-1]
 
 
-def test_a_run_that_is_stopped_keeps_its_steps_and_the_next_goes_on(spark, kind, log, target):
+def test_stopped_run_keeps_its_commits_and_the_next_resumes(spark, kind, log, target):
     steps = []
 
     def is_stopping():
@@ -289,7 +289,7 @@ def test_a_run_that_is_stopped_keeps_its_steps_and_the_next_goes_on(spark, kind,
     assert exported(kind, target) == expected(naive_rows(log))
 
 
-def test_a_run_that_dies_between_its_files_and_the_commit_doubles_nothing(spark, kind, log, target, monkeypatch):
+def test_run_killed_before_its_commit_adds_no_duplicates(spark, kind, log, target, monkeypatch):
     class Died(BaseException):
         pass
 
@@ -307,7 +307,7 @@ def test_a_run_that_dies_between_its_files_and_the_commit_doubles_nothing(spark,
     assert exported(kind, target) == expected(naive_rows(log))
 
 
-def test_of_two_exports_at_once_one_may_fail_and_nothing_is_doubled(spark, kind, log, target, *, monkeypatch):
+def test_concurrent_exports_add_no_duplicates(spark, kind, log, target, *, monkeypatch):
     kind.run(spark, target=target, path=log, version_as_of=1)
     both_have_written = threading.Barrier(2, timeout=60)
     commit = kind.target_class.commit
@@ -344,7 +344,7 @@ def test_of_two_exports_at_once_one_may_fail_and_nothing_is_doubled(spark, kind,
 # --- bad input --------------------------------------------------------------------------------------------------------
 
 
-def test_records_that_went_before_they_were_exported_are_named(spark, kind, broker, writers, target):
+def test_deleted_unexported_records_are_reported(spark, kind, broker, writers, target):
     writers[0].plain(b"a", b"b")
     kind.run(spark, target=target, path=broker.data_dir)
     writers[0].plain(b"c", b"d")
@@ -358,7 +358,7 @@ def test_records_that_went_before_they_were_exported_are_named(spark, kind, brok
     assert values(kind, target) == [b"a", b"b", b"d"]
 
 
-def test_a_damaged_segment_fails_the_run_and_names_the_place(spark, kind, tmp_path, target):
+def test_corrupt_segment_fails_the_run_and_names_the_offset(spark, kind, tmp_path, target):
     write_log(tmp_path / "log", seed=6, places=PLACES[:1], removes=False)
     table = NaiveTable(tmp_path / "log" / "topic=orders-part=0")
     kind.run(spark, target=target, path=tmp_path / "log", version_as_of=5)
@@ -383,7 +383,7 @@ def test_a_damaged_segment_fails_the_run_and_names_the_place(spark, kind, tmp_pa
         ({"bootstrap": "127.0.0.1:1"}, UnavailableError),
     ],
 )
-def test_what_cannot_be_read_leaves_no_target(spark, kind, target, given, error):
+def test_unreadable_source_creates_no_target(spark, kind, target, given, error):
     with pytest.raises(error):
         kind.run(spark, target=target, **given)
     assert not target.exists()

@@ -1,4 +1,4 @@
-"""Jobs of upkeep on stores in a real Apache Cassandra: each task asks for its segments, all leave none out."""
+"""Maintenance jobs on stores in a real Apache Cassandra: each task asks for its segments, all leave none out."""
 
 import asyncio
 import itertools
@@ -29,7 +29,7 @@ TOPIC = "flights"
 SOON = datetime.now(UTC).date() + timedelta(days=2)
 OVER = {f"over-{number}" for number in range(12)}
 KEPT = {"long", "ever"}
-keyspaces = (f"upkeep_{number}" for number in itertools.count(1))
+keyspaces = (f"maintenance_{number}" for number in itertools.count(1))
 
 
 @pytest.fixture
@@ -150,7 +150,7 @@ def test_a_store_that_is_down_or_newer_is_one_sentence(purge, filled, store):
     with pytest.raises(Retriable, match=r"cassandra://127\.0\.0\.1:1/journal"):
         purge(store="cassandra://127.0.0.1:1/journal")
 
-    nowhere = store.replace("upkeep_", "nosuch_")
+    nowhere = store.replace("maintenance_", "nosuch_")
     for _ in range(2):  # the first has not made it
         with pytest.raises(NotFoundError, match="cassandra://"):
             purge(store=nowhere)

@@ -1,4 +1,4 @@
-"""The jobs of upkeep as commands: reports on standard output, progress on standard error, one sentence if they fail."""
+"""The maintenance jobs as commands: reports on standard output, and progress and errors on standard error."""
 
 import json
 import os
@@ -173,7 +173,7 @@ def test_a_job_that_is_told_to_stop_ends_after_its_round_and_says_what_is_left(b
     assert [line for line in said if "Exception" in line or line.startswith("\tat ")] == []
 
 
-def test_spark_submit_runs_a_job_of_upkeep(broker, store):
+def test_spark_submit_runs_a_maintenance_job(broker, store):
     with skip_without_peer():
         require_tools("java")
     BrokerWriter(broker, TOPIC).plain(b"no action")

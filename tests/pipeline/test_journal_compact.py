@@ -12,7 +12,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.errors import NewerSchemaError
 from exactlog.pipeline.event_journal.compact import CompactedTopic, compact_store
 from exactlog.pipeline.event_journal.verify import verify_store
-from exactlog.pipeline.jobs import clean_wal as upkeep_regions
+from exactlog.pipeline.jobs import clean_wal
 from exactlog.pipeline.jobs.clean_wal import clean_regions
 from exactlog.testing import Broker
 from exactlog.wal import RegionFenced, Wal
@@ -176,7 +176,7 @@ def regions(broker):
 
 @pytest.fixture
 def clean(spark, broker, regions, monkeypatch):
-    monkeypatch.setattr(upkeep_regions, "REGIONS_PER_TASK", 1)
+    monkeypatch.setattr(clean_wal, "REGIONS_PER_TASK", 1)
     return lambda **more: clean_regions(spark, **{"bootstrap": broker.bootstrap_servers, "namespace": "ts"} | more)
 
 

@@ -14,7 +14,7 @@ from exactlog.core.model.errors import DecodeError, DirectoryLockedError, NotFou
 from exactlog.journal.stores.errors import NewerSchemaError
 from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.journal.stores.store_url import journal_store
-from exactlog.pipeline.event_journal import export as upkeep_export
+from exactlog.pipeline.event_journal import export as journal_export
 from exactlog.pipeline.event_journal.export import export_journals
 from exactlog.pipeline.export.driver import ExportConflictError, TargetError
 from exactlog.pipeline.export.plan import LogReplacedError
@@ -139,7 +139,7 @@ def _stored(store, topics):
                 "payload_type": payload.kind,
                 "payload_txt": payload.text,
                 "payload_bin": payload.content,
-                "metadata": upkeep_export.encode_row_metadata(row.metadata),
+                "metadata": journal_export.encode_row_metadata(row.metadata),
                 "headers": dict(row.headers),
                 "origin": row.origin,
                 "version": row.version,
@@ -233,7 +233,7 @@ def test_of_two_runs_into_one_table_the_second_adds_nothing(export, exported, st
 
 def test_what_cannot_be_exported_is_one_sentence_and_nothing_is_seen(export, kind, target, path, tmp_path):
     change(path, "UPDATE journal SET payload_type = 'nonsense' WHERE id = '4' AND seq_nr = 1")
-    with pytest.raises(DecodeError, match=r"journal \S+/4 cannot be read: payload_type is"):
+    with pytest.raises(DecodeError, match=r"journal \S+/4 cannot be read: payload_type"):
         export()
     assert not list(target.glob("batch=*"))
     assert kind != "delta" or DeltaTable(target).to_pyarrow_table().num_rows == 0

@@ -14,7 +14,7 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.journal import Journals
 from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
-from exactlog.pipeline.event_journal import purge as upkeep_purge
+from exactlog.pipeline.event_journal import purge as purge_job
 from exactlog.pipeline.event_journal.purge import purge_expired
 from exactlog.pipeline.export.plan import LogReplacedError
 from exactlog.testing import Broker
@@ -239,7 +239,7 @@ def newer(path):
 
 
 def test_a_broker_that_does_not_answer_is_one_sentence(purge, filled, monkeypatch):
-    monkeypatch.setattr(upkeep_purge, "CLIENT", upkeep_purge.ClientSettings(deadline_ms=300))
+    monkeypatch.setattr(purge_job, "CLIENT", purge_job.ClientSettings(deadline_ms=300))
     with pytest.raises(UnavailableError):
         purge(bootstrap="127.0.0.1:1")
 

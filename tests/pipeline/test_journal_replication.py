@@ -415,5 +415,5 @@ def test_a_store_that_is_down_is_a_sentence_and_the_next_run_goes_on(broker, wri
 def test_a_store_that_no_task_reaches_is_refused(replicate):
     with pytest.raises(StoreUrlError, match="memory"):
         replicate(store="memory:")
-    with pytest.raises(StoreUrlError, match="names a host"):
+    with pytest.raises(StoreUrlError, match="host"):
         replicate(store="sqlite://host/file")

@@ -1,4 +1,4 @@
-"""A session has everything set, says in one sentence what is wrong, and lets nothing of Java onto the screen."""
+"""`session()` applies its defaults, reports failures in one line, and hides the JVM's output."""
 
 import os
 import subprocess
@@ -42,7 +42,7 @@ def run_program(text, **environment):
 # --- a program of its own --------------------------------------------------------------------------------------------
 
 
-def test_a_session_starts_works_fails_and_stops_without_a_word():
+def test_session_prints_nothing_while_it_starts_runs_fails_and_stops():
     done = run_program(
         """
         import os, sys
@@ -86,7 +86,7 @@ def test_a_session_starts_works_fails_and_stops_without_a_word():
         ({"spark.serializer": "no.such.Serializer"}, "no.such.Serializer"),
     ],
 )
-def test_a_session_that_cannot_start_says_why_in_one_sentence(config, told):
+def test_failed_startup_reports_its_cause_in_one_line(config, told):
     done = run_program(
         f"""
         from exactlog.pipeline import session
@@ -104,7 +104,7 @@ def test_a_session_that_cannot_start_says_why_in_one_sentence(config, told):
     assert told in line
 
 
-def test_a_log_level_lets_spark_speak():
+def test_log_level_enables_sparks_logging():
     done = run_program(
         """
         from exactlog.pipeline import session
@@ -119,24 +119,24 @@ def test_a_log_level_lets_spark_speak():
 # --- the session of the tests ----------------------------------------------------------------------------------------
 
 
-def test_everything_is_set(spark):
+def test_default_settings_are_applied(spark):
     assert {name: spark.conf.get(name) for name in SETTINGS} == dict(SETTINGS)
     assert spark.conf.get("spark.sql.session.timeZone") == "UTC"
     assert int(spark.conf.get("spark.sql.shuffle.partitions")) == os.cpu_count()
 
 
-def test_the_format_is_known(spark, tmp_path):
+def test_format_is_registered(spark, tmp_path):
     with pytest.raises(Exception, match="is not a partition or a data directory"):
         spark.read.format("exactlog").option("path", str(tmp_path)).load().collect()
     register(spark)  # doing it again changes nothing
 
 
-def test_a_second_session_is_the_first(spark):
+def test_second_call_returns_the_running_session(spark):
     assert session().sparkContext is spark.sparkContext
     assert session("local[2]").sparkContext is spark.sparkContext
 
 
-def test_what_can_be_set_later_is_set_in_the_session_that_runs(spark):
+def test_modifiable_setting_is_applied_to_the_running_session(spark):
     before = spark.conf.get("spark.sql.shuffle.partitions")
     session(config={"spark.sql.shuffle.partitions": "3"})
     assert spark.conf.get("spark.sql.shuffle.partitions") == "3"
@@ -151,7 +151,7 @@ def test_what_can_be_set_later_is_set_in_the_session_that_runs(spark):
         ({"jars": [__file__]}, "it loads jars only when it starts"),
     ],
 )
-def test_what_can_be_set_only_at_the_start_is_refused_later(spark, asked, told):
+def test_startup_setting_is_rejected_in_a_running_session(spark, asked, told):
     with pytest.raises(SessionRunningError, match=told):
         session(**asked)
 
@@ -179,7 +179,7 @@ def fails(rows):
         (lambda spark: spark.range(1).mapInArrow(dies, "id long").collect(), ExecutorLostError, "ended unexpectedly"),
     ],
 )
-def test_what_spark_raises_becomes_one_sentence(spark, job, kind, told):
+def test_explain_reduces_a_spark_exception_to_one_line(spark, job, kind, told):
     with pytest.raises(Exception) as raised:
         job(spark)
 

@@ -1,4 +1,4 @@
-"""Frames and streams of real Spark written to a broker, exactly once: `df.write`, `writeStream` and `foreachBatch`."""
+"""Exactly-once writes from real Spark: `df.write`, `writeStream` and `foreachBatch`."""
 
 import os
 import shutil
@@ -131,7 +131,7 @@ def consumed(bootstrap, topic):
 # --- what arrives ---------------------------------------------------------------------------------------------
 
 
-def test_what_is_written_is_what_was_there_and_lies_where_kafkas_clients_put_it(spark, bootstrap, name):
+def test_written_records_match_the_rows_and_use_kafkas_partitioning(spark, bootstrap, name):
     start = datetime(2026, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
     rows = [
         (
@@ -176,7 +176,7 @@ def test_what_is_written_is_what_was_there_and_lies_where_kafkas_clients_put_it(
     assert {entry[0] for entry in seen if entry not in expected} == set(range(PARTITIONS))
 
 
-def test_rows_for_several_topics_count_together_and_a_new_topic_is_created(spark, bootstrap, name):
+def test_write_to_several_topics_is_atomic_and_creates_them(spark, bootstrap, name):
     df = numbered(spark, 100).withColumn("topic", F.concat(F.lit(f"{name}-"), F.col("value").cast("int") % 3))
     for _ in range(2):
         write_exactly_once(df, bootstrap=bootstrap, txn_app_id=name, txn_version=0)
@@ -187,7 +187,7 @@ def test_rows_for_several_topics_count_together_and_a_new_topic_is_created(spark
     assert keyed == {key: partition_of_key(key, partition_count=PARTITIONS) for key in keyed}
 
 
-def test_rows_are_put_in_order_where_it_is_asked_for(spark, broker, name):
+def test_order_by_sorts_each_partition(spark, broker, name):
     df = numbered(spark, 5_000, tasks=5).withColumn("timestamp", F.timestamp_millis(F.col("value").cast("long")))
     write_exactly_once(
         df,
@@ -209,7 +209,7 @@ def test_rows_are_put_in_order_where_it_is_asked_for(spark, broker, name):
 @pytest.mark.parametrize(
     "bootstrap", [pytest.param("exactlog", marks=pytest.mark.quick), "apache kafka"], indirect=True
 )
-def test_a_version_that_is_written_again_adds_nothing(spark, bootstrap, name):
+def test_repeated_version_is_skipped(spark, bootstrap, name):
     write = {"bootstrap": bootstrap, "topic": name, "txn_app_id": name}
     assert write_exactly_once(numbered(spark, 50), **write, txn_version=3)
     assert not write_exactly_once(numbered(spark, 50), **write, txn_version=3)
@@ -219,7 +219,7 @@ def test_a_version_that_is_written_again_adds_nothing(spark, bootstrap, name):
     assert recorded_offsets(bootstrap, name) == {(name, 0): (5, '{"query":null}')}
 
 
-def test_the_writer_itself_skips_what_was_written(spark, bootstrap, name):
+def test_plain_format_skips_a_repeated_version(spark, bootstrap, name):
     one_task = numbered(spark, 50).coalesce(1)
     options = {"bootstrap": bootstrap, "topic": name, "txnAppId": name, "txnVersion": 0}
     for _ in range(2):
@@ -227,7 +227,7 @@ def test_the_writer_itself_skips_what_was_written(spark, bootstrap, name):
     assert committed_values(bootstrap, name) == numbers(50)
 
 
-def test_without_a_name_a_frame_is_written_each_time(spark, broker, name):
+def test_write_without_txn_app_id_is_not_deduplicated(spark, broker, name):
     for _ in range(2):
         numbered(spark, 3).coalesce(1).write.format("exactlog").mode("append").options(
             bootstrap=broker.bootstrap_servers, topic=name
@@ -235,9 +235,7 @@ def test_without_a_name_a_frame_is_written_each_time(spark, broker, name):
     assert committed_values(broker.bootstrap_servers, name) == sorted(numbers(3) * 2)
 
 
-def test_of_a_batch_whose_task_has_failed_nothing_is_there_and_it_can_be_written_again(
-    spark, bootstrap, name, tmp_path
-):
+def test_failed_task_aborts_the_batch_and_a_rerun_writes_it(spark, bootstrap, name, tmp_path):
     flag = tmp_path / "fails"
     flag.touch()
 
@@ -292,7 +290,7 @@ def forget_last_commit(checkpoint):
 
 
 @both_ways
-def test_a_batch_that_spark_does_not_know_of_is_not_written_again(spark, bootstrap, name, tmp_path, way):
+def test_micro_batch_missing_from_the_checkpoint_is_not_written_twice(spark, bootstrap, name, tmp_path, way):
     checkpoint = tmp_path / "checkpoint"
     write_files(tmp_path / "in", 3)
     query = way(in_lines(tmp_path / "in", spark), bootstrap, name, checkpoint)
@@ -310,9 +308,7 @@ def test_a_batch_that_spark_does_not_know_of_is_not_written_again(spark, bootstr
 
 
 @both_ways
-def test_a_micro_batch_that_has_failed_is_aborted_and_written_by_the_next_attempt(
-    spark, bootstrap, name, tmp_path, way
-):
+def test_failed_micro_batch_is_aborted_and_a_restart_writes_it(spark, bootstrap, name, tmp_path, way):
     flag = tmp_path / "fails"
 
     @F.udf("string")
@@ -335,7 +331,7 @@ def test_a_micro_batch_that_has_failed_is_aborted_and_written_by_the_next_attemp
 
 
 @both_ways
-def test_a_query_that_has_lost_its_checkpoint_is_another_query(spark, broker, name, tmp_path, way):
+def test_query_with_a_new_checkpoint_is_rejected(spark, broker, name, tmp_path, way):
     write_files(tmp_path / "in", 2)
     stream = in_lines(tmp_path / "in", spark)
     run_available(way(stream, broker.bootstrap_servers, name, tmp_path / "first"))
@@ -406,7 +402,7 @@ def test_sink_rejects_a_wrong_argument_before_it_connects(wrong):
         exactly_once_sink(**{"bootstrap": "127.0.0.1:9092", "topic": "t", "txn_app_id": "a", **wrong})
 
 
-def test_a_sink_can_be_pickled():
+def test_sink_can_be_pickled():
     sink = exactly_once_sink(bootstrap="127.0.0.1:9092", topic="t", txn_app_id="a", order_by=["timestamp"])
     assert cloudpickle.loads(cloudpickle.dumps(sink)).keywords == sink.keywords
 
@@ -414,7 +410,7 @@ def test_a_sink_can_be_pickled():
 # --- one owner, one writer ------------------------------------------------------------------------------------
 
 
-def test_two_tasks_that_write_to_one_partition_are_refused(spark, bootstrap, name):
+def test_two_tasks_writing_one_partition_are_rejected(spark, bootstrap, name):
     with pytest.raises(SharedPartitionError, match=f"of topic {name}") as caught:
         save(numbered(spark, 1_000), bootstrap, name)
     assert "exactlog.pipeline.write_exactly_once" in caught.value.hint
@@ -432,7 +428,7 @@ def save(df, bootstrap, name, options=()):
         raise explain(error) from error
 
 
-def test_another_job_of_that_name_takes_over_and_the_first_is_told(spark, bootstrap, name, tmp_path):
+def test_second_job_with_the_same_txn_app_id_fences_the_first(spark, bootstrap, name, tmp_path):
     started, may_go_on = tmp_path / "started", tmp_path / "go"
 
     @F.udf("string")
@@ -463,7 +459,7 @@ def test_another_job_of_that_name_takes_over_and_the_first_is_told(spark, bootst
     assert committed_values(bootstrap, name) == numbers(5)
 
 
-def test_a_batch_that_takes_longer_than_its_transaction_may_is_told_what_to_change(spark, broker, name):
+def test_slow_batch_reports_the_transaction_timeout(spark, broker, name):
     @F.udf("binary")
     def slow(number):
         time.sleep(4 if number == 7 else 0)
@@ -483,7 +479,7 @@ def test_a_batch_that_takes_longer_than_its_transaction_may_is_told_what_to_chan
     assert committed_values(broker.bootstrap_servers, name) == []
 
 
-def test_speculation_is_refused(spark, broker, name):
+def test_speculation_is_rejected(spark, broker, name):
     spark.sparkContext.setLocalProperty("spark.speculation", "true")
     try:
         with pytest.raises(ConfigError, match=r"spark\.speculation is true"):
@@ -523,7 +519,7 @@ WRONG_ROWS = {
 
 
 @pytest.mark.parametrize("told", WRONG_OPTIONS)
-def test_a_wrong_option_is_refused_in_a_sentence(spark, broker, name, told):
+def test_invalid_option_is_rejected(spark, broker, name, told):
     options, kind = WRONG_OPTIONS[told]
     with pytest.raises(kind) as caught:
         save(numbered(spark, 5).coalesce(1), broker.bootstrap_servers, name, options)
@@ -532,7 +528,7 @@ def test_a_wrong_option_is_refused_in_a_sentence(spark, broker, name, told):
 
 
 @pytest.mark.parametrize("told", WRONG_ROWS)
-def test_wrong_rows_are_refused_in_a_sentence_and_none_is_written(spark, broker, name, told):
+def test_invalid_rows_are_rejected_and_nothing_is_written(spark, broker, name, told):
     change, kind = WRONG_ROWS[told]
     with pytest.raises(kind) as caught:
         save(change(numbered(spark, 5).coalesce(1)), broker.bootstrap_servers, name)
@@ -541,7 +537,7 @@ def test_wrong_rows_are_refused_in_a_sentence_and_none_is_written(spark, broker,
     assert committed_values(broker.bootstrap_servers, name) == []
 
 
-def test_nothing_is_overwritten(spark, broker, name, tmp_path):
+def test_overwrite_mode_is_rejected(spark, broker, name, tmp_path):
     with pytest.raises(InvalidOptionError, match="a log cannot be overwritten"):
         overwrite(numbered(spark, 5), broker.bootstrap_servers, name)
     write_files(tmp_path / "in", 1)
@@ -558,7 +554,7 @@ def overwrite(df, bootstrap, name):
         raise explain(error) from error
 
 
-def test_a_stream_without_a_name_is_refused(spark, broker, name, tmp_path):
+def test_stream_without_txn_app_id_is_rejected(spark, broker, name, tmp_path):
     write_files(tmp_path / "in", 1)
     query = in_lines(tmp_path / "in", spark).writeStream.format("exactlog")
     with pytest.raises(InvalidOptionError, match="txnAppId"):
@@ -569,7 +565,7 @@ def test_a_stream_without_a_name_is_refused(spark, broker, name, tmp_path):
         )
 
 
-def test_a_topic_that_is_not_there_is_named(spark, name):
+def test_missing_topic_is_named(spark, name):
     with Broker(config={"auto.create.topics.enable": False}) as strict:
         with pytest.raises(NotFoundError, match=f"topic {name} does not exist") as caught:
             save(numbered(spark, 5).coalesce(1), strict.bootstrap_servers, name)
@@ -580,13 +576,13 @@ def test_a_topic_that_is_not_there_is_named(spark, name):
             )
 
 
-def test_a_broker_that_is_not_there_is_named(spark, name, monkeypatch):
+def test_unreachable_broker_is_named(spark, name, monkeypatch):
     monkeypatch.setattr(exactly_once, "CONTACT_SETTINGS", ClientSettings(deadline_ms=300))
     with pytest.raises(UnavailableError, match=r"127\.0\.0\.1:1: "):
         write_exactly_once(numbered(spark, 5), bootstrap="127.0.0.1:1", topic=name, txn_app_id=name, txn_version=0)
 
 
-def test_an_error_of_the_broker_keeps_its_number(spark, broker, name):
+def test_broker_error_keeps_its_code(spark, broker, name):
     with pytest.raises(ConfigError) as caught:
         write_exactly_once(
             numbered(spark, 5),

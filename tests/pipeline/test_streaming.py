@@ -1,4 +1,4 @@
-"""`spark.readStream.format("exactlog")` in real Spark: from a directory and from a running broker."""
+"""`spark.readStream.format("exactlog")` in real Spark, from a directory and from a running broker."""
 
 import asyncio
 import json
@@ -137,7 +137,7 @@ def kept_offset(checkpoint):
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_limits_make_several_batches_and_every_row_comes_once(stream, log, topic, source):
+def test_row_limit_splits_the_log_into_batches_without_duplicates(stream, log, topic, source):
     for partition in range(2):
         for number, compression in enumerate(Compression):
             log.plain(topic, *(b"%d-%d" % (number, n) for n in range(7)), partition=partition, compression=compression)
@@ -148,7 +148,7 @@ def test_limits_make_several_batches_and_every_row_comes_once(stream, log, topic
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_rows_that_come_between_runs_come_once_with_their_numbers_counted_on(stream, log, topic, source):
+def test_restarted_query_reads_new_rows_once_and_continues_row_seq(stream, log, topic, source):
     runs = []
     for number in range(3):
         log.plain(topic, b"%d" % number, b"more", partition=number % 2)
@@ -160,7 +160,7 @@ def test_rows_that_come_between_runs_come_once_with_their_numbers_counted_on(str
 
 @pytest.mark.quick
 @pytest.mark.parametrize("source", SOURCES)
-def test_a_query_that_dies_in_a_batch_goes_on_with_just_that_batch(stream, log, topic, source):
+def test_query_killed_in_a_batch_replays_that_batch(stream, log, topic, source):
     log.plain(topic, *(b"%d" % n for n in range(30)))
     first = stream(source, topic, maxRowsPerTrigger="7", dies_in=2)
     assert [len(batch) for batch in first] == [7, 7]
@@ -171,7 +171,7 @@ def test_a_query_that_dies_in_a_batch_goes_on_with_just_that_batch(stream, log, 
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_a_query_that_dies_in_its_first_batch_begins_where_it_began(stream, log, topic, source):
+def test_query_killed_in_its_first_batch_keeps_its_starting_offsets(stream, log, topic, source):
     """`latest` is later when it is asked again."""
     start = {"startingVersion" if source == "path" else "startingOffsets": "latest"}
     log.plain(topic, b"before")
@@ -185,7 +185,7 @@ def test_a_query_that_dies_in_its_first_batch_begins_where_it_began(stream, log,
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_new_partitions_and_topics_join_at_their_start(log, stream, source, topic):
+def test_new_partitions_and_topics_are_read_from_their_start(log, stream, source, topic):
     other = f"{topic}-other"
     log.create_topic(other)
     log.plain(topic, b"0")
@@ -202,8 +202,8 @@ def test_new_partitions_and_topics_join_at_their_start(log, stream, source, topi
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_b107_a_run_ends_at_the_last_stable_offset(stream, log, topic, source):
-    """B107, SPARK-24720: the end came from the high watermark, and the job waited for records that cannot be read."""
+def test_run_ends_at_the_last_stable_offset(stream, log, topic, source):
+    """SPARK-24720: the end came from the high watermark, and the job waited for records that cannot be read."""
     log.plain(topic, b"before")
     written = log.write(topic, 7, b"open", b"still")
     log.plain(topic, b"behind it")
@@ -217,8 +217,8 @@ def test_b107_a_run_ends_at_the_last_stable_offset(stream, log, topic, source):
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_b106_ranges_with_markers_and_aborted_records_are_neither_loss_nor_read_for_ever(stream, log, topic, source):
-    """B106, SPARK-25005: a batch that ends in a marker, has nothing else, has one in its middle, or begins with one."""
+def test_ranges_of_markers_and_aborted_records_are_skipped_without_error(stream, log, topic, source):
+    """SPARK-25005: a batch that ends in a marker, has nothing else, has one in its middle, or begins with one."""
     log.write(topic, 7, b"aborted", b"too")
     log.abort(topic, 7)
     runs = [stream(source, topic)]  # nothing but what is not seen
@@ -238,7 +238,7 @@ def test_b106_ranges_with_markers_and_aborted_records_are_neither_loss_nor_read_
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_a_transaction_that_straddles_batches_is_seen_whole_once_and_an_aborted_one_never(stream, log, topic, source):
+def test_transaction_across_batches_is_read_once_unless_aborted(stream, log, topic, source):
     for number in range(3):
         written = log.write(topic, 7, *(b"%d" % n for n in range(8)))
         never = log.write(topic, 8, *(b"never" for _ in range(5)))
@@ -258,7 +258,7 @@ def test_a_transaction_that_straddles_batches_is_seen_whole_once_and_an_aborted_
 # --- directories -------------------------------------------------------------------------------------------------
 
 
-def test_every_column_is_what_a_read_of_the_same_directory_gives(spark, stream, tmp_path):
+def test_streamed_columns_match_a_batch_read(spark, stream, tmp_path):
     for seed in range(3):
         root = tmp_path / f"log-{seed}"
         write_log(root, seed=seed)
@@ -280,7 +280,7 @@ def test_every_column_is_what_a_read_of_the_same_directory_gives(spark, stream, 
         assert expected
 
 
-def test_a_stopped_directory_is_read_and_its_versions_stand_in_the_checkpoint(spark, stream, tmp_path):
+def test_checkpoint_of_a_directory_stream_records_versions(spark, stream, tmp_path):
     root = tmp_path / "data"
     with Broker(root) as broker:
         broker.create_topic("orders")
@@ -328,7 +328,7 @@ def refusal_of(stream, *arguments, **options):
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_records_that_were_removed_unread_end_it_with_one_sentence(stream, log, topic, source):
+def test_deleted_unread_records_fail_the_query(stream, log, topic, source):
     log.plain(topic, b"0", b"1")
     stream(source, topic)
     log.plain(topic, b"2", b"3")
@@ -340,7 +340,7 @@ def test_records_that_were_removed_unread_end_it_with_one_sentence(stream, log, 
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_a_topic_that_was_made_again_ends_it_with_one_sentence(stream, log, topic, source):
+def test_recreated_topic_fails_the_query(stream, log, topic, source):
     log.plain(topic, b"0", b"1")
     stream(source, topic)
     asked(log.broker, lambda client: client.delete_topic(topic))
@@ -352,7 +352,7 @@ def test_a_topic_that_was_made_again_ends_it_with_one_sentence(stream, log, topi
     assert "new checkpoint location" in error.hint
 
 
-def test_a_checkpoint_of_a_directory_is_not_gone_on_with_from_a_broker(stream, log, topic):
+def test_directory_checkpoint_is_rejected_for_a_broker(stream, log, topic):
     log.plain(topic, b"0")
     stream("path", topic)
     error = refusal_of(stream, "bootstrap", topic)
@@ -367,7 +367,7 @@ def test_a_checkpoint_of_a_directory_is_not_gone_on_with_from_a_broker(stream, l
         ({"versionAsOf": "1"}, ("invalid-option", "versionAsOf is an option of spark.read")),
     ],
 )
-def test_wrong_options_end_it_with_one_sentence(stream, log, topic, options, refused):
+def test_invalid_options_fail_the_query(stream, log, topic, options, refused):
     log.plain(topic, b"0")
     code, words = refused
     error = refusal_of(stream, "path", **({"topics": topic} | options))
@@ -375,7 +375,7 @@ def test_wrong_options_end_it_with_one_sentence(stream, log, topic, options, ref
     assert words in str(error)
 
 
-def test_a_damaged_segment_ends_it_with_its_place(stream, tmp_path):
+def test_corrupt_segment_fails_the_query_and_names_the_offset(stream, tmp_path):
     root = tmp_path / "log"
     with Broker(root) as broker:
         broker.create_topic("orders")

@@ -14,7 +14,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.stores.errors import NewerSchemaError
 from exactlog.pipeline.event_journal.verify import verify_store
 from exactlog.pipeline.export.plan import LogReplacedError
-from exactlog.pipeline.jobs import verify_log as upkeep_verify
+from exactlog.pipeline.jobs import verify_log as verify_job
 from exactlog.pipeline.jobs.verify_log import verify_log
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import audit_data_directory
@@ -103,7 +103,7 @@ def test_one_partition_or_the_topics_that_are_named_are_verified(spark, director
 
 
 def test_a_run_that_is_stopped_tells_what_it_has_found_and_how_much_is_left(spark, directory, monkeypatch):
-    monkeypatch.setattr(upkeep_verify, "BYTES_PER_TASK", 1)
+    monkeypatch.setattr(verify_job, "BYTES_PER_TASK", 1)
     told = []
     report = verify_log(spark, path=directory, progress=told.append, is_stopping=lambda: len(told) >= 1)
 

@@ -185,7 +185,7 @@ class _CompactingStore(SqliteKeyRange):
         thread = self._reader if is_dry_run else self._writer
         after: str | None = ""
         while after is not None:
-            after, found = await thread.ask(partial(self._clear_page, topic=topic, after=after, is_dry_run=is_dry_run))
+            after, found = await thread.run(partial(self._clear_page, topic=topic, after=after, is_dry_run=is_dry_run))
             counts = [count + more for count, more in zip(counts, found, strict=True)]
         return CompactedTopic(topic, *counts)
 

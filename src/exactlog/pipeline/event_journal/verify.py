@@ -223,7 +223,6 @@ class Comparison:
         """Rebuild the partition up to the pointer. An operator must have skipped any bad record before it."""
         clock = SystemClock()
         log = ActionLog(client, clock, no_progress_ms=JournalSettings().no_progress_ms, metrics=JournalMetrics())
-        await log.partition_of(JournalKey(self._topic_partition.topic, ""))  # Loads the partition count.
         self._start = await log.start(self._topic_partition)
         journal = self._rebuilt.topic(self._topic_partition.topic).partition(self._topic_partition.partition)
         if self._start > 0:  # Start at the log start. Without a pointer, the replicator would report lost records.

@@ -245,7 +245,7 @@ class _Directory:
             sync_path(self._state)
         elif manifest.rows and not final.is_dir():
             raise DamageError(
-                f"the files of batch {manifest.batch} in {self._path} are gone: there is no {final.name}",
+                f"the files of batch {manifest.batch} in {self._path} are missing: there is no {final.name}",
                 hint="Restore the directory from a backup, or export into another one.",
             )
 

@@ -34,8 +34,11 @@ if TYPE_CHECKING:
 
 ROW_COLUMN: Final = "row_seq"
 
-_CACHES_PUSHED_FILTERS: Final = "4.2."
-"""Spark 4.2 caches the plan for one scan's filters with the DataFrame. Every other scan of it would then lose rows."""
+_KEEPS_FILTERS_WITH_SCAN: Final = hasattr(DataSourceReader, "pushLimit")
+"""Spark 4.2 caches the plan for one scan's filters with the DataFrame, so every other scan of it would lose rows.
+
+Spark versions with limit pushdown (SPARK-58551) keep that plan with the scan.
+"""
 
 
 def open_batch_reader(
@@ -45,7 +48,7 @@ def open_batch_reader(
     reader = BatchReader(schema, options, frame_id=frame_id)
     if not reader.options.push_down:
         return reader
-    if pyspark.__version__.startswith(_CACHES_PUSHED_FILTERS):
+    if not _KEEPS_FILTERS_WITH_SCAN:
         warn_from_worker(
             f"pushDown is ignored on Spark {pyspark.__version__}, which would apply one query's filters to later "
             "queries of the same DataFrame. Narrow the read with topics, startingVersion or a partition's path."

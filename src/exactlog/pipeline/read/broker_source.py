@@ -175,7 +175,16 @@ class BrokerSource:
             include_control=self._include_control,
         )
         topic_id = self.topic_id(piece)
+        position, progressed_at = piece.start_offset, time.monotonic()
         while reading.places:
+            if reading.positions[topic_partition] != position:
+                position, progressed_at = reading.positions[topic_partition], time.monotonic()
+            elif (time.monotonic() - progressed_at) * 1000 > self._settings.deadline_ms:
+                raise UnavailableError(
+                    f"topic {piece.topic}, partition {piece.partition}, returns no records at offset {position}, "
+                    f"before the planned end {piece.end_offset}",
+                    hint="The topic may have been truncated or recreated. Load the DataFrame again.",
+                )
             try:
                 responses = self._run(reading.fetch_round())
             except OffsetOutOfRangeError as error:
@@ -189,7 +198,7 @@ class BrokerSource:
             raise NotFoundError(
                 f"topic {piece.topic} was deleted and recreated while partition {piece.partition} was being read from "
                 f"offset {piece.start_offset}",
-                hint="read it again from its start",
+                hint="Read the new topic from its start.",
             )
 
     async def _extents(self) -> dict[TopicPartition, Extent]:

@@ -2,7 +2,7 @@
 
 The record is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
 offset is the newest batch number plus one. Its metadata names the streaming query and the input of recent batches.
-docs/formats/spark_sink_format.md describes it.
+docs/formats/spark_sink_state.md describes it.
 """
 
 from collections.abc import Mapping

@@ -254,7 +254,7 @@ def test_rows_become_records():
 
 def test_an_outcome_comes_back_as_it_was():
     text = (
-        '{"place":["t",1],"pointer":null,"parked":[{"place":["t",1],"offset":3,"key_id":null,"reason":"x"}],'
+        '{"topic_partition":["t",1],"pointer":null,"parked":[{"place":["t",1],"offset":3,"key_id":null,"reason":"x"}],'
         '"records":1,"actions":2,"refused":0,"forks":0}'
     )
     outcome = decode_outcome(text)

@@ -1,4 +1,4 @@
-"""An export goes by offsets: whatever happens between runs, each decided offset is gone over exactly once."""
+"""An export's plan covers each stable offset exactly once, across any sequence of runs."""
 
 import pytest
 from hypothesis import given
@@ -38,11 +38,11 @@ def cut(whole, *, step):
 # --- what is left to do ----------------------------------------------------------------------------------------------
 
 
-def test_a_first_run_begins_at_the_log_start():
+def test_first_run_starts_at_the_log_start():
     assert remaining(Extent(5, 20, version=4, size_bytes=150), None) == LogPart("orders", 1, "id", 5, 20, 4, 150)
 
 
-def test_a_later_run_begins_where_the_one_before_ended():
+def test_later_run_resumes_at_the_exported_offset():
     found = remaining(Extent(5, 20, version=4, size_bytes=150), ExportedUpTo(10, 2))
 
     assert (found.start_offset, found.end_offset, found.version, found.size_bytes) == (10, 20, 4, 100)
@@ -58,31 +58,31 @@ def test_an_empty_partition_has_nothing_to_export():
 
 
 @pytest.mark.parametrize("extent", [Extent(0, 9, version=7), Extent(0, 30, version=3)], ids=["shorter", "older"])
-def test_a_log_that_ends_before_what_was_exported_is_refused(extent):
+def test_log_shorter_than_the_export_is_rejected(extent):
     with pytest.raises(LogReplacedError, match=r"topic orders, partition 1: the log ends at offset \d+ at version \d,"):
         remaining(extent, ExportedUpTo(10, 4))
 
 
-def test_a_broker_without_versions_is_judged_by_offsets_alone():
+def test_broker_is_checked_by_offsets_alone():
     assert remaining(Extent(0, 12), ExportedUpTo(10, 4)).version is None
     with pytest.raises(LogReplacedError):
         remaining(Extent(0, 9), ExportedUpTo(10, 4))
 
 
-def test_an_older_version_that_was_asked_for_has_been_exported_already():
+def test_requested_older_version_needs_no_export():
     assert remaining(Extent(0, 9, version=3), ExportedUpTo(10, 4), is_newest=False) is None
 
 
-def test_records_that_went_before_they_were_exported_are_an_error_that_names_them():
+def test_deleted_unexported_records_are_named():
     with pytest.raises(RecordsLostError, match="partition 1: offsets 10 to 14 were removed before"):
         remaining(Extent(15, 20), ExportedUpTo(10))
 
 
-def test_on_demand_an_export_goes_on_behind_what_is_lost():
+def test_export_skips_deleted_records_on_request():
     assert remaining(Extent(15, 20), ExportedUpTo(10), fail_on_data_loss=False).start_offset == 15
 
 
-def test_a_log_emptied_by_retention_behind_the_export_is_no_loss_yet():
+def test_fully_exported_log_emptied_by_retention_is_no_loss():
     assert remaining(Extent(10, 10), ExportedUpTo(10)) is None
 
 
@@ -94,7 +94,7 @@ def test_a_log_emptied_by_retention_behind_the_export_is_no_loss_yet():
     step=st.integers(1, 25),
     bytes_max=st.integers(1, 100),
 )
-def test_rounds_go_over_every_offset_once_and_in_order(ends, step, bytes_max):
+def test_waves_cover_every_offset_once_and_in_order(ends, step, bytes_max):
     parts = [part(0, end, partition=number) for number, end in enumerate(ends)]
     slices = {each.topic_partition: cut(each, step=step) for each in parts}
 
@@ -116,7 +116,7 @@ def test_rounds_go_over_every_offset_once_and_in_order(ends, step, bytes_max):
     assert versions == {each.topic_partition: 3 for each in parts if each.end_offset}  # told with the last piece
 
 
-def test_a_version_is_not_told_before_all_of_it_is_exported():
+def test_version_is_recorded_only_with_its_last_slice():
     whole = part(0, 30)
 
     rounds = cut_into_waves([whole], {whole.topic_partition: cut(whole, step=10)}, bytes_max=10)
@@ -138,7 +138,7 @@ def test_tasks_share_the_slices_and_stay_small(sizes, bytes_max, cores):
     assert all(len(task) == 1 or sum(piece.size_bytes for piece in task) <= bytes_max for task in tasks)
 
 
-def test_small_slices_go_together_but_leave_no_core_idle():
+def test_small_slices_are_combined_but_leave_no_core_idle():
     slices = [Slice("orders", number, 0, 1, size_bytes=10) for number in range(8)]
 
     assert [len(task) for task in pack_into_tasks(slices, bytes_max=1_000, tasks_min=4)] == [2, 2, 2, 2]
@@ -159,7 +159,7 @@ def test_slices_of_unknown_size_have_a_task_each():
     steps=st.lists(st.tuples(st.integers(0, 20), st.integers(0, 10), st.booleans()), max_size=20),
     bytes_max=st.integers(1, 30),
 )
-def test_whatever_happens_between_runs_each_offset_is_exported_once(steps, bytes_max):
+def test_each_offset_is_exported_once_across_runs(steps, bytes_max):
     """Of each step: how much is decided anew, how much retention takes of what is exported, whether the run dies."""
     start, end, version, done, exported = 0, 0, 0, None, []
     for decided, removed, dies in steps:

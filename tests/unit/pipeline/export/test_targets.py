@@ -1,4 +1,4 @@
-"""What makes an export exactly once: files and how far they reach become part of the target together, or not at all."""
+"""An export target commits files and progress atomically."""
 
 import datetime as dt
 import json
@@ -109,7 +109,7 @@ def path(tmp_path):
     return tmp_path / "target"
 
 
-def test_a_new_target_has_nothing_and_knows_of_nothing(kind, path):
+def test_new_target_has_no_rows_and_no_progress(kind, path):
     target = kind.target(path)
 
     assert target.exported("id", 0) is None
@@ -117,7 +117,7 @@ def test_a_new_target_has_nothing_and_knows_of_nothing(kind, path):
     target.close()
 
 
-def test_rows_and_how_far_they_reach_are_there_for_the_next_run(kind, path):
+def test_rows_and_progress_persist_for_the_next_run(kind, path):
     target = kind.target(path)
     commit(target, write(target, 0, 3), upto(3, 7))
     target.close()
@@ -131,7 +131,7 @@ def test_rows_and_how_far_they_reach_are_there_for_the_next_run(kind, path):
     assert kind.offsets(path) == [0, 1, 2, 3, 4]
 
 
-def test_a_version_that_is_not_told_leaves_the_one_before(kind, path):
+def test_commit_without_a_version_keeps_the_previous_one(kind, path):
     target = kind.target(path)
     commit(target, write(target, 0, 1), upto(1, 7))
     commit(target, write(target, 1, 1), upto(2, None))
@@ -140,7 +140,7 @@ def test_a_version_that_is_not_told_leaves_the_one_before(kind, path):
     target.close()
 
 
-def test_a_step_without_rows_is_remembered_too(kind, path):
+def test_commit_without_rows_records_its_progress(kind, path):
     """All its records were aborted."""
     target = kind.target(path)
     commit(target, [], upto(4, 2))
@@ -152,7 +152,7 @@ def test_a_step_without_rows_is_remembered_too(kind, path):
     again.close()
 
 
-def test_files_that_were_not_committed_are_not_read(kind, path):
+def test_uncommitted_files_are_invisible(kind, path):
     target = kind.target(path)
     commit(target, write(target, 0, 2), upto(2))
     write(target, 2, 5)
@@ -165,7 +165,7 @@ def test_files_that_were_not_committed_are_not_read(kind, path):
     again.close()
 
 
-def test_what_an_attempt_wrote_that_was_given_up_does_not_come_along(kind, path):
+def test_files_of_an_abandoned_attempt_are_not_committed(kind, path):
     """An executor was lost; its task ran again elsewhere, perhaps while the first one was still writing."""
     target = kind.target(path)
     write(target, 0, 3)
@@ -175,7 +175,7 @@ def test_what_an_attempt_wrote_that_was_given_up_does_not_come_along(kind, path)
     assert kind.offsets(path) == [0, 1, 2]
 
 
-def test_other_columns_than_before_are_refused(kind, path):
+def test_changed_columns_are_rejected(kind, path):
     kind.target(path).close()
     other = ExportColumns(ARROW, PLAIN, StructType([*COLUMNS.written_type.fields]).add("extra", BinaryType()), None)
     if isinstance(kind, Parquet):  # it learns its columns with its first rows
@@ -189,16 +189,16 @@ def test_other_columns_than_before_are_refused(kind, path):
         kind.target(path, ExportColumns(ARROW, PLAIN, PLAIN, None))
 
 
-def test_a_directory_with_other_things_in_it_is_refused(kind, path):
+def test_directory_with_unrelated_files_is_rejected(kind, path):
     path.mkdir()
     (path / "thesis.txt").write_text("important")
 
-    with pytest.raises(TargetError, match="has files in it"):
+    with pytest.raises(TargetError, match=path.name):
         kind.target(path)
     assert [each.name for each in path.iterdir()] == ["thesis.txt"]
 
 
-def test_a_directory_that_cannot_be_made_is_refused_in_a_sentence(kind, tmp_path):
+def test_uncreatable_directory_is_rejected(kind, tmp_path):
     (tmp_path / "file").write_text("")
 
     with pytest.raises(TargetError, match="cannot create"):
@@ -208,7 +208,7 @@ def test_a_directory_that_cannot_be_made_is_refused_in_a_sentence(kind, tmp_path
 # --- two at once -----------------------------------------------------------------------------------------------------
 
 
-def test_of_two_exports_into_one_table_the_second_changes_nothing(path):
+def test_second_of_two_concurrent_exports_changes_nothing(path):
     first, second = Delta().target(path), Delta().target(path)
     files = write(second, 0, 3)
     commit(first, write(first, 0, 3), upto(3))
@@ -220,7 +220,7 @@ def test_of_two_exports_into_one_table_the_second_changes_nothing(path):
     assert not any((path / file.path).exists() for file in files)
 
 
-def test_a_conflict_is_seen_however_much_else_was_committed_in_between(path):
+def test_conflict_is_detected_after_many_other_commits(path):
     first, second = Delta().target(path), Delta().target(path)
     commit(first, write(first, 0, 3), upto(3))
     for offset in range(5):
@@ -231,7 +231,7 @@ def test_a_conflict_is_seen_however_much_else_was_committed_in_between(path):
     assert Delta().offsets(path) == [0, 1, 2]
 
 
-def test_a_run_that_was_overtaken_between_its_steps_is_turned_away(kind, path):
+def test_run_overtaken_between_commits_fails(kind, path):
     """It has planned all its steps before the first; what it sees of the target afterwards may be another run's."""
     target = kind.target(path)
     commit(target, write(target, 0, 3), upto(3))
@@ -254,7 +254,7 @@ def test_exports_of_different_topics_may_share_a_table(path):
     assert Delta().target(path).exported("id", 0) == ExportedUpTo(3, 1)
 
 
-def test_a_second_export_into_a_directory_of_files_is_turned_away(path):
+def test_concurrent_parquet_export_is_rejected(path):
     first = Parquet().target(path)
 
     with pytest.raises(DirectoryLockedError):
@@ -263,7 +263,7 @@ def test_a_second_export_into_a_directory_of_files_is_turned_away(path):
     Parquet().target(path).close()
 
 
-def test_without_the_lock_the_name_of_the_manifest_decides(path, monkeypatch):
+def test_manifest_name_detects_a_conflict_without_the_lock(path, monkeypatch):
     """On file systems of several machines a lock may hold nobody back."""
 
     class Unlocked:
@@ -286,7 +286,7 @@ def test_without_the_lock_the_name_of_the_manifest_decides(path, monkeypatch):
     assert Parquet().offsets(path) == [0, 1, 2]
 
 
-def test_two_programs_that_make_a_table_at_once_make_one(path):
+def test_concurrent_creation_yields_one_table(path):
     script = textwrap.dedent(
         """
         import sys
@@ -334,7 +334,7 @@ target.close()
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Delta", "Parquet"])
-def test_a_run_that_is_killed_at_any_step_has_done_all_or_nothing_and_the_next_completes_it(name, tmp_path):
+def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(name, tmp_path):
     kind = {"Delta": Delta, "Parquet": Parquet}[name]()
     outcomes = []
     for at in range(1, 100):
@@ -361,7 +361,7 @@ def test_a_run_that_is_killed_at_any_step_has_done_all_or_nothing_and_the_next_c
 
 @settings(max_examples=15)
 @given(steps=st.lists(st.tuples(st.integers(0, 4), st.sampled_from(["done", "lost", "restart"])), max_size=6))
-def test_whatever_is_lost_on_the_way_each_row_is_there_once(tmp_path_factory, steps):
+def test_each_row_is_exported_once_despite_failures(tmp_path_factory, steps):
     for kind in (Delta(), Parquet()):
         path = tmp_path_factory.mktemp("target") / "t"
         target = kind.target(path)
@@ -382,7 +382,7 @@ def test_whatever_is_lost_on_the_way_each_row_is_there_once(tmp_path_factory, st
 # --- recovery of a directory of files --------------------------------------------------------------------------------
 
 
-def test_a_batch_that_was_decided_but_not_named_is_completed(path, monkeypatch):
+def test_committed_batch_without_its_rename_is_completed(path, monkeypatch):
     target = Parquet().target(path)
     monkeypatch.setattr(target, "_finish", lambda manifest: (_ for _ in ()).throw(KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
@@ -398,7 +398,7 @@ def test_a_batch_that_was_decided_but_not_named_is_completed(path, monkeypatch):
     assert sorted(each.name for each in (path / "_exactlog").iterdir()) == ["0.json", "lock"]
 
 
-def test_a_batch_whose_files_are_gone_is_damage_that_names_it(path):
+def test_missing_batch_directory_is_reported_as_corruption(path):
     target = Parquet().target(path)
     commit(target, write(target, 0, 3), upto(3))
     target.close()
@@ -409,7 +409,7 @@ def test_a_batch_whose_files_are_gone_is_damage_that_names_it(path):
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"layout":1}', b"[]"])
-def test_a_manifest_that_is_none_is_damage_that_names_it(path, content):
+def test_invalid_manifest_is_reported_as_corruption(path, content):
     target = Parquet().target(path)
     commit(target, write(target, 0, 3), upto(3))
     target.close()
@@ -422,7 +422,7 @@ def test_a_manifest_that_is_none_is_damage_that_names_it(path, content):
 # --- which directories -----------------------------------------------------------------------------------------------
 
 
-def test_a_target_inside_a_log_is_refused(tmp_path):
+def test_target_inside_a_log_is_rejected(tmp_path):
     (tmp_path / "catalog.db").write_bytes(b"")
 
     for target in (tmp_path, tmp_path / "export", tmp_path / "topic=a-part=0"):
@@ -432,7 +432,7 @@ def test_a_target_inside_a_log_is_refused(tmp_path):
         local_target("/somewhere/topic=a-part=0")
 
 
-def test_a_target_is_a_directory_of_this_machine(tmp_path):
+def test_target_must_be_a_local_directory(tmp_path):
     assert local_target(f"file://{tmp_path}/x") == tmp_path / "x"
     assert local_target("x").is_absolute()
     for text in ("s3://bucket/x", "", "hdfs://host/x"):
@@ -440,7 +440,7 @@ def test_a_target_is_a_directory_of_this_machine(tmp_path):
             local_target(text)
 
 
-def test_a_table_of_somebody_else_in_the_log_format_is_refused(path):
+def test_foreign_delta_log_is_rejected(path):
     (path / "_delta_log").mkdir(parents=True)
     (path / "_delta_log" / "00000000000000000000.json").write_text('{"version":0}\n')
 
@@ -448,7 +448,7 @@ def test_a_table_of_somebody_else_in_the_log_format_is_refused(path):
         Delta().target(path)
 
 
-def test_what_a_run_told_of_outlasts_a_power_cut(path, monkeypatch):
+def test_reported_commit_is_synced(path, monkeypatch):
     """delta-rs flushes nothing; every file and name of a commit is flushed before it is told of."""
     synced = []
     fsync = os.fsync

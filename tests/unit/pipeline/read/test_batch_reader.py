@@ -1,10 +1,10 @@
 """Filter pushdown narrows a read only on Spark versions that keep the filters with one scan."""
 
-import pyspark
 import pytest
 from pyspark.sql.datasource import EqualTo, GreaterThanOrEqual
 from pyspark.sql.types import IntegerType, LongType, StringType, StructType
 
+from exactlog.pipeline.read import batch_reader
 from exactlog.pipeline.read.batch_reader import BatchReader, open_batch_reader
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows
@@ -19,7 +19,7 @@ SCHEMA = (
 
 
 def test_push_down_on_spark_4_2_warns_and_takes_no_filter(monkeypatch, capsys):
-    monkeypatch.setattr(pyspark, "__version__", "4.2.0")
+    monkeypatch.setattr(batch_reader, "_KEEPS_FILTERS_WITH_SCAN", False)
 
     reader = open_batch_reader(SCHEMA, {"path": "data", "pushDown": "true"})
 
@@ -29,7 +29,7 @@ def test_push_down_on_spark_4_2_warns_and_takes_no_filter(monkeypatch, capsys):
 
 @pytest.mark.parametrize("column", ["offset", "delta_version"])
 def test_push_down_on_later_versions_reads_only_matching_rows(monkeypatch, tmp_path, column):
-    monkeypatch.setattr(pyspark, "__version__", "4.3.0")
+    monkeypatch.setattr(batch_reader, "_KEEPS_FILTERS_WITH_SCAN", True)
     write_log(tmp_path, seed=1, removes=False)
     reader = open_batch_reader(SCHEMA, {"path": str(tmp_path), "pushDown": "true"})
 

@@ -7,6 +7,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from exactlog.client.adapters import ClientUrlError
 from exactlog.client.ports import ClientSettings
@@ -174,20 +175,25 @@ async def test_what_was_aborted_is_neither_read_nor_counted():
 
 
 @pytest.mark.parametrize("isolation", IsolationLevel)
-async def test_offsets_that_no_batch_has_end_a_piece_too(isolation):
-    """Compaction may take the last batches below the end of a piece (B106: SPARK-25005)."""
-    cluster = cluster_with(batch(b"0"))
+async def test_empty_fetch_before_the_end_of_a_slice_is_retried(isolation):
+    """Kafka returns empty responses while a read from tiered storage is slow."""
+    cluster = cluster_with(batch(b"0"), batch(b"1"))
 
     def empty(broker, request, version):
         (topic,) = request.topics
-        looked = PartitionData(
-            partition_index=0, high_watermark=9, last_stable_offset=9 if request.isolation_level else 4
-        )
+        looked = PartitionData(partition_index=0, high_watermark=2, last_stable_offset=2)
         response = FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=(looked,))
         return FetchResponse(responses=(response,))
 
-    cluster.scripts[ApiKey.FETCH].extend([cluster.answer_fetch.__get__(cluster), empty])
-    assert await asked(cluster, lambda source: values(source, 0, 9), isolation=isolation) == [b"0"]
+    cluster.scripts[ApiKey.FETCH].extend([empty, empty])
+    assert await asked(cluster, lambda source: values(source, 0, 2), isolation=isolation) == [b"0", b"1"]
+
+
+async def test_slice_that_extends_past_the_log_fails_at_the_deadline():
+    settings = replace(SETTINGS, deadline_ms=500)
+
+    with pytest.raises(UnavailableError):
+        await asked(cluster_with(batch(b"0")), lambda source: values(source, 0, 9), settings=settings)
 
 
 async def test_records_that_are_gone_are_told_with_where_they_were_and_what_to_do():

@@ -604,7 +604,7 @@ def test_an_offset_of_another_source_is_told(log):
 
 
 def test_a_batch_ends_at_the_last_stable_offset(log):
-    """B107, SPARK-24720: the end came from the high watermark, and the job waited for what cannot be read."""
+    """SPARK-24720: the end came from the high watermark, and the job waited for what cannot be read."""
     place = log.add_partition(0)
     log.write(place, 3)
     log.write(place, 2, producer_id=1)
@@ -619,7 +619,7 @@ def test_a_batch_ends_at_the_last_stable_offset(log):
 
 
 def test_a_range_of_nothing_but_markers_and_aborted_records_is_passed(log):
-    """B106, SPARK-25005: a range that begins or ends in them looked like loss, or was asked for again and again."""
+    """SPARK-25005: a range that begins or ends in them looked like loss, or was asked for again and again."""
     place = log.add_partition(0)
     log.write(place, 3, producer_id=1)
     log.finish(place, 1, is_commit=False)

@@ -1,4 +1,4 @@
-"""Batches of the sink without Spark: begun, written by tasks and ended, against a real broker."""
+"""The sink's begin, write and commit steps against a real broker, without Spark."""
 
 import pickle
 import threading
@@ -81,7 +81,7 @@ def values_of(options, **how):
 
 
 @pytest.mark.parametrize("codec", Compression)
-def test_all_of_a_record_arrives(options, codec):
+def test_all_record_fields_are_written(options, codec):
     batch = rows(
         [b"one", None, b""],
         key=pa.array([b"k", b"", None], pa.binary()),
@@ -97,7 +97,7 @@ def test_all_of_a_record_arrives(options, codec):
     ]
 
 
-def test_nothing_is_seen_before_all_of_it_is(options):
+def test_rows_are_invisible_until_the_commit(options):
     transaction = begin(options, options.group_id)
     outcomes = [write(options, transaction, rows([b"%d" % task] * 5, partition=task), task=task) for task in range(3)]
     assert values_of(options, while_open=True) == []
@@ -107,7 +107,7 @@ def test_nothing_is_seen_before_all_of_it_is(options):
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {(options.topic, 0): (1, '{"query":null}')}
 
 
-def test_of_an_aborted_batch_nothing_is_seen_and_nothing_recorded(options):
+def test_aborted_batch_leaves_no_rows_and_no_record(options):
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"lost"]))
     abort(options, transaction)
@@ -118,7 +118,7 @@ def test_of_an_aborted_batch_nothing_is_seen_and_nothing_recorded(options):
     assert values_of(options) == [b"kept"]
 
 
-def test_many_rows_go_in_batches_of_bounded_size_and_in_order(options):
+def test_many_rows_are_sent_in_ordered_bounded_batches(options):
     count, per_batch = 150_000, 10_000
     numbers = [b"%0100d" % number for number in range(count)]
     assert write_batch(options, *(rows(numbers[start : start + per_batch]) for start in range(0, count, per_batch)))
@@ -130,7 +130,7 @@ def test_many_rows_go_in_batches_of_bounded_size_and_in_order(options):
     assert max(header.record_count for header in headers) <= task_writer.BATCH_ROWS_MAX
 
 
-def test_what_waits_in_many_partitions_is_bounded(broker, options, monkeypatch):
+def test_buffered_rows_are_bounded_across_partitions(broker, options, monkeypatch):
     monkeypatch.setattr(task_writer, "PENDING_BYTES_MAX", 20_000)
     monkeypatch.setattr(task_writer, "IN_FLIGHT_BYTES_MAX", 5_000)
     batches = [rows([b"%0100d" % number] * 3, partition=number % 3) for number in range(200)]
@@ -140,7 +140,7 @@ def test_what_waits_in_many_partitions_is_bounded(broker, options, monkeypatch):
     assert [len({each.batch.base_offset for each in consumed}) > 2 for consumed in found.values()] == [True] * 3
 
 
-def test_a_batch_that_is_too_large_for_the_topic_goes_in_parts(broker, options):
+def test_oversized_batch_is_split(broker, options):
     small = changed(options, topic=f"{options.topic}-small")
     broker.create_topic(small.topic, partitions=1, config={"max.message.bytes": 5_000})
     numbers = [b"%0100d" % number for number in range(1_000)]
@@ -155,12 +155,12 @@ def test_a_batch_that_is_too_large_for_the_topic_goes_in_parts(broker, options):
     assert len(values_of(small)) == 1_000
 
 
-def test_a_batch_without_rows_is_recorded(options):
+def test_empty_batch_is_recorded(options):
     assert not write_batch(options)
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {(options.topic, 0): (1, '{"query":null}')}
 
 
-def test_a_batch_without_a_name_is_written_whenever_it_is_asked_for_and_recorded_nowhere(options):
+def test_batch_without_txn_app_id_is_always_written_and_never_recorded(options):
     nameless = changed(options, txn_app_id=None, txn_version=None)
     for _ in range(2):
         outcome = write(nameless, begin(nameless, options.topic), rows([b"again"]), version=None)
@@ -170,7 +170,7 @@ def test_a_batch_without_a_name_is_written_whenever_it_is_asked_for_and_recorded
     assert recorded_offsets(options.bootstrap, options.topic) == {}
 
 
-def test_rows_for_several_topics_count_together_and_each_topic_records_the_batch(broker, options):
+def test_write_to_several_topics_records_the_batch_in_each(broker, options):
     others = [f"{options.topic}-{number}" for number in range(2)]
     for name in others:
         broker.create_topic(name, partitions=2)
@@ -189,7 +189,7 @@ def test_rows_for_several_topics_count_together_and_each_topic_records_the_batch
 # --- once -----------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_that_was_recorded_is_not_written_again(options):
+def test_recorded_batch_is_skipped(options):
     assert write_batch(options, rows([b"x"]), version=4, query="q")
     for version in (4, 3, 0):
         assert not write_batch(options, rows([b"again"]), version=version, query="q")
@@ -211,7 +211,7 @@ def test_one_name_and_version_is_written_once_to_each_topic(broker, options):
     assert found == [[b"good"], [b"bad"], [b"new"]]
 
 
-def test_another_query_may_go_on_where_the_first_has_come_to_but_not_before(options):
+def test_other_query_may_write_only_newer_batch_numbers(options):
     assert write_batch(options, rows([b"x"]), version=4, query="first")
     with pytest.raises(TwoQueriesError, match=r"first.* 4.* 4.*second"):
         write_batch(options, rows([b"again"]), version=4, query="second")
@@ -220,7 +220,7 @@ def test_another_query_may_go_on_where_the_first_has_come_to_but_not_before(opti
     assert values_of(options) == [b"x", b"y"]
 
 
-def test_to_begin_aborts_what_an_earlier_driver_has_left_and_fences_it(options):
+def test_begin_aborts_and_fences_an_earlier_driver(options):
     left = begin(options, options.group_id)
     outcome = write(options, left, rows([b"left"]))
     assert write_batch(options, rows([b"x"]))
@@ -231,7 +231,7 @@ def test_to_begin_aborts_what_an_earlier_driver_has_left_and_fences_it(options):
     assert values_of(options) == [b"x"]
 
 
-def test_a_commit_that_came_through_unheard_is_found_by_the_next_attempt(options):
+def test_commit_with_a_lost_response_is_found_by_the_next_attempt(options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
     commit(options, [outcome])
     abort(options, outcome.transaction)  # as Spark does when a commit has failed
@@ -239,7 +239,7 @@ def test_a_commit_that_came_through_unheard_is_found_by_the_next_attempt(options
     assert values_of(options) == [b"x"]
 
 
-def test_a_broker_that_is_restarted_in_the_middle_of_a_batch_loses_and_doubles_nothing(broker, options):
+def test_broker_restart_during_a_batch_loses_and_duplicates_nothing(broker, options):
     def slowly():
         yield rows([b"%d" % number for number in range(100)])
         broker.restart()
@@ -257,7 +257,7 @@ def test_a_broker_that_is_restarted_in_the_middle_of_a_batch_loses_and_doubles_n
 # --- one owner for each partition -----------------------------------------------------------------------------
 
 
-def test_a_task_does_not_write_where_another_one_has(options):
+def test_task_rejects_a_partition_that_another_task_wrote(options):
     transaction = begin(options, options.group_id)
     first = write(options, transaction, rows([b"x"]))
     second = run_task(options, transaction, BatchId(0, None), [rows([b"y"])], spread_from=1)
@@ -270,7 +270,7 @@ def test_a_task_does_not_write_where_another_one_has(options):
     assert values_of(options) == []
 
 
-def test_what_an_attempt_that_is_gone_has_written_is_not_taken_for_that_of_the_next(options):
+def test_retry_rejects_the_records_of_an_earlier_attempt(options):
     """As when a stage is run again: the attempt is called the first, and writes as much."""
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"x"]))
@@ -278,7 +278,7 @@ def test_what_an_attempt_that_is_gone_has_written_is_not_taken_for_that_of_the_n
         write(options, transaction, rows([b"y"]))
 
 
-def test_two_tasks_that_do_not_see_each_other_are_found_by_their_sequences(options, monkeypatch):
+def test_concurrent_tasks_in_one_partition_are_detected_by_sequence(options, monkeypatch):
     monkeypatch.setattr(task_writer, "is_written_to", unseen)
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"x"] * 3))
@@ -286,7 +286,7 @@ def test_two_tasks_that_do_not_see_each_other_are_found_by_their_sequences(optio
         write(options, transaction, rows([b"y"] * 2), task=1)
 
 
-def test_two_tasks_that_write_just_as_much_are_found_by_what_they_tell(options, monkeypatch):
+def test_tasks_with_equal_row_counts_in_one_partition_are_detected_at_commit(options, monkeypatch):
     monkeypatch.setattr(task_writer, "is_written_to", unseen)
     transaction = begin(options, options.group_id)
     outcomes = [write(options, transaction, rows([b"x"]), task=task) for task in range(2)]
@@ -299,7 +299,7 @@ async def unseen(*_):
 
 
 @pytest.mark.parametrize("sequence", [1, 0])
-def test_what_no_task_has_told_of_is_not_committed(options, sequence):
+def test_unreported_records_prevent_the_commit(options, sequence):
     """An attempt that goes on unseen has added to a partition, or written where no task has."""
     transaction = begin(options, options.group_id)
     outcome = write(options, transaction, rows([b"x"]))
@@ -327,7 +327,7 @@ def test_what_no_task_has_told_of_is_not_committed(options, sequence):
 # --- the transaction is over ----------------------------------------------------------------------------------
 
 
-def test_a_batch_that_takes_longer_than_its_transaction_may_is_told_what_to_change(options):
+def test_slow_batch_reports_the_transaction_timeout(options):
     hasty = changed(options, transaction_timeout_ms=TIMEOUT_MS)
     outcome = write(hasty, begin(hasty, hasty.group_id), rows([b"x"]))
     wait_until_ended(hasty)
@@ -337,7 +337,7 @@ def test_a_batch_that_takes_longer_than_its_transaction_may_is_told_what_to_chan
     assert values_of(options) == []
 
 
-def test_a_task_that_comes_after_the_timeout_is_told_the_same(options):
+def test_task_started_after_the_timeout_reports_it(options):
     hasty = changed(options, transaction_timeout_ms=TIMEOUT_MS)
 
     def slowly():
@@ -361,7 +361,7 @@ def wait_until_ended(options):
         time.sleep(0.05)
 
 
-def test_an_end_from_outside_is_told_as_one(broker, options):
+def test_external_abort_is_reported(broker, options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
     broker.clock.advance_ms(options.transaction_timeout_ms + 1)  # by the broker's clock alone
     while is_ongoing(options.bootstrap, options.txn_app_id):
@@ -371,7 +371,7 @@ def test_an_end_from_outside_is_told_as_one(broker, options):
     assert values_of(options) == []
 
 
-def test_the_failure_that_came_by_itself_is_told_before_those_that_followed_from_it(options):
+def test_root_cause_is_raised_before_consequent_task_failures(options):
     transaction = begin(options, options.group_id)
     followed = TaskFailure.of(TransactionEndedError("it was aborted"), transaction)
     cause = TaskFailure.of(InvalidRowError("a row is wrong", hint="mend it"), transaction)
@@ -380,7 +380,7 @@ def test_the_failure_that_came_by_itself_is_told_before_those_that_followed_from
     assert caught.value.hint == "mend it"
 
 
-def test_a_task_that_fails_lets_the_others_stop(options):
+def test_failed_task_stops_the_others(options):
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"x"]))
     failure = run_task(options, transaction, BatchId(0, None), [rows([b"y"], partition=7)], spread_from=1)
@@ -391,14 +391,14 @@ def test_a_task_that_fails_lets_the_others_stop(options):
 # --- what a batch cannot begin with ---------------------------------------------------------------------------
 
 
-def test_a_timeout_that_the_broker_does_not_allow_is_named(options):
+def test_timeout_above_the_brokers_limit_is_rejected(options):
     long = changed(options, transaction_timeout_ms=900_001)
     with pytest.raises(ConfigError, match="transactionTimeoutMs 900001") as caught:
         begin(long, long.group_id)
     assert caught.value.kafka_error is ErrorCode.INVALID_TRANSACTION_TIMEOUT
 
 
-def test_a_topic_that_does_not_exist_is_named_unless_the_broker_creates_it(options):
+def test_missing_topic_is_named_unless_the_broker_creates_it(options):
     new = changed(options, topic=f"{options.topic}-new")
     assert write_batch(new, rows([b"x"]))
     assert values_of(new) == [b"x"]
@@ -416,7 +416,7 @@ def test_a_topic_that_does_not_exist_is_named_unless_the_broker_creates_it(optio
         assert str(failure.error()) == "topic nowhere does not exist"
 
 
-def test_a_broker_that_is_not_there_is_named(options, monkeypatch):
+def test_unreachable_broker_is_named(options, monkeypatch):
     hasty = sink_transaction.ClientSettings(deadline_ms=300)
     monkeypatch.setattr(sink_transaction, "CONTACT_SETTINGS", hasty)
     away = changed(options, bootstrap="127.0.0.1:1")
@@ -424,14 +424,14 @@ def test_a_broker_that_is_not_there_is_named(options, monkeypatch):
         begin(away, away.group_id)
 
 
-def test_an_abort_that_no_broker_hears_is_no_failure_of_its_own(options, monkeypatch, caplog):
+def test_abort_without_a_broker_does_not_raise(options, monkeypatch, caplog):
     transaction = begin(options, options.group_id)
     monkeypatch.setattr(sink_transaction, "CONTACT_SETTINGS", sink_transaction.ClientSettings(deadline_ms=300))
     abort(changed(options, bootstrap="127.0.0.1:1"), transaction)
     assert f"transaction exactlog-sink-{options.txn_app_id} was not aborted" in caplog.text
 
 
-def test_only_the_first_attempt_of_a_task_writes_and_only_one_at_a_time():
+def test_retried_and_speculative_attempts_are_rejected():
     check_attempt(attempt_number=0, is_speculative=False)
     with pytest.raises(RetriedTaskError, match=r"attempt 3"):
         check_attempt(attempt_number=2, is_speculative=False)
@@ -439,7 +439,7 @@ def test_only_the_first_attempt_of_a_task_writes_and_only_one_at_a_time():
         check_attempt(attempt_number=0, is_speculative=True)
 
 
-def test_what_the_rows_fail_with_comes_through_and_no_thread_is_left(options):
+def test_input_error_propagates_and_leaves_no_thread(options):
     def broken():
         yield rows([b"x"])
         raise OSError("the shuffle is gone")
@@ -449,7 +449,7 @@ def test_what_the_rows_fail_with_comes_through_and_no_thread_is_left(options):
     assert [thread.name for thread in threading.enumerate() if thread.name == "exactlog-client"] == []
 
 
-def test_all_that_travels_can_be_pickled(options):
+def test_task_messages_can_be_pickled(options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
     assert pickle.loads(pickle.dumps(outcome)) == outcome
     assert connect(f"kafka://{options.bootstrap}")  # and nothing of it holds a connection

@@ -1,4 +1,4 @@
-"""The writers as Spark uses them, without Spark: made, pickled, run and ended in what would be several processes."""
+"""The writers without Spark, created, pickled, run and committed as Spark does it across processes."""
 
 import uuid
 
@@ -79,7 +79,7 @@ def values_of(options, **how):
     return committed_values(options["bootstrap"], options["topic"], **how)
 
 
-def test_a_micro_batch_is_begun_where_it_is_sent_from_and_committed_where_nothing_is_known_of_it(options, task):
+def test_micro_batch_begins_when_pickled_and_commits_in_a_new_writer(options, task):
     copies = [sent(stream_writer(options))] * 2
     messages = []
     for number, copy in enumerate(copies):
@@ -93,7 +93,7 @@ def test_a_micro_batch_is_begun_where_it_is_sent_from_and_committed_where_nothin
     }
 
 
-def test_to_make_a_writer_disturbs_nobody_and_to_send_it_twice_begins_once(options, task):
+def test_new_writer_fences_nothing_and_repeated_pickling_begins_once(options, task):
     writer = stream_writer(options)
     first, second = sent(writer), sent(writer)
     assert first._transaction == second._transaction
@@ -104,7 +104,7 @@ def test_to_make_a_writer_disturbs_nobody_and_to_send_it_twice_begins_once(optio
     assert values_of(options) == [b"x"]
 
 
-def test_where_no_task_can_tell_what_is_to_be_aborted_a_note_does(options, task):
+def test_abort_without_task_results_uses_the_transaction_file(options, task):
     task()
     sent(stream_writer(options)).write(iter(rows(b"x")))
     assert is_ongoing(options["bootstrap"], options["topic"])
@@ -115,7 +115,7 @@ def test_where_no_task_can_tell_what_is_to_be_aborted_a_note_does(options, task)
     assert values_of(options) == []
 
 
-def test_a_stale_note_ends_nothing_of_who_has_taken_over(options, task):
+def test_stale_transaction_file_does_not_abort_a_newer_transaction(options, task):
     task()
     sent(stream_writer(options)).write(iter(rows(b"x")))
     other = sent(stream_writer(options | {"compression": "zstd"}))
@@ -156,7 +156,7 @@ def test_micro_batch_replanned_over_other_input_is_rejected(options, task, tmp_p
     assert values_of(options) == [b"a", b"b"]
 
 
-def test_another_query_of_that_name_is_told_on_the_driver(options, task):
+def test_other_query_with_the_same_txn_app_id_fails_on_the_driver(options, task):
     task(batch=3)
     stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x")))], 3)
     task(batch=2, query="another")
@@ -167,7 +167,7 @@ def test_another_query_of_that_name_is_told_on_the_driver(options, task):
     assert caught.value.__notes__[0] == f"hint: {caught.value.hint}"
 
 
-def test_only_a_task_of_a_micro_batch_writes_and_only_its_first_attempt(options, task):
+def test_only_the_first_attempt_of_a_micro_batch_task_writes(options, task):
     copy = sent(stream_writer(options))
     with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
@@ -182,7 +182,7 @@ def test_only_a_task_of_a_micro_batch_writes_and_only_its_first_attempt(options,
         copy.write(iter(rows(b"x")))
 
 
-def test_a_batch_travels_with_its_transaction(options, task):
+def test_batch_writer_carries_its_transaction_through_pickling(options, task):
     named = options | {"txnversion": "4"}
     copy = sent(BatchWriter(SCHEMA, named, False))
     task(batch=None, query=None)
@@ -194,7 +194,7 @@ def test_a_batch_travels_with_its_transaction(options, task):
     assert recorded_offsets(options["bootstrap"], options["topic"]) == {(options["topic"], 0): (5, '{"query":null}')}
 
 
-def test_a_wrong_write_is_refused_where_the_writer_is_made(options):
+def test_invalid_write_is_rejected_by_the_constructor(options):
     with pytest.raises(InvalidOptionError, match="a log cannot be overwritten"):
         StreamWriter(SCHEMA, options, True)
     with pytest.raises(InvalidOptionError, match="txnAppId is given without txnVersion"):
