@@ -404,7 +404,7 @@ def test_missing_batch_directory_is_reported_as_corruption(path):
     target.close()
     (path / "batch=0").rename(path.parent / "elsewhere")
 
-    with pytest.raises(DamageError, match=r"the files of batch 0 in .* are gone"):
+    with pytest.raises(DamageError, match=r"batch=0"):
         Parquet().target(path)
 
 

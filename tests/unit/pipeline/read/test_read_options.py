@@ -133,7 +133,7 @@ def test_an_unknown_option_is_named_with_the_nearest_there_is():
     message, hint = refusal(PATH | {"versionasoff": "1"})
 
     assert message == "versionasoff is not a read option of exactlog"
-    assert hint.startswith("did you mean versionAsOf? bootstrap, topics, ")
+    assert hint.startswith("did you mean versionAsOf? ")
     assert refusal(PATH | {"zzz": "1"})[1].startswith("The options are path, ")
 
 

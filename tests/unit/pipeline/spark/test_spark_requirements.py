@@ -71,7 +71,7 @@ def test_no_java_at_all_is_said(monkeypatch):
 
     with pytest.raises(JavaMissingError, match="there is no java on the PATH") as raised:
         require_java()
-    assert "JDK, 17 or later" in raised.value.hint
+    assert "JDK 17" in raised.value.hint
 
 
 def test_java_home_goes_before_the_path(monkeypatch, tmp_path):
