@@ -26,7 +26,7 @@ from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema, check_schema
-from exactlog.pipeline.spark.jvm_output import warn_from_worker
+from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa

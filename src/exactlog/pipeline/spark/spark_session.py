@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import explain, java_message
-from exactlog.pipeline.spark.jvm_output import JvmOutput
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
     require_java,
     require_spark,
 )
+from exactlog.pipeline.worker_warnings import JvmOutput
 
 if TYPE_CHECKING:
     from py4j.java_gateway import JavaGateway

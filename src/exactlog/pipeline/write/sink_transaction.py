@@ -23,7 +23,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
-from exactlog.pipeline.spark.jvm_output import warn_from_worker
+from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
