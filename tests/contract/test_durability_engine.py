@@ -12,9 +12,9 @@ from exactlog.storage.engines.port import (
     GroupWrite,
     PublishFailed,
     SegmentWrite,
-    StorageRefused,
     Stored,
     SyncFailed,
+    WriteFailed,
 )
 from tests.support.engine_rounds import (
     DELTA_LOG,
@@ -256,7 +256,7 @@ def test_a_full_disk_at_any_write_leaves_whole_groups_and_nothing_of_the_refused
         kinds.append(type(outcome))
         assert "No space left on device" in outcome.reason
         assert NAME in outcome.reason
-        if isinstance(outcome, StorageRefused):
+        if isinstance(outcome, WriteFailed):
             stored = groups[: outcome.groups_stored]
             assert content_of(filesystem) == content_with(before, *stored)
             rest = groups[outcome.groups_stored :]
@@ -267,8 +267,8 @@ def test_a_full_disk_at_any_write_leaves_whole_groups_and_nothing_of_the_refused
             assert engine.commit([rounds.write(*documents_of(*rest), durable=durable)]) == [Stored()]
             assert content_of(filesystem) == content_with(before, *groups)
     assert outcome == Stored()
-    assert set(kinds) <= {StorageRefused, PublishFailed, SyncFailed}
-    assert kinds.count(StorageRefused) >= 6
+    assert set(kinds) <= {WriteFailed, PublishFailed, SyncFailed}
+    assert kinds.count(WriteFailed) >= 6
 
 
 def test_a_refused_write_of_bytes_that_cannot_be_cut_off_is_as_final_as_a_failed_sync(engine, filesystem, rounds):

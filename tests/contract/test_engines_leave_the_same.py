@@ -8,7 +8,7 @@ from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines import commit_journal_engine as journal_engine
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from tests.support.partitions import JOURNAL, ROOT, DataDirectory, batch_of, sequenced, values_of
 
 CONFIG = TopicConfig(segment_bytes=500, file_delete_delay_ms=0)
@@ -58,7 +58,7 @@ class Run:
     def on_terms(self, place, number):
         self.round()
         self.disk.publish(self.partitions[place])
-        outcome = self.disk.append_on_terms(self.partitions[place], batch_of(b"on terms"), txn_id=f"id-{number}")
+        outcome = self.disk.append_conditional(self.partitions[place], batch_of(b"on terms"), txn_id=f"id-{number}")
         self.round()
         assert isinstance(outcome.outcome, Committed)
         self.told.append((outcome.outcome.offset_start, outcome.outcome.offset_end))
@@ -133,7 +133,7 @@ def test_segments_are_the_same_bytes_and_tables_have_the_same_content(script):
     assert journaled.list_names(JOURNAL) == []
     for place, directory in enumerate(DIRECTORIES):
         assert segments_of(files, directory) == segments_of(journaled, directory)
-        assert [finding for finding in audit_table(journaled, directory).findings if finding.is_damage] == []
+        assert [finding for finding in verify_table(journaled, directory).findings if finding.is_damage] == []
         assert table_of(files, place) == table_of(journaled, place)
 
 

@@ -18,7 +18,7 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.findings import Severity
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import Broker, Crashed, FailingFilesystem
 from tests.support.audits import CONFIG, SEGMENTS, audit, commit_name, content_of, damage, flip, put, written
 from tests.support.partitions import (
@@ -329,9 +329,9 @@ def test_copies_made_under_load_and_the_directory_itself_have_notes_at_the_most(
         wait_until((partition / "_delta_log" / f"{1:020d}.json").exists)
         for number in range(5):
             copy_live(partition, tmp_path / f"copy-{number}")
-            reports += [audit_table(OsFilesystem(), str(partition), is_deep=True)]
-    reports += [audit_table(OsFilesystem(), str(tmp_path / f"copy-{number}"), is_deep=True) for number in range(5)]
+            reports += [verify_table(OsFilesystem(), str(partition), is_deep=True)]
+    reports += [verify_table(OsFilesystem(), str(tmp_path / f"copy-{number}"), is_deep=True) for number in range(5)]
 
     assert [finding for report in reports for finding in report.findings if finding.is_damage] == []
     assert all(report.version > 0 for report in reports)
-    assert audit_table(OsFilesystem(), str(partition)).records >= 20
+    assert verify_table(OsFilesystem(), str(partition)).records >= 20

@@ -18,8 +18,8 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.engines import commit_journal_engine as journal_engine
-from exactlog.storage.engines.commit_journal_engine import JournalEngine
-from exactlog.storage.engines.port import StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
+from exactlog.storage.engines.port import Stored, SyncFailed, WriteFailed
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.operation_log import STEPS
@@ -227,7 +227,7 @@ class Life:
 
     def append(self):
         """Batches for some of the partitions, which are under way."""
-        self.was_atomic = isinstance(self.disk.engine, JournalEngine)
+        self.was_atomic = isinstance(self.disk.engine, CommitJournalEngine)
         for key in self.chance.sample(KEYS, self.chance.randint(1, len(KEYS))):
             for _ in range(self.chance.randint(1, 3)):
                 self.values += 1
@@ -242,7 +242,7 @@ class Life:
                 raise SyncFailedError(outcome.reason)
             if outcome == Stored():
                 model.acknowledged += model.under_way
-            assert isinstance(outcome, (Stored, StorageRefused))
+            assert isinstance(outcome, (Stored, WriteFailed))
             model.under_way = []
             assert partition.high_watermark == len(model.acknowledged)
 
@@ -286,7 +286,7 @@ class Life:
         self.disk.settle()
 
     def end_file(self):
-        if isinstance(self.disk.engine, JournalEngine):
+        if isinstance(self.disk.engine, CommitJournalEngine):
             part = self.disk.engine.end_file()
             if part is not None:
                 self.disk.ended.append(part)
@@ -296,7 +296,7 @@ class Life:
         self.values += 1
         self.was_atomic = False  # of one partition
         self.models[key].under_way = [b"%06d" % self.values]
-        asked = self.disk.append_on_terms(
+        asked = self.disk.append_conditional(
             self.disk.opened[key], batch_of(*self.models[key].under_way), txn_id=f"id-{self.values}"
         )
         self.run_round()

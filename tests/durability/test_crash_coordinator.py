@@ -146,7 +146,7 @@ class Life:
                     self.runner.when_committed(told)
             case group_id, None:
                 self.runner.decide(
-                    lambda shard, now_ms: shard.delete_group(group_id, waiter, now_ms=now_ms), asker=waiter
+                    lambda shard, now_ms: shard.delete_group(group_id, waiter, now_ms=now_ms), request_waiter=waiter
                 )
             case group_id, offset, *producer:
                 fields = {
@@ -156,7 +156,7 @@ class Life:
                     "group_instance_id": None,
                     "offsets": (NewOffset(PLACE, offset, -1, ""),),
                 }
-                self.runner.decide(partial(_commit, fields, producer, waiter), asker=waiter)
+                self.runner.decide(partial(_commit, fields, producer, waiter), request_waiter=waiter)
         return waiter
 
     async def run(self, script, *, since=0):

@@ -13,7 +13,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.storage.engines import commit_journal_engine as journal_engine
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.findings import Kind
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.partitions import (
@@ -169,7 +169,7 @@ def check(content, life, *, is_promised):
         for first in range(start, end + 1):
             found = partition.committed.aborted_transactions(first, end)
             assert found == aborted_transactions(log, first, end)
-        report = audit_table(copy_of(disk.filesystem), DIRECTORY)
+        report = verify_table(copy_of(disk.filesystem), DIRECTORY)
         assert [finding for finding in report.findings if _is_wrong(finding)] == []
         again = copy_of(disk.filesystem)
     with DataDirectory(again, config=CONFIG, leader_epoch=9, **life.mode, **SETTINGS) as disk:

@@ -14,7 +14,7 @@ from exactlog.pipeline import compact_log
 from exactlog.storage.deltalog.table_reader import find_tables, open_table
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory
+from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_client import Topic as RawTopic
@@ -78,7 +78,7 @@ def test_tasks_do_what_one_process_does(spark, directory, tmp_path):
     assert (report.partitions, report.compacted, report.failed, report.partitions_left) == (3, 3, 0, 0)
     assert report.bytes < report.bytes_before
     assert f"partition 3 of 3: {report.records_removed} records removed" in told[-1]
-    assert audit_data_directory(OsFilesystem(), str(directory)).damage == 0
+    assert verify_data_directory(OsFilesystem(), str(directory)).damage == 0
     again = compact_log(spark, path=directory)
     assert (again.records_removed, again.compacted, again.bytes) == (0, 0, report.bytes)
 

@@ -17,7 +17,7 @@ from exactlog.pipeline.export.plan import LogReplacedError
 from exactlog.pipeline.jobs import verify_log as verify_job
 from exactlog.pipeline.jobs.verify_log import verify_log
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory
+from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.testing import Broker
 from tests.support.replicated_store import replicate, rows_in, write_journals
 from tests.support.transactions import BrokerWriter
@@ -62,7 +62,7 @@ def test_tasks_find_what_one_process_finds_and_change_nothing(spark, directory):
 
     report = verify_log(spark, path=directory, progress=told.append)
 
-    assert report.audit == audit_data_directory(OsFilesystem(), str(directory))
+    assert report.audit == verify_data_directory(OsFilesystem(), str(directory))
     assert (report.damage, report.partitions_left, report.is_stopped) == (0, 0, False)
     assert report.partitions == len(list(directory.glob("topic=*")))
     assert report.records >= 122
@@ -83,7 +83,7 @@ def test_damage_in_several_partitions_is_found_as_one_process_finds_it(spark, di
 
     report = verify_log(spark, path=directory, deep=is_deep)
 
-    assert report.audit == audit_data_directory(OsFilesystem(), str(directory), is_deep=is_deep)
+    assert report.audit == verify_data_directory(OsFilesystem(), str(directory), is_deep=is_deep)
     kinds = {str(finding.kind) for finding in report.audit.findings}
     assert kinds == {"partition-missing", "foreign-file"}
     hurt = {table.partition for table in report.audit.tables if any(finding.is_damage for finding in table.findings)}

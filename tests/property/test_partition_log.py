@@ -6,8 +6,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.engines.port import StorageRefused
-from exactlog.storage.partition.partition_log import Appended, AppendRefused
+from exactlog.storage.engines.port import WriteFailed
+from exactlog.storage.partition.partition_log import Appended, AppendRejected
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import (
     DataDirectory,
@@ -78,7 +78,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
         """Sends a batch; `told` is its offset or its error, to be told once all of head is committed."""
         ask = self.disk.append(self.partition, batch.encode())
         if isinstance(told, ErrorCode):
-            assert isinstance(ask.outcome, AppendRefused)
+            assert isinstance(ask.outcome, AppendRejected)
             assert ask.outcome.error_code == told
         else:
             assert isinstance(ask.outcome, Appended)
@@ -149,7 +149,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
         stored_batches = sum(
             len(group.headers) for carried in self.partition._in_flight[:groups_stored] for group in carried.groups
         )
-        self.disk.complete_round(taken, [StorageRefused("no room", groups_stored)])
+        self.disk.complete_round(taken, [WriteFailed("no room", groups_stored)])
         self.committed += stored_batches
         self.give_up()
 

@@ -7,11 +7,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.log.producer_state import NO_SEQUENCE
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.engines.port import StorageRefused
-from exactlog.storage.partition.partition_log import Appended, AppendRefused
+from exactlog.storage.engines.port import WriteFailed
+from exactlog.storage.partition.partition_log import Appended, AppendRejected
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.findings import Severity
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from tests.support.partitions import (
     DIRECTORY,
     DataDirectory,
@@ -81,7 +81,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
     def expect(self, ask, told):
         """`told` is an entry that the log has now, or had already, or an error."""
         if isinstance(told, ErrorCode):
-            assert isinstance(ask.outcome, AppendRefused), ask.outcome
+            assert isinstance(ask.outcome, AppendRejected), ask.outcome
             assert ask.outcome.error_code is told
             return
         assert isinstance(ask.outcome, Appended), ask.outcome
@@ -210,7 +210,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.round is not None and self.round[1] is None)
     @rule()
     def have_the_round_refused(self):
-        self.disk.complete_round(self.round[0], [StorageRefused("no room", 0)])
+        self.disk.complete_round(self.round[0], [WriteFailed("no room", 0)])
         del self.log[self.committed :]
         self.round, self.in_flight = None, 0
 
@@ -254,7 +254,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
         with DataDirectory(replayed, config=CONFIG, flush_mode=self.flush_mode, **SETTINGS) as other:
             other.clock.time_ms = self.disk.clock.time_ms
             assert state_of(other.open()) == state_of(self.partition)
-        report = audit_table(copy_of(self.disk.filesystem), DIRECTORY)
+        report = verify_table(copy_of(self.disk.filesystem), DIRECTORY)
         assert [finding for finding in report.findings if finding.is_damage and not self.is_allowed(finding)] == []
         if flush_mode is not self.flush_mode:
             self.flush_mode = flush_mode

@@ -15,7 +15,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.engines.port import RoundGuarantee
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import FailingFilesystem
 from tests.support.partitions import ORDERS, Ask, DataDirectory, batch_of, sequenced, state_of
 from tests.support.stepped_committer import SteppedCommitter
@@ -50,15 +50,15 @@ class Schedule:
             self.chance.choice([queue for queue in queues if queue]).popleft()()
             return
         deeds = [self.append, self.abort_transaction, self.move_log_start, self.sweep] * 2
-        deeds += [self.append_on_terms, self.wait_for_version, *([self.refuse] if self.refuses else [])]
+        deeds += [self.append_conditional, self.wait_for_version, *([self.refuse] if self.refuses else [])]
         self.chance.choice(deeds)(self.chance.choice(self.partitions))
 
     def append(self, partition):
         self.asks.append(self.disk.append(partition, sequenced(len(self.asks), 0, b"plain")))
 
-    def append_on_terms(self, partition):
+    def append_conditional(self, partition):
         txn_id, expected = f"id-{self.chance.randrange(8)}", self.chance.choice([None, partition.table.version])
-        ask = self.disk.append_on_terms(partition, batch_of(b"v"), txn_id=txn_id, expected_version=expected)
+        ask = self.disk.append_conditional(partition, batch_of(b"v"), txn_id=txn_id, expected_version=expected)
         self.asks.append(ask)
         self.on_terms.append((partition.topic_partition, txn_id, ask))
 
@@ -114,7 +114,7 @@ class Schedule:
             for partition in self.partitions:
                 assert (partition.failure, partition.has_unpublished) == (None, False)
                 assert state_of(again.open(partition.topic_partition)) == state_of(partition)
-                findings = audit_table(again.filesystem, partition.directory).findings
+                findings = verify_table(again.filesystem, partition.directory).findings
                 assert [finding for finding in findings if finding.is_damage] == []
 
     def start_on(self, filesystem):

@@ -27,7 +27,7 @@ from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.settings import FlushMode
 from tests.support.group_runtime import Waiting
 from tests.support.partitions import DataDirectory
@@ -231,7 +231,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         told = []
         self.runner.when_committed(told.append)
         taken, self.taken = self.taken, None
-        self.rounds.finish(taken, [StorageRefused("no space left", 0)] * len(taken))
+        self.rounds.finish(taken, [WriteFailed("no space left", 0)] * len(taken))
         assert told or not any(write.size_bytes for _, write in taken)
         if told:
             del self.decided[self.committed :]

@@ -3,12 +3,12 @@
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.log.compaction import CompactionPlace, compact_partition
+from exactlog.log.compaction import PartitionToCompact, compact_partition
 from exactlog.node.clock import SystemClock
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_replay import JournaledTail
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 
 COMPACT = TopicConfig(
     overrides={"cleanup.policy": "compact"}, cleanup_policy=("compact",), segment_bytes=1_500, index_interval_bytes=300
@@ -29,10 +29,10 @@ class ClockAt:
         return self.time_ms
 
 
-def place_of(root, table, *, config=COMPACT, is_trial=False):
+def place_of(root, table, *, config=COMPACT, is_dry_run=False):
     """A partition that is to be compacted, by what its table says."""
     metadata = table.metadata
-    return CompactionPlace(
+    return PartitionToCompact(
         root=str(root),
         name=print_partition_directory_name(metadata.topic, metadata.partition),
         topic=metadata.topic,
@@ -43,14 +43,14 @@ def place_of(root, table, *, config=COMPACT, is_trial=False):
         node_id=1,
         boot_epoch=None,
         tail=JournaledTail(),
-        is_trial=is_trial,
+        is_dry_run=is_dry_run,
     )
 
 
-def compact_at(root, name, *, filesystem=None, now_ms=NOW_MS, keys_max=1_000, config=COMPACT, is_trial=False):
+def compact_at(root, name, *, filesystem=None, now_ms=NOW_MS, keys_max=1_000, config=COMPACT, is_dry_run=False):
     """Compacts a partition by the name of its directory, and says what became of it."""
     disk = OsFilesystem() if filesystem is None else filesystem
-    place = place_of(root, TableReader(disk, f"{root}/{name}"), config=config, is_trial=is_trial)
+    place = place_of(root, TableReader(disk, f"{root}/{name}"), config=config, is_dry_run=is_dry_run)
     return compact_partition(place, keys_max=keys_max, filesystem=disk, clock=ClockAt(now_ms))
 
 
@@ -73,5 +73,5 @@ def newest_by_key(records):
 
 def findings_of(root, name, *, filesystem=None):
     """What an audit finds, but for what it only notes of files that are on their way out."""
-    report = audit_table(filesystem or OsFilesystem(), f"{root}/{name}", is_deep=True)
+    report = verify_table(filesystem or OsFilesystem(), f"{root}/{name}", is_deep=True)
     return [finding for finding in report.findings if str(finding.kind) != "segment-removed"]

@@ -13,9 +13,9 @@ from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory
+from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.storage.verify.findings import Kind
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import Broker, FailingFilesystem
 from exactlog.testing.broker import BrokerNotRunningError
 from exactlog.testing.faults import armed
@@ -182,7 +182,7 @@ class DyingBroker:
         self._broker.stop()
         content = copy_of(self._files.after_kill())
         names = [name for name in content.list_names(self._directory) if parse_partition_directory_name(name)]
-        reports = [audit_table(content, f"{self._directory}/{name}") for name in names]
+        reports = [verify_table(content, f"{self._directory}/{name}") for name in names]
         return [finding for report in reports for finding in report.findings if self._is_wrong(finding)]
 
     def _is_wrong(self, finding):
@@ -344,7 +344,7 @@ class ServedDyingBroker:
     def damage(self):
         """What an audit finds wrong on the disk of a broker that has stopped."""
         self._broker.stop()
-        report = audit_data_directory(OsFilesystem(), str(self._data_directory))
+        report = verify_data_directory(OsFilesystem(), str(self._data_directory))
         findings = [*report.findings, *(finding for table in report.tables for finding in table.findings)]
         return [finding for finding in findings if finding.is_damage]
 

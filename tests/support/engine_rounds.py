@@ -1,7 +1,7 @@
 """Rounds for a durability engine, made by hand, and what is on the disk after them."""
 
 from exactlog.storage.engines.commit_journal import CommitJournal
-from exactlog.storage.engines.commit_journal_engine import JournalEngine
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import CommitWrite, GroupWrite, PartitionWrite, SegmentWrite, Stored
 from exactlog.storage.fs.filesystem import MemoryFilesystem
@@ -35,7 +35,7 @@ def files_engine(filesystem):
 
 def journal_engine(filesystem):
     journal = CommitJournal(filesystem, ROOT, number=1, sequence=1)
-    return JournalEngine(filesystem, OpenFiles(filesystem, files_max=100), journal)
+    return CommitJournalEngine(filesystem, OpenFiles(filesystem, files_max=100), journal)
 
 
 class Rounds:

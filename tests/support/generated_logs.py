@@ -11,7 +11,7 @@ from exactlog.core.record.batch_format import decode_header
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.packing import find_pack, pack
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.partition.partition_log import AppendRefused
+from exactlog.storage.partition.partition_log import AppendRejected
 from tests.support.partitions import DataDirectory
 
 PLACES = (TopicPartition("orders", 0), TopicPartition("orders", 1), TopicPartition("payments", 0))
@@ -89,7 +89,7 @@ class LogWriter:
         """An append of an origin of its own."""
         self.origin_sequence += self.dice.choice((1, 1, 5))
         batch = build_batch(self._records(), compression=self._codec())
-        self.disk.append_on_terms(self.partition, batch, origin_id=77, origin_seq=self.origin_sequence)
+        self.disk.append_conditional(self.partition, batch, origin_id=77, origin_seq=self.origin_sequence)
 
     def remove(self):
         """Records go from the front; files of earlier removals too."""
@@ -118,7 +118,7 @@ class LogWriter:
         outcome = self.partition.append(
             decode_header(batch), memoryview(batch), now_ms=self.disk.clock.now_ms(), is_verified=True
         )
-        assert not isinstance(outcome, AppendRefused), outcome
+        assert not isinstance(outcome, AppendRejected), outcome
 
     def _codec(self):
         return self.dice.choice(list(Compression))

@@ -4,7 +4,7 @@ from collections import deque
 from uuid import UUID
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_conditions import AppendTerms
+from exactlog.core.deltalog.append_conditions import AppendConditions
 from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
@@ -14,14 +14,14 @@ from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.engines.commit_journal import CommitJournal
-from exactlog.storage.engines.commit_journal_engine import JournalEngine
-from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
+from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import SyncFailed
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.partition.partition_log import AppendRefused
+from exactlog.storage.partition.partition_log import AppendRejected
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
 
@@ -93,7 +93,7 @@ class Ask:
     @property
     def offset(self):
         """The base offset its producer was told; None while nothing, or an error, was."""
-        if self.told is not ErrorCode.NONE or isinstance(self.outcome, AppendRefused):
+        if self.told is not ErrorCode.NONE or isinstance(self.outcome, AppendRejected):
             return None
         return self.outcome.base_offset
 
@@ -101,7 +101,7 @@ class Ask:
     def error(self):
         """The error its producer was told; None while nothing, or success, was."""
         if self.told is ErrorCode.NONE:
-            return self.outcome.error_code if isinstance(self.outcome, AppendRefused) else None
+            return self.outcome.error_code if isinstance(self.outcome, AppendRejected) else None
         return self.told
 
 
@@ -137,7 +137,7 @@ class DataDirectory:
         self.ended = deque()
         self.uncommitted_bytes = 0
         self.open_files = OpenFiles(self.filesystem, files_max=100)
-        self.redone = redo_journal(self.filesystem, self.root)
+        self.redone = replay_commit_journal(self.filesystem, self.root)
         self.engine = self._make_engine()
         self.store = PartitionStore(
             self.filesystem,
@@ -157,7 +157,7 @@ class DataDirectory:
             return FilesEngine(self.filesystem, self.open_files)
         self.filesystem.make_directories(f"{self.root}/{JOURNAL_DIRECTORY}")
         number, sequence = self.redone.next_number, self.redone.next_sequence
-        return JournalEngine(
+        return CommitJournalEngine(
             self.filesystem,
             self.open_files,
             CommitJournal(self.filesystem, self.root, number=number, sequence=sequence),
@@ -219,12 +219,12 @@ class DataDirectory:
         partition.when_committed(ask.tell)
         return ask
 
-    def append_on_terms(self, partition, batch, *, payload_crc="00000000", **terms):
+    def append_conditional(self, partition, batch, *, payload_crc="00000000", **terms):
         """An append on terms; told when its version is published."""
-        outcome = partition.append_on_terms(
+        outcome = partition.append_conditional(
             decode_header(batch),
             memoryview(batch),
-            AppendTerms(payload_crc=payload_crc, **terms),
+            AppendConditions(payload_crc=payload_crc, **terms),
             now_ms=self.clock.now_ms(),
         )
         ask = Ask(outcome)
@@ -233,7 +233,7 @@ class DataDirectory:
 
     def commit_on_terms(self, partition, batch, **terms):
         """An append on terms in a round of its own; its outcome."""
-        ask = self.append_on_terms(partition, batch, **terms)
+        ask = self.append_conditional(partition, batch, **terms)
         self.run_round()
         assert ask.told is ErrorCode.NONE
         return ask.outcome
@@ -282,8 +282,8 @@ class DataDirectory:
     def settle(self):
         """Lets the journal go, as upkeep does: all is published, synced where it stands, and the files are removed."""
         if not self.redone.tails:
-            remove_redone(self.filesystem, self.root, self.redone)
-        if not isinstance(self.engine, JournalEngine):
+            remove_replayed_files(self.filesystem, self.root, self.redone)
+        if not isinstance(self.engine, CommitJournalEngine):
             return
         part = self.engine.end_file()
         if part is not None:

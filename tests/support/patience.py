@@ -26,4 +26,4 @@ def impatient(settings: ClientSettings, **limits_ms: int) -> Iterator[None]:
 @pytest.fixture
 def patient_parking(monkeypatch: pytest.MonkeyPatch) -> None:
     """In brokers of this process a request waits for the markers before it, however slow the disk is."""
-    monkeypatch.setattr(parking, "PARKED_REQUEST_MS_MAX", 60_000)
+    monkeypatch.setattr(parking, "DEFERRED_REQUEST_MS_MAX", 60_000)

@@ -2,7 +2,7 @@
 
 
 class RoundsByHand:
-    """The part of `RoundCommitter` that a shard runner needs, over a `DataDirectory`."""
+    """The part of `CommitScheduler` that a shard runner needs, over a `DataDirectory`."""
 
     def __init__(self, directory):
         self.directory = directory

@@ -159,7 +159,7 @@ class Shard:
 
     def ask(self, work):
         waiter = Waiter()
-        self.runner.decide(lambda machine, _: work(machine, waiter), asker=waiter)
+        self.runner.decide(lambda machine, _: work(machine, waiter), request_waiter=waiter)
         return waiter
 
     def put(self, name, number):

@@ -1,10 +1,10 @@
-"""A real `RoundCommitter` whose loop, timers and I/O thread advance only when a test steps them."""
+"""A real `CommitScheduler` whose loop, timers and I/O thread advance only when a test steps them."""
 
 from collections import deque
 from functools import partial
 
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.settings import FlushMode
 
 STEPS_TO_REST_MAX = 1_000
@@ -19,7 +19,7 @@ class SteppedCommitter:
     def __init__(self, disk):
         self.turns, self.timers, self.thread = deque(), deque(), deque()
         flush_mode = disk.settings["flush_mode"]
-        self.committer = RoundCommitter(
+        self.committer = CommitScheduler(
             disk.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT and not disk.settings.get("is_journaled"),

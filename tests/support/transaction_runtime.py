@@ -58,7 +58,7 @@ class TransactionRuntime:
                 self.due[change.key] = self.now_ms + change.delay_ms
             else:
                 self.due.pop(change.key, None)
-        for answer in decision.told_at_once:
+        for answer in decision.immediate_answers:
             answer.waiter.answer(answer.outcome)
         self.unsent.append(decision)
         if self.commits_at_once or not self.undecided:  # nothing is on its way: there is nothing to wait for

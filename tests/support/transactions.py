@@ -5,7 +5,7 @@ import asyncio
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.partition.partition_log import AppendRefused
+from exactlog.storage.partition.partition_log import AppendRejected
 from tests.support.partitions import FIRST_MS, batch_of
 
 
@@ -70,7 +70,7 @@ class TransactionalWriter:
         return offset
 
     def _check(self, outcome):
-        assert not isinstance(outcome, AppendRefused), outcome
+        assert not isinstance(outcome, AppendRejected), outcome
         told = []
         self.partition.when_committed(told.append)
         assert told in ([], [ErrorCode.NONE])
@@ -144,7 +144,7 @@ class BrokerWriter:
             await services.topics.open(self._topic, self._index)
             partition = services.topics.partition(self._topic, self._index)
             outcome = append(partition, services.clock.now_ms())
-            assert not isinstance(outcome, AppendRefused), outcome
+            assert not isinstance(outcome, AppendRejected), outcome
             committed = asyncio.get_running_loop().create_future()
             partition.when_committed(committed.set_result)
             assert await committed is ErrorCode.NONE

@@ -8,7 +8,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.waiters import await_callback
 
 DELETE = "delete"
 """The `cleanup.policy` value that enables retention."""
@@ -86,7 +86,7 @@ class _PublishBatch:
 
     async def wait(self) -> None:
         """Wait until every partition's version is published or has failed."""
-        await asyncio.gather(*(until_settled(each.when_published) for each in self._waiting))
+        await asyncio.gather(*(await_callback(each.when_published) for each in self._waiting))
         self._waiting.clear()
 
 

@@ -81,13 +81,13 @@ class RequestContext(Struct, eq=False):
         """Complete the request without a response (Produce with acks=0)."""
         self._reply.skip()
 
-    def park(self, byte_count: int) -> None:
+    def count_deferred(self, byte_count: int) -> None:
         """Count bytes of a request that is deferred for a coordinator. Too many pause reading the connection."""
-        self._connection.park(byte_count)
+        self._connection.count_deferred(byte_count)
 
-    def unpark(self, byte_count: int) -> None:
-        """Release bytes that `park` counted."""
-        self._connection.unpark(byte_count)
+    def release_deferred(self, byte_count: int) -> None:
+        """Release bytes that `count_deferred` counted."""
+        self._connection.release_deferred(byte_count)
 
     def close(self, reason: str) -> None:
         """Close the connection, in the cases where Kafka does. `reason` is a constant in kebab case."""

@@ -20,7 +20,7 @@ from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.core.protocol.messages.api_versions import ApiVersion
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 
 _FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools use for ids
 
@@ -49,7 +49,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     topics: TopicRegistry
     groups: GroupCoordinator
     transactions: TransactionCoordinator
-    rounds: RoundCommitter
+    rounds: CommitScheduler
     producer_ids: ProducerIds
     fetch_budget: FetchBudget
     fetch_sessions: Sessions

@@ -1,6 +1,6 @@
 """Keyed timers on the broker's clock. Each key has one deadline, which can be reset or cancelled.
 
-They use the injected `Clock`, not the event loop's, so a test can advance the clock and call `look` to fire them.
+They use the injected `Clock`, not the event loop's, so a test can advance the clock and call `fire_due` to fire them.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ class Timers:
         """Cancel a timer if it is set."""
         self._due.pop(key, None)
 
-    def look(self) -> None:
+    def fire_due(self) -> None:
         """Fire all timers that are due. Call this after advancing the clock."""
         if self._is_stopped:
             return
@@ -86,7 +86,7 @@ class Timers:
         self._cancel_wake()
         self._wake_ms = due_ms
         delay_ms = max(0, due_ms - self._clock.monotonic_ms())
-        self._wake = self._loop.call_later(delay_ms / 1000, self.look)
+        self._wake = self._loop.call_later(delay_ms / 1000, self.fire_due)
 
     def _cancel_wake(self) -> None:
         if self._wake is not None:

@@ -111,37 +111,37 @@ class BlockingLoop:
         else:
             self.wait(_exit(block, None))
 
-    def give_up_all(self) -> None:
+    def cancel_all(self) -> None:
         """Cancel all tasks on the loop and wait until they end. Do nothing in a forked child."""
         if not self.is_inherited:
-            self.wait(_give_up_all())
+            self.wait(_cancel_all())
 
     def close(self) -> None:
         """Cancel all tasks and stop the thread. Do nothing in a forked child."""
         if self.is_inherited:
             return
-        self.give_up_all()
+        self.cancel_all()
         self.wait(self._loop.shutdown_asyncgens())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
 
 
-class Twin(Generic[Original]):
-    """Base class for blocking wrappers of an async object. Define its methods with `waited`."""
+class BlockingWrapper(Generic[Original]):
+    """Base class for blocking wrappers of an async object. Define its methods with `blocking_method`."""
 
     def __init__(self, original: Original, loop: BlockingLoop) -> None:
         self.original = original
         self.loop = loop
 
 
-def waited(
+def blocking_method(
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, Result]],
-) -> Callable[Concatenate[Twin[Original], P], Result]:
+) -> Callable[Concatenate[BlockingWrapper[Original], P], Result]:
     """Turn an async method of the wrapped object into a blocking method of the wrapper."""
 
     @wraps(method)
-    def call(self: Twin[Original], /, *args: P.args, **kwargs: P.kwargs) -> Result:
+    def call(self: BlockingWrapper[Original], /, *args: P.args, **kwargs: P.kwargs) -> Result:
         return self.loop.wait(method(self.original, *args, **kwargs))
 
     return call
@@ -187,7 +187,7 @@ async def _cancel(work: Coroutine[Any, Any, object]) -> None:
     work.close()  # in case it never started
 
 
-async def _give_up_all() -> None:
+async def _cancel_all() -> None:
     others = asyncio.all_tasks() - {asyncio.current_task()}
     for task in others:
         task.cancel()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
 from typing import TypeVar, Unpack
 
-from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, Twin, waited
+from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError
 from exactlog.core.journal.expectation import ANY, Expectation
@@ -20,17 +20,17 @@ from exactlog.journal.transaction import PendingAppend
 State = TypeVar("State")
 
 
-class BlockingJournal(Twin[Journal]):
+class BlockingJournal(BlockingWrapper[Journal]):
     """A `Journal` with blocking methods."""
 
-    append = waited(Journal.append)
-    pointer = waited(Journal.pointer)
-    delete = waited(Journal.delete)
-    purge = waited(Journal.purge)
-    mark = waited(Journal.mark)
-    snapshot = waited(Journal.snapshot)
-    latest_snapshot = waited(Journal.latest_snapshot)
-    delete_snapshots = waited(Journal.delete_snapshots)
+    append = blocking_method(Journal.append)
+    pointer = blocking_method(Journal.pointer)
+    delete = blocking_method(Journal.delete)
+    purge = blocking_method(Journal.purge)
+    mark = blocking_method(Journal.mark)
+    snapshot = blocking_method(Journal.snapshot)
+    latest_snapshot = blocking_method(Journal.latest_snapshot)
+    delete_snapshots = blocking_method(Journal.delete_snapshots)
 
     def read(self, from_seq: int = 1, to_seq: int | None = None) -> Generator[EventRecord, None, None]:
         """See `Journal.read`. Close the generator if you stop reading early."""
@@ -69,11 +69,11 @@ class BlockingTransaction:
         return self._transaction.append(journal.original, events, expect, **options)
 
 
-class BlockingJournals(Twin[OpenJournals]):
+class BlockingJournals(BlockingWrapper[OpenJournals]):
     """A `Journals` with blocking methods."""
 
-    purge_expired = waited(OpenJournals.purge_expired)
-    accept_log = waited(OpenJournals.accept_log)
+    purge_expired = blocking_method(OpenJournals.purge_expired)
+    accept_log = blocking_method(OpenJournals.accept_log)
 
     def __init__(self, journals: OpenJournals, loop: BlockingLoop) -> None:
         super().__init__(journals, loop)

@@ -30,7 +30,7 @@ from exactlog.log.table_location import DEFAULTS, TableIdentity, identify_table,
 from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables
-from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal, redo_journal
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -45,7 +45,7 @@ from exactlog.storage.settings import FlushMode
 _COMPACT = "compact"
 
 
-class CompactionPlace(Struct, frozen=True):
+class PartitionToCompact(Struct, frozen=True):
     """A partition to compact, with everything that another process needs to open it.
 
     Attributes:
@@ -56,7 +56,7 @@ class CompactionPlace(Struct, frozen=True):
         node_id: the node id to record in new versions.
         boot_epoch: see `note_boot`.
         tail: the partition's records in the commit journal.
-        is_trial: whether this is a dry run.
+        is_dry_run: whether this is a dry run.
         holder: the process that holds the data directory's lock, or None if no lock is used.
     """
 
@@ -70,7 +70,7 @@ class CompactionPlace(Struct, frozen=True):
     node_id: int
     boot_epoch: LeaderEpoch | None
     tail: JournaledTail
-    is_trial: bool
+    is_dry_run: bool
     holder: DirectoryHolder | None = None
 
 
@@ -129,8 +129,8 @@ class CompactionRun:
         self._filesystem = OsFilesystem() if filesystem is None else filesystem
         self._lock = DirectoryLock(root) if filesystem is None else None
         try:
-            self._catalog = read_catalog(root, is_trial=is_dry_run) if filesystem is None else None
-            journal = RedoneJournal() if is_dry_run else redo_journal(self._filesystem, root)
+            self._catalog = read_catalog(root, is_dry_run=is_dry_run) if filesystem is None else None
+            journal = ReplayedCommitJournal() if is_dry_run else replay_commit_journal(self._filesystem, root)
             found = {name: self._identify(root, name) for name in names if self._is_known(name)}
             _check_named_topics(found.values(), topics)
             self.places = [
@@ -172,10 +172,10 @@ class CompactionRun:
         return identify_table(name, TableReader(self._filesystem, f"{root}/{name}").snapshot())
 
     def _to_compact(
-        self, root: str, name: str, place: TableIdentity, journal: RedoneJournal, *, is_dry_run: bool
-    ) -> CompactionPlace:
+        self, root: str, name: str, place: TableIdentity, journal: ReplayedCommitJournal, *, is_dry_run: bool
+    ) -> PartitionToCompact:
         catalog = self._catalog
-        return CompactionPlace(
+        return PartitionToCompact(
             root=root,
             name=name,
             topic=place.topic_partition.topic,
@@ -186,13 +186,13 @@ class CompactionRun:
             node_id=DEFAULTS.node_id if catalog is None else catalog.node_id,
             boot_epoch=None if catalog is None else catalog.boot_epoch,
             tail=journal.tails.get(name, JournaledTail()),
-            is_trial=is_dry_run,
+            is_dry_run=is_dry_run,
             holder=None if self._lock is None else holder_of(root),
         )
 
 
 def compact_partition(
-    place: CompactionPlace,
+    place: PartitionToCompact,
     *,
     keys_max: int = COMPACTION_KEYS_MAX,
     filesystem: Filesystem | None = None,
@@ -214,10 +214,10 @@ def compact_partition(
     """
     disk = OsFilesystem() if filesystem is None else filesystem
     clock = SystemClock() if clock is None else clock
-    if place.is_trial:
+    if place.is_dry_run:
         disk = OverlayFilesystem(disk)
-        return _OpenPartition(disk, place, redo_journal(disk, place.root), clock).compact(keys_max)
-    journal = RedoneJournal(tails={place.name: place.tail})
+        return _OpenPartition(disk, place, replay_commit_journal(disk, place.root), clock).compact(keys_max)
+    journal = ReplayedCommitJournal(tails={place.name: place.tail})
     if place.holder is None:
         return _OpenPartition(disk, place, journal, clock).compact(keys_max)
     try:
@@ -279,7 +279,9 @@ def partitions_at(path: Path) -> tuple[str, list[str]]:
 class _OpenPartition:
     """One partition, opened for compaction with its own engine and file cache."""
 
-    def __init__(self, filesystem: Filesystem, place: CompactionPlace, journal: RedoneJournal, clock: Clock) -> None:
+    def __init__(
+        self, filesystem: Filesystem, place: PartitionToCompact, journal: ReplayedCommitJournal, clock: Clock
+    ) -> None:
         self._filesystem = filesystem
         self._place = place
         self._ownership = Ownership(place.root)
@@ -343,14 +345,14 @@ class _OpenPartition:
         return CompactedPartition(
             topic=place.topic,
             partition=place.partition,
-            version=before.version if place.is_trial else after.version,
+            version=before.version if place.is_dry_run else after.version,
             segments_before=len(before.segments),
             segments=len(after.segments),
             bytes_before=_size_of(before),
             bytes=_size_of(after),
             records_removed=outcome.records_removed,
             passes=outcome.passes,
-            is_dry_run=place.is_trial,
+            is_dry_run=place.is_dry_run,
         )
 
 

@@ -31,7 +31,7 @@ from exactlog.log.table_writer import Ownership, TableWriter
 from exactlog.node.clock import SystemClock
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -84,7 +84,7 @@ class DirectoryOwner:
         self._lock = DirectoryLock(root) if filesystem is None else None
         try:
             self._catalog = read_catalog(root) if filesystem is None else None
-            self._journal = redo_journal(self._filesystem, root)
+            self._journal = replay_commit_journal(self._filesystem, root)
         except BaseException:
             self._unlock()  # do not wait for garbage collection: the traceback keeps this object alive
             raise

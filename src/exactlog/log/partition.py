@@ -9,7 +9,7 @@ from typing import Final, Literal, Self, TypedDict, Unpack
 from weakref import WeakSet
 
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import AppendTerms, Committed, Unavailable
+from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -247,7 +247,7 @@ class Partition:
         if not copied:
             raise InvalidArgumentError("there are no records to append", hint="pass at least one record")
         header, batch = build_stamped_batch(copied, writer.config, compression=compression, now_ms=writer.now_ms())
-        terms = AppendTerms(
+        terms = AppendConditions(
             expected_version=expected_version,
             txn_id=txn_id,
             payload_crc=None if txn_id is None and origin_id is None else payload_crc(copied),

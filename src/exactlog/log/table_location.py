@@ -76,11 +76,11 @@ class CatalogSnapshot(Struct, frozen=True):
         return self.topics[names[0]] if names else None
 
 
-def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogSnapshot | None:
+def read_catalog(data_dir: str, *, is_dry_run: bool = False) -> CatalogSnapshot | None:
     """Read a data directory's catalog as its new owner, advancing the owner epoch. Return None if there is none.
 
     Args:
-        is_trial: leave the catalog unchanged, for a dry run.
+        is_dry_run: leave the catalog unchanged, for a dry run.
 
     Raises:
         DamageError: the catalog is corrupt.
@@ -92,13 +92,13 @@ def read_catalog(data_dir: str, *, is_trial: bool = False) -> CatalogSnapshot | 
     catalog = Catalog(str(path))
     try:
         node_id = catalog.get("node_id")
-        leader_epoch = catalog.next_owner_epoch() if is_trial else catalog.advance_owner_epoch()
+        leader_epoch = catalog.next_owner_epoch() if is_dry_run else catalog.advance_owner_epoch()
         topics = catalog.topics()
         return CatalogSnapshot(
             path=str(path),
             node_id=DEFAULTS.node_id if node_id is None else int(node_id),
             leader_epoch=leader_epoch,
-            boot_epoch=None if is_trial else note_boot(catalog, leader_epoch),
+            boot_epoch=None if is_dry_run else note_boot(catalog, leader_epoch),
             topics={topic.name: topic for topic in topics if topic.state is TopicState.LIVE},
             topic_ids=frozenset(topic.topic_id for topic in topics),
         )

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.append_conditions import (
-    AppendTerms,
+    AppendConditions,
     Committed,
     Conflicted,
     PayloadDiffers,
@@ -25,10 +25,10 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, PartitionStoppedError
-from exactlog.storage.engines.port import DurabilityEngine, StorageRefused, SyncFailed
+from exactlog.storage.engines.port import DurabilityEngine, SyncFailed, WriteFailed
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.maintenance.compaction import Compaction, CompactionSource
-from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
+from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 
 Outcome = Committed | Conflicted | Superseded | PayloadDiffers | Unavailable
@@ -132,7 +132,7 @@ class TableWriter:
         with self._locked():
             return self._log.table.freeze()
 
-    def append(self, header: BatchHeader, batch: bytearray, terms: AppendTerms) -> Outcome:
+    def append(self, header: BatchHeader, batch: bytearray, terms: AppendConditions) -> Outcome:
         """Append a validated batch if its conditions hold. A committed batch is durable when this returns.
 
         Raises:
@@ -140,10 +140,10 @@ class TableWriter:
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
         with self._locked():
-            outcome = self._log.append_on_terms(header, memoryview(batch), terms, now_ms=self._clock.now_ms())
+            outcome = self._log.append_conditional(header, memoryview(batch), terms, now_ms=self._clock.now_ms())
             rejection = self._commit_pending()
             match outcome:
-                case AppendRefused(message=message):
+                case AppendRejected(message=message):
                     raise InvalidArgumentError(message)
                 case Committed() if rejection is not None:
                     return Unavailable(rejection)
@@ -195,7 +195,7 @@ class TableWriter:
                         return Unavailable(rejection)
                 passes, removed, start = passes + 1, removed + part.records_removed, part.end_offset
         with self._locked():
-            self._log.committed.make_up_for_checkpoint(self._log.table.version, now_ms=self._clock.now_ms())
+            self._log.committed.write_skipped_checkpoint(self._log.table.version, now_ms=self._clock.now_ms())
             self._ownership.check()
             return CompactedTable(passes, removed, self._log.table.freeze())
 
@@ -226,7 +226,7 @@ class TableWriter:
         with self._locked():
             version = self._log.table.version
             due = DeltaVersion(version - version % self._log.settings.checkpoint_interval)
-            is_written = self._log.committed.make_up_for_checkpoint(due, now_ms=self._clock.now_ms())
+            is_written = self._log.committed.write_skipped_checkpoint(due, now_ms=self._clock.now_ms())
             self._ownership.check()
             return is_written
 
@@ -272,7 +272,7 @@ class TableWriter:
                 case SyncFailed(reason=reason):
                     self._ownership.fail(reason)
                     self._ownership.check()
-                case StorageRefused(reason=reason):
+                case WriteFailed(reason=reason):
                     rejection = reason
                 case _:
                     pass

@@ -180,13 +180,13 @@ class Connection(asyncio.BufferedProtocol):
         """Undo `hold`. Buffered frames are delivered in the next iteration of the event loop."""
         self._unpause(_HELD)
 
-    def park(self, byte_count: int) -> None:
+    def count_deferred(self, byte_count: int) -> None:
         """Count a request that the handler has deferred. Reading pauses while too many bytes are deferred."""
         self._deferred_bytes += byte_count
         if self._deferred_bytes > self._owner.limits.pending_bytes_max:
             self._pause(_DEFERRED_BYTES)
 
-    def unpark(self, byte_count: int) -> None:
+    def release_deferred(self, byte_count: int) -> None:
         """Stop counting a deferred request. Pass the same size as when it was deferred."""
         self._deferred_bytes -= byte_count
         if self._deferred_bytes <= self._owner.limits.pending_bytes_max // 2:

@@ -16,14 +16,14 @@ from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.storage.engines.commit_journal import CommitJournal
-from exactlog.storage.engines.commit_journal_engine import JournalEngine
-from exactlog.storage.engines.commit_journal_replay import redo_journal, remove_redone
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
+from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.group_commit.commit_journal_cleaner import JournalUpkeep
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.commit_journal_cleaner import CommitJournalCleaner
+from exactlog.storage.group_commit.committer import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 
@@ -45,21 +45,21 @@ class Durability:
     def __init__(self, filesystem: Filesystem, root: str, open_files: OpenFiles, *, is_journaled: bool) -> None:
         self._filesystem = filesystem
         self._root = root
-        self.redone = redo_journal(filesystem, root)
+        self.redone = replay_commit_journal(filesystem, root)
         self.is_journaled = is_journaled
-        self.engine: FilesEngine | JournalEngine = FilesEngine(filesystem, open_files)
-        self._cleaner: JournalUpkeep | None = None
+        self.engine: FilesEngine | CommitJournalEngine = FilesEngine(filesystem, open_files)
+        self._cleaner: CommitJournalCleaner | None = None
         self._opening: asyncio.Task[None] | None = None
         if is_journaled:
             filesystem.make_directories(f"{root}/{JOURNAL_DIRECTORY}")  # PartitionStore.prepare syncs the name
             redone = self.redone
             journal = CommitJournal(filesystem, root, number=redone.next_number, sequence=redone.next_sequence)
-            self.engine = JournalEngine(filesystem, open_files, journal)
+            self.engine = CommitJournalEngine(filesystem, open_files, journal)
 
     def start(
         self,
         topics: TopicRegistry,
-        rounds: RoundCommitter,
+        rounds: CommitScheduler,
         *,
         executor: Executor,
         timers: Timers,
@@ -67,8 +67,8 @@ class Durability:
         on_sync_failed: Callable[[str], None],
     ) -> None:
         """Start removing commit journal files that are no longer needed, beginning with the previous run's."""
-        if isinstance(self.engine, JournalEngine):
-            self._cleaner = JournalUpkeep(
+        if isinstance(self.engine, CommitJournalEngine):
+            self._cleaner = CommitJournalCleaner(
                 self.engine,
                 rounds,
                 filesystem=self._filesystem,
@@ -85,12 +85,12 @@ class Durability:
             self._schedule_cleanup(self._cleaner, remove_replayed, timers)
 
     def _schedule_cleanup(
-        self, cleaner: JournalUpkeep, remove_replayed: Callable[[], Coroutine[None, None, None]], timers: Timers
+        self, cleaner: CommitJournalCleaner, remove_replayed: Callable[[], Coroutine[None, None, None]], timers: Timers
     ) -> None:
         def tick() -> None:
             timers.set(cleaner, _CLEANUP_INTERVAL_MS, tick)
             if not self.redone.files:
-                cleaner.look()
+                cleaner.poll()
             elif self._opening is None or self._opening.done():  # the previous run's files must be removed first
                 self._opening = asyncio.ensure_future(remove_replayed())
 
@@ -130,7 +130,7 @@ class Durability:
             if self._cleaner is not None:
                 for number in self.redone.files:
                     await self._cleaner.keep(number, unopened)
-            await loop.run_in_executor(executor, remove_redone, self._filesystem, self._root, self.redone)
+            await loop.run_in_executor(executor, remove_replayed_files, self._filesystem, self._root, self.redone)
         except SyncFailedError as error:
             on_sync_failed(f"the commit journal: {error}")
         except (OSError, DecodeError, DamageError) as error:

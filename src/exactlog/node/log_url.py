@@ -26,10 +26,10 @@ class InMemory(Struct, frozen=True):
     """`memory:`: a broker in this process that stores nothing on disk."""
 
 
-LogPlace: TypeAlias = AtBrokers | InDirectory | InMemory
+LogLocation: TypeAlias = AtBrokers | InDirectory | InMemory
 
 
-def log_place(url: str, *, what: str) -> LogPlace:
+def parse_log_url(url: str, *, what: str) -> LogLocation:
     """Parse a log URL. `what` names the thing that is being opened, for the error message.
 
     Raises:
@@ -49,12 +49,12 @@ def log_place(url: str, *, what: str) -> LogPlace:
             )
 
 
-async def start_own_broker(place: InDirectory | InMemory, *, said_by: str) -> "Node":
+async def start_own_broker(place: InDirectory | InMemory, *, config_source: str) -> "Node":
     """Start an embedded broker on this event loop, on a free port. A missing data directory is created.
 
     Args:
         place: where the broker stores its topics.
-        said_by: the source that configuration errors name.
+        config_source: the source that configuration errors name.
 
     Raises:
         DirectoryLockedError: another process has the directory open.
@@ -63,6 +63,6 @@ async def start_own_broker(place: InDirectory | InMemory, *, said_by: str) -> "N
     from exactlog.node.node import Node  # noqa: PLC0415
 
     storage = ("data.dir", place.directory) if isinstance(place, InDirectory) else ("in.memory", "true")
-    node = Node(load_config(overrides=[storage, ("port", "0")], overrides_from=said_by))
+    node = Node(load_config(overrides=[storage, ("port", "0")], overrides_from=config_source))
     await node.start()
     return node

@@ -42,7 +42,7 @@ from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
 
@@ -162,10 +162,10 @@ class Node:
             raise InvariantError("the node has not been started")
         return self._parts.services
 
-    def look_at_clock(self) -> None:
+    def run_due_timers(self) -> None:
         """Fire due timers. A test calls this before and after moving the clock, so earlier work gets the old time."""
         if self._parts is not None:
-            self._parts.timers.look()
+            self._parts.timers.fire_due()
             self._parts.server.sweep()
 
     def metrics(self) -> dict[str, float]:
@@ -254,9 +254,9 @@ class _Parts:
         is_journaled = is_synced and config.commit_engine == "journal"
         return Durability(self._node.filesystem, self._root, self._open_files, is_journaled=is_journaled)
 
-    def _make_committer(self) -> RoundCommitter:
+    def _make_committer(self) -> CommitScheduler:
         node = self._node
-        return RoundCommitter(
+        return CommitScheduler(
             self.engine,
             flush_mode=self._flush_mode,
             publishes_in_round=self._flush_mode is FlushMode.COMMIT and not self.durability.is_journaled,

@@ -31,7 +31,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.storage.deltalog.checkpointer import Checkpointer
 from exactlog.storage.deltalog.packing import PackingProgress
 from exactlog.storage.deltalog.table_owner import find_owner
-from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.fault_points import (
     CREATE_AFTER_RENAME,
     CREATE_BEFORE_RENAME,
@@ -89,7 +89,7 @@ class PartitionStore:
         background: Background,
         mark_dirty: Callable[[PartitionLog, int], None],
         metrics: Registry,
-        journal: RedoneJournal | None = None,
+        journal: ReplayedCommitJournal | None = None,
     ) -> None:
         self._journaled = {} if journal is None else journal.tails
         self._filesystem = filesystem

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from exactlog.client.adapters import connect
 from exactlog.client.ports import ClientSettings
-from exactlog.node.log_url import AtBrokers, InDirectory, InMemory, log_place
+from exactlog.node.log_url import AtBrokers, InDirectory, InMemory, parse_log_url
 from exactlog.wal.client_backend import ClientBackend, transaction_timeout_ms
 from exactlog.wal.embedded_backend import EmbeddedBackend
 from exactlog.wal.memory_backend import MemoryBackend
@@ -25,7 +25,7 @@ async def open_backend(
         ClientUrlError: the URL is malformed.
         DirectoryLockedError: another process has the directory open.
     """
-    match log_place(url, what="a write-ahead log"):
+    match parse_log_url(url, what="a write-ahead log"):
         case InMemory():
             return MemoryBackend()
         case InDirectory(directory):

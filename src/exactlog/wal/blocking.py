@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from typing import Any, Protocol, Self
 
-from exactlog.client.blocking_loop import BlockingLoop, Twin, waited
+from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.wal.bounds import Bound, Max, Min
 from exactlog.core.wal.errors import RegionClosedError
 from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
@@ -13,18 +13,18 @@ from exactlog.wal.region import Region
 _READ_AHEAD = SCAN_BATCH_ENTRIES  # entries passed between the threads at a time
 
 
-class SyncRegion(Twin[Region[Any]]):
+class SyncRegion(BlockingWrapper[Region[Any]]):
     """A `Region` with blocking methods. Several threads may use it."""
 
-    write = waited(Region[Any].write)
-    write_batch = waited(Region[Any].write_batch)
-    sequence_num = waited(Region[Any].sequence_num)
-    mark_deleted = waited(Region[Any].mark_deleted)
-    drop_table = waited(Region[Any].drop_table)
-    write_snapshot = waited(Region[Any].write_snapshot)
-    plan_clean = waited(Region[Any].plan_clean)
-    clean = waited(Region[Any].clean)
-    stats = waited(Region[Any].stats)
+    write = blocking_method(Region[Any].write)
+    write_batch = blocking_method(Region[Any].write_batch)
+    sequence_num = blocking_method(Region[Any].sequence_num)
+    mark_deleted = blocking_method(Region[Any].mark_deleted)
+    drop_table = blocking_method(Region[Any].drop_table)
+    write_snapshot = blocking_method(Region[Any].write_snapshot)
+    plan_clean = blocking_method(Region[Any].plan_clean)
+    clean = blocking_method(Region[Any].clean)
+    stats = blocking_method(Region[Any].stats)
 
     def __init__(self, loop: BlockingLoop, region: Region[Any]) -> None:
         super().__init__(region, loop)

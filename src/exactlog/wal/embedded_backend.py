@@ -29,7 +29,8 @@ class EmbeddedBackend(ClientBackend):
             DirectoryLockedError: another process has the directory open.
         """
         return cls(
-            await start_own_broker(InDirectory(str(directory)), said_by="the URL of the write-ahead log"), settings
+            await start_own_broker(InDirectory(str(directory)), config_source="the URL of the write-ahead log"),
+            settings,
         )
 
     @property

@@ -213,7 +213,7 @@ def decide_and_replay(sent):
                 is_commit=element["marker"] == "COMMIT", coordinator_epoch=element["coordinator_epoch"]
             )
             batch = build_marker_batch(marker, **producer, timestamp_ms=element["timestamp"], base_offset=next_offset)
-            judged = states.judge_marker(
+            judged = states.check_marker(
                 **producer,
                 coordinator_epoch=marker.coordinator_epoch,
                 transaction_version=element["transaction_version"],

@@ -11,7 +11,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.waiters import await_callback
 
 AT_ONCE_MAX = 4
 PARTITIONS = 5 * AT_ONCE_MAX + 2
@@ -56,7 +56,7 @@ class Counted:
         return self.parts.topics.open_partitions()
 
     async def until_published(self):
-        await asyncio.gather(*(until_settled(partition.when_published) for partition in self.partitions))
+        await asyncio.gather(*(await_callback(partition.when_published) for partition in self.partitions))
 
     async def retain(self):
         self.parts.upkeep.start_retention()

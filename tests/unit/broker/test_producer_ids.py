@@ -10,7 +10,7 @@ from exactlog.broker.apis import init_producer_id
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
-from exactlog.storage.catalog.catalog import CatalogRefusedError
+from exactlog.storage.catalog.catalog import CatalogError
 
 
 class FakeCatalog:
@@ -22,7 +22,7 @@ class FakeCatalog:
 
     def reserve_producer_ids(self):
         if self.is_broken:
-            raise CatalogRefusedError("disk I/O error")
+            raise CatalogError("disk I/O error")
         self.blocks += 1
         return range(10 * (self.blocks - 1), 10 * self.blocks)
 
@@ -55,7 +55,7 @@ async def test_many_who_ask_at_once_get_ids_of_their_own_and_no_block_is_wasted(
 async def test_a_catalog_that_fails_fails_those_who_asked_and_the_next_ones_get_ids(producer_ids, catalog):
     catalog.is_broken = True
     outcomes = await asyncio.gather(*(producer_ids.take() for _ in range(3)), return_exceptions=True)
-    assert [type(outcome) for outcome in outcomes] == [CatalogRefusedError] * 3
+    assert [type(outcome) for outcome in outcomes] == [CatalogError] * 3
 
     catalog.is_broken = False
     assert await producer_ids.take() == 0
@@ -79,7 +79,7 @@ async def test_who_cannot_wait_finds_an_id_since_the_next_block_is_fetched_befor
 async def test_who_cannot_wait_is_told_that_there_is_no_id_and_finds_one_later(catalog, producer_ids):
     catalog.is_broken = True
     assert producer_ids.take_now() is None
-    with pytest.raises(CatalogRefusedError):
+    with pytest.raises(CatalogError):
         await producer_ids.fill()
     catalog.is_broken = False
     await producer_ids.fill()

@@ -9,7 +9,7 @@ from exactlog.broker.running_config import RunningConfig
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
-from exactlog.storage.catalog.catalog import BrokerScope, Catalog, CatalogRefusedError
+from exactlog.storage.catalog.catalog import BrokerScope, Catalog, CatalogError
 
 STARTED_WITH = BrokerConfig(retention_ms=1)
 
@@ -88,7 +88,7 @@ async def test_a_change_that_is_only_checked_is_not_made(running):
 
 async def test_what_the_catalog_refuses_is_not_in_force(running, catalog, monkeypatch):
     def refuse(*args):
-        raise CatalogRefusedError("database or disk is full")
+        raise CatalogError("database or disk is full")
 
     monkeypatch.setattr(catalog, "set_broker_config", refuse)
     with pytest.raises(KafkaError) as refused:

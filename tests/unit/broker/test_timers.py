@@ -24,11 +24,11 @@ async def test_they_go_off_in_the_order_they_are_due(clock):
         timers.set(key, delay_ms, gone.note(key))
 
     clock.time_ms += 20
-    timers.look()
+    timers.fire_due()
     assert gone == ["early", "middle"]
 
     clock.time_ms += 10
-    timers.look()
+    timers.fire_due()
     assert gone == ["early", "middle", "late"]
 
 
@@ -38,12 +38,12 @@ async def test_a_key_has_one_due_time_the_last_one_set(clock):
     timers.set("key", 50, gone.note("second"))
 
     clock.time_ms += 10
-    timers.look()
+    timers.fire_due()
     assert gone == []
 
     clock.time_ms += 40
-    timers.look()
-    timers.look()
+    timers.fire_due()
+    timers.fire_due()
     assert gone == ["second"]
 
 
@@ -54,7 +54,7 @@ async def test_what_was_taken_back_does_not_go_off(clock):
     timers.cancel("one that never was")
 
     clock.time_ms += 10
-    timers.look()
+    timers.fire_due()
     assert gone == []
 
 
@@ -68,7 +68,7 @@ async def test_one_that_goes_off_may_set_itself_again(clock):
     timers.set("key", 10, again)
     for _ in range(3):
         clock.time_ms += 10
-        timers.look()
+        timers.fire_due()
     assert len(gone) == 3
 
 
@@ -100,9 +100,9 @@ async def test_nothing_goes_off_after_the_stop(clock):
     timers.set("key", 10, gone.note("key"))
     timers.stop()
     clock.time_ms += 10
-    timers.look()
+    timers.fire_due()
     timers.set("key", 0, gone.note("later"))
-    timers.look()
+    timers.fire_due()
     assert gone == []
 
 
@@ -115,6 +115,6 @@ async def test_one_that_fails_does_not_keep_the_others_from_going_off(clock, cap
     timers.set("bad", 10, fail)
     timers.set("good", 20, gone.note("good"))
     clock.time_ms += 20
-    timers.look()
+    timers.fire_due()
     assert gone == ["good"]
     assert "bad" in caplog.text

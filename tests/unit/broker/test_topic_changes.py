@@ -15,7 +15,7 @@ from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.catalog.catalog import CatalogRefusedError
+from exactlog.storage.catalog.catalog import CatalogError
 from exactlog.storage.partition.partition_log import PartitionLog
 
 CONFIG = TopicConfig()
@@ -113,17 +113,17 @@ async def test_a_disk_that_refuses_leaves_the_topic_as_it_was(node, registry, mo
     assert isinstance(registry.partition("t", 1), PartitionLog)
 
 
-@pytest.mark.parametrize("method", ["plan_partitions", "carry_out_plan", "drop_plan"])
+@pytest.mark.parametrize("method", ["plan_partitions", "apply_partition_plan", "drop_plan"])
 async def test_a_catalog_that_refuses_leaves_the_topic_as_it_was(node, registry, monkeypatch, method):
     topic = await create(registry)
 
     def refuse(*args):
-        raise CatalogRefusedError("database or disk is full")
+        raise CatalogError("database or disk is full")
 
     with monkeypatch.context() as patched:
         patched.setattr(registry._catalog, method, refuse)
         if method == "drop_plan":
-            patched.setattr(registry._catalog, "carry_out_plan", refuse)
+            patched.setattr(registry._catalog, "apply_partition_plan", refuse)
         with pytest.raises(KafkaError) as refused:
             await registry.grow(topic, 3)
 
@@ -191,7 +191,7 @@ async def test_a_change_that_is_refused_or_cannot_be_kept_changes_nothing(regist
     topic = await create(registry)
 
     def refuse(*args):
-        raise CatalogRefusedError("database or disk is full")
+        raise CatalogError("database or disk is full")
 
     monkeypatch.setattr(registry._catalog, "set_topic_config", refuse)
     with pytest.raises(KafkaError) as refused:

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import AppendConditions, RecordOptions, append_lines
+from exactlog.cli.commands.produce import ConditionOptions, RecordOptions, append_lines
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError
@@ -157,7 +157,7 @@ class FullClient:
 
 async def test_disk_error_is_reported_as_unavailable():
     options = RecordOptions("t", 0, None, (), Compression.NONE, is_json=False)
-    conditions = AppendConditions(expected_version=None, txn_id="t")
+    conditions = ConditionOptions(expected_version=None, txn_id="t")
 
     with pytest.raises(UnavailableError, match="no space left") as caught:
         await append_lines(FullClient(), options, conditions, io.BytesIO(b"a\n"))

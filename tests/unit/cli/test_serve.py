@@ -17,7 +17,7 @@ from exactlog.cli.commands.serve import (
     announce,
     collect_rarely,
     ready_line,
-    serve_until_asked,
+    serve_until_signalled,
 )
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import OutputClosed
@@ -101,7 +101,7 @@ async def test_the_node_is_served_until_asked_to_stop():
         shown.append(ready)
         requests.request()
 
-    assert await serve_until_asked(node, requests, on_ready) == 0
+    assert await serve_until_signalled(node, requests, on_ready) == 0
     assert (node.done, shown) == (["start", "stop"], [node])
 
 
@@ -109,7 +109,7 @@ async def test_asked_while_it_starts_it_stops_once_started():
     node, requests = FakeNode(), StopRequests()
     requests.request()
 
-    assert await serve_until_asked(node, requests, lambda _: None) == 0
+    assert await serve_until_signalled(node, requests, lambda _: None) == 0
     assert node.done == ["start", "stop"]
 
 
@@ -122,7 +122,7 @@ async def test_asked_twice_it_does_not_wait_for_the_end():
 
     node, requests = StubbornNode(), StopRequests()
 
-    assert await serve_until_asked(node, requests, lambda _: requests.request()) == 130
+    assert await serve_until_signalled(node, requests, lambda _: requests.request()) == 130
     assert node.done == ["start", "stop", "kill"]
 
 
@@ -136,7 +136,7 @@ async def test_asked_twice_while_it_starts_it_gives_up_the_start():
 
     node, requests = SlowNode(), StopRequests()
 
-    assert await serve_until_asked(node, requests, lambda _: None) == 130
+    assert await serve_until_signalled(node, requests, lambda _: None) == 130
     assert node.done == ["start", "kill"]
 
 
@@ -146,7 +146,7 @@ async def test_a_node_that_stops_by_itself_is_an_error_with_the_reason():
             raise NodeStoppedError("a sync failed: No space left on device")
 
     with pytest.raises(NodeStoppedError, match="No space left on device"):
-        await serve_until_asked(FailingNode(), StopRequests(), lambda _: None)
+        await serve_until_signalled(FailingNode(), StopRequests(), lambda _: None)
 
 
 async def test_whatever_goes_wrong_while_it_runs_the_node_is_let_go():
@@ -156,7 +156,7 @@ async def test_whatever_goes_wrong_while_it_runs_the_node_is_let_go():
         raise OutputClosed
 
     with pytest.raises(OutputClosed):
-        await serve_until_asked(node, StopRequests(), on_ready)
+        await serve_until_signalled(node, StopRequests(), on_ready)
     assert node.done == ["start", "kill"]
 
 
@@ -164,7 +164,7 @@ async def test_a_directory_that_cannot_be_used_is_named():
     node = FakeNode(fault=PermissionError(13, "Permission denied", "/srv/d"))
 
     with pytest.raises(CannotStartError, match="Permission denied: /srv/d") as caught:
-        await serve_until_asked(node, StopRequests(), lambda _: None)
+        await serve_until_signalled(node, StopRequests(), lambda _: None)
     assert "--data-dir" in caught.value.hint
 
 
@@ -355,4 +355,4 @@ async def test_a_locked_directory_ends_with_its_own_error():
     node = FakeNode(fault=DirectoryLockedError("d", owner_pid=7, owner_host="h"))
 
     with pytest.raises(DirectoryLockedError):
-        await serve_until_asked(node, StopRequests(), lambda _: None)
+        await serve_until_signalled(node, StopRequests(), lambda _: None)

@@ -7,7 +7,7 @@ from concurrent.futures import CancelledError
 
 import pytest
 
-from exactlog.client.blocking_loop import BlockingLoop, Twin, waited
+from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.model.errors import ExactlogError
 
 
@@ -49,9 +49,9 @@ class Counter:
             raise
 
 
-class WaitingCounter(Twin[Counter]):
-    thread_name = waited(Counter.thread_name)
-    interrupt = waited(Counter.interrupt)
+class WaitingCounter(BlockingWrapper[Counter]):
+    thread_name = blocking_method(Counter.thread_name)
+    interrupt = blocking_method(Counter.interrupt)
 
 
 def test_a_method_of_a_twin_gives_what_the_originals_gives_in_the_thread_of_the_loop(loop):

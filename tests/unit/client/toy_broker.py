@@ -67,7 +67,7 @@ from exactlog.core.protocol.messages.produce import (
     ProduceTerms,
     TopicProduceResponse,
 )
-from exactlog.core.record.batch_format import decode_header, iter_headers, place
+from exactlog.core.record.batch_format import assign_offset, decode_header, iter_headers
 from exactlog.network import Connection, NetworkLimits, Reply, TcpServer
 from tests.unit.network.harness import ManualClock
 
@@ -101,12 +101,12 @@ class ToyLog:
             if new.has_producer_id and signature == (new.producer_id, new.producer_epoch, new.base_sequence):
                 return old.base_offset
         base_offset = self.log_end
-        place(stored, new, base_offset=base_offset, leader_epoch=0)
+        assign_offset(stored, new, base_offset=base_offset, leader_epoch=0)
         self.batches += stored
         self.log_end = base_offset + new.last_offset_delta + 1
         return base_offset
 
-    def append_on_terms(self, request, batch: bytes, terms: ProduceTerms) -> ProduceResponse:
+    def append_conditional(self, request, batch: bytes, terms: ProduceTerms) -> ProduceResponse:
         """Append if the terms hold; whoever comes again gets the first result."""
         crc, version, base_offset = self.txn_ids.get(terms.txn_id, (terms.payload_crc, None, 0))
         if crc != terms.payload_crc:
@@ -404,7 +404,7 @@ class ToyCluster:
         if log.leader_id != broker.id:
             return produced(request, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if data.terms is not None:
-            return log.append_on_terms(request, data.records, data.terms)
+            return log.append_conditional(request, data.records, data.terms)
         base_offset = log.append(data.records)
         return produced(request, base_offset=base_offset) if request.acks else None
 

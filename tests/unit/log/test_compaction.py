@@ -90,7 +90,7 @@ def first_times(root, version):
     table = TableReader(OsFilesystem(), f"{root}/{NAME}")
     end = table.bounds(version).end_offset
     times = sorted({record.timestamp_ms for record in everything(root, NAME, as_of_version=version)})[::7]
-    return [table.first_not_older(time, 0, end, as_of_version=version) for time in times]
+    return [table.first_offset_at_or_after(time, 0, end, as_of_version=version) for time in times]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -119,7 +119,7 @@ def limit_of(table):
 def test_dry_run_reports_the_same_result_and_changes_nothing(tmp_path):
     write_log(tmp_path, seed=1, places=PLACE)
     files = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
-    trial = compact_at(tmp_path, NAME, is_trial=True)
+    trial = compact_at(tmp_path, NAME, is_dry_run=True)
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == files
     real = compact_at(tmp_path, NAME)
     assert (trial.bytes, trial.segments, trial.records_removed) == (real.bytes, real.segments, real.records_removed)

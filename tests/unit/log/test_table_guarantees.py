@@ -10,7 +10,7 @@ from itertools import islice
 import pytest
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError
-from exactlog.core.record.batch_format import decode_header, place
+from exactlog.core.record.batch_format import assign_offset, decode_header
 from exactlog.log import Committed, Conflicted, DeltaStore, NewRecord, open_partition
 from exactlog.log.errors import (
     InvalidArgumentError,
@@ -136,7 +136,7 @@ def test_recovery_truncates_extra_bytes_and_offsets_continue(orders, path, kind)
     (segment,) = path.glob("*.log")
     whole = segment.read_bytes()
     orphan = batch_of(b"of no delta commit")
-    place(orphan, decode_header(orphan), base_offset=2, leader_epoch=0)
+    assign_offset(orphan, decode_header(orphan), base_offset=2, leader_epoch=0)
     extra = {"rubbish": b"~" * 99, "zeros": bytes(4096), "a whole batch": orphan, "half a batch": orphan[:40]}[kind]
     segment.write_bytes(whole + extra)
 

@@ -263,7 +263,7 @@ class Story:
                 self.waiting.append((reply, bytes(frame)))
             case "park":
                 assert self.parked_bytes <= self.owner.limits.pending_bytes_max
-                connection.park(self.PARKED_BYTES)
+                connection.count_deferred(self.PARKED_BYTES)
                 self.waiting.append((reply, bytes(frame)))
             case "pause_server":
                 self.owner.is_reading_paused = True
@@ -299,7 +299,7 @@ class Story:
         if self.actions[frame] == "hold":
             self.owner.connection.release()
         if self.actions[frame] == "park":
-            self.owner.connection.unpark(self.PARKED_BYTES)
+            self.owner.connection.release_deferred(self.PARKED_BYTES)
 
 
 @given(st.data())

@@ -9,7 +9,7 @@ from exactlog.core.config.topic_configs import TopicConfig, validate_topic_confi
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
@@ -174,7 +174,7 @@ def test_failed_settings_change_is_recorded_by_the_next_change_or_open(disk):
     disk.store.apply(partition, configured(retention_ms=7))
     told = []
     partition.when_published(told.append)
-    disk.complete_round(disk.take_round(), [StorageRefused("the disk is full", 0)])
+    disk.complete_round(disk.take_round(), [WriteFailed("the disk is full", 0)])
     assert told == [ErrorCode.KAFKA_STORAGE_ERROR]
     assert "retention.ms" not in partition.table.metadata.config
 

@@ -16,7 +16,7 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.engines.port import ForeignVersion, StorageRefused, Stored
+from exactlog.storage.engines.port import ForeignVersion, Stored, WriteFailed
 from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.architecture.tree import PROJECT
 from tests.support.counting_filesystem import CountingFilesystem
@@ -226,7 +226,7 @@ def test_a_transaction_that_was_not_persisted_may_be_applied_again(filled):
     """(broker pode reaplicar transação se confirmar que não foi persistida)."""
     first = filled.disk.append(filled.log, batch_of(b"again"))
     round_ = filled.disk.take_round()
-    filled.disk.complete_round(round_, [StorageRefused("no room", 0)])
+    filled.disk.complete_round(round_, [WriteFailed("no room", 0)])
     assert first.error == ErrorCode.KAFKA_STORAGE_ERROR
 
     assert filled.disk.commit(filled.log, batch_of(b"again")) == VERSIONS
@@ -275,7 +275,7 @@ def test_the_bytes_of_an_aborted_commit_are_not_visible(filled):
     """commit abort → bytes não visíveis."""
     filled.disk.append(filled.log, batch_of(b"aborted"))
     round_ = filled.disk.take_round()
-    filled.disk.complete_round(round_, [StorageRefused("no room", 0)])
+    filled.disk.complete_round(round_, [WriteFailed("no room", 0)])
 
     for log in (filled.log, filled.reopen()):
         assert b"aborted" not in values_of(log)

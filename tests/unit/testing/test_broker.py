@@ -33,7 +33,7 @@ class FakeNode:
     def kill(self):
         self.done.append("kill")
 
-    def look_at_clock(self):
+    def run_due_timers(self):
         self.looks.append(self.clock.monotonic_ms())
 
     def metrics(self):

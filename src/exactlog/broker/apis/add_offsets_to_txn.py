@@ -8,7 +8,7 @@ previous transaction is still completing), COORDINATOR_NOT_AVAILABLE, COORDINATO
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
-from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -61,7 +61,9 @@ def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context:
 
     def error_response(error: ErrorCode) -> AddOffsetsToTxnResponse:
         log_transaction_rejection("AddOffsetsToTxn", request.transactional_id, error, context)
-        return AddOffsetsToTxnResponse(error_code=in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
+        return AddOffsetsToTxnResponse(
+            error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE)
+        )
 
     waiter = RequestWaiter(context, respond, error_response)
     return submit_to_shard(context.broker.transactions, request.transactional_id, decide, waiter)

@@ -20,7 +20,7 @@ from functools import partial
 from msgspec import Struct
 
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector, submit_to_shard
-from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
@@ -174,7 +174,7 @@ def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, contex
         may_add=not request.verify_only,
         partition_count=len(request.partitions),
     )
-    return in_words_of(context.api_version, error, fenced_since=FENCED_SINCE)
+    return error_for_version(context.api_version, error, fenced_since=FENCED_SINCE)
 
 
 def _result(transaction: AddPartitionsToTxnTransaction, errors: _Errors) -> AddPartitionsToTxnResult:

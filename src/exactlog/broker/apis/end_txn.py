@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from typing import Final
 
 from exactlog.broker.handling.coordinator_requests import RequestWaiter
-from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
@@ -52,7 +52,7 @@ def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | 
         return EndTxnResponse(producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
 
     def refuse(error: ErrorCode) -> EndTxnResponse:
-        return EndTxnResponse(error_code=in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
+        return EndTxnResponse(error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))
 
     waiter = RequestWaiter(context, respond, refuse)
     broker = context.broker

@@ -14,7 +14,7 @@ Errors:
 """
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
-from exactlog.broker.handling.error_versions import in_words_of
+from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -69,7 +69,7 @@ def _submit(transactional_id: str, request: InitProducerIdRequest, context: Requ
 
     def reject(error: ErrorCode) -> InitProducerIdResponse:
         _log_cause(init_request, error, context)
-        return _reject(in_words_of(context.api_version, error, fenced_since=FENCED_SINCE))
+        return _reject(error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))
 
     waiter = RequestWaiter(context, respond, reject)
     return submit_to_shard(context.broker.transactions, transactional_id, decide, waiter)

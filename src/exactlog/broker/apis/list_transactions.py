@@ -20,7 +20,7 @@ from exactlog.core.protocol.messages.list_transactions import (
 )
 from exactlog.core.transaction.requests import TransactionDescription
 from exactlog.core.transaction.states import TransactionState
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.waiters import await_callback
 
 _STATES = frozenset(state.kafka_name for state in TransactionState)
 
@@ -42,7 +42,7 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
     filters = _Filters(request, pattern, now_ms=context.broker.clock.now_ms())
     listed: list[ListedTransaction] = []
     for runner in runners:
-        error = await until_settled(runner.when_committed)  # so that the result includes earlier writes
+        error = await await_callback(runner.when_committed)  # so that the result includes earlier writes
         if error is not ErrorCode.NONE:
             return ListTransactionsResponse(error_code=error)
         for number, found in enumerate(runner.machine.transactions()):

@@ -34,7 +34,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Stopped, Topic
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_conditions import AppendTerms, Committed, Conflicted, PayloadDiffers, Superseded
+from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import DecodeError, InvariantError, KafkaError
@@ -52,7 +52,7 @@ from exactlog.core.protocol.messages.produce import (
 )
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
 from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
-from exactlog.storage.partition.partition_log import Appended, AppendRefused, PartitionLog
+from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
 _logger = logging.getLogger(__name__)
@@ -254,7 +254,7 @@ class _PendingProduce(Struct, eq=False):
         in_transaction: list[_PartitionAppend] = []
         for write in writes:
             if write.data.terms is not None:
-                write.append_on_terms(_terms_of(write.data.terms), now_ms=self.now_ms)
+                write.append_conditional(_terms_of(write.data.terms), now_ms=self.now_ms)
             elif write.header.attributes & TRANSACTIONAL_BIT:
                 in_transaction.append(write)
             else:
@@ -272,7 +272,7 @@ class _PendingProduce(Struct, eq=False):
             context.broker.transactions.writes.write(writer, in_transaction)
             if self.queued:
                 self._deferred_bytes = sum(len(write.records) for write in in_transaction)
-                context.park(self._deferred_bytes)
+                context.count_deferred(self._deferred_bytes)
                 self.now_ms = TimestampMs(0)  # The queued batches are appended later.
         if not writes or self.request.acks == 0:
             self._finish_without_waiting()
@@ -315,7 +315,7 @@ class _PendingProduce(Struct, eq=False):
         """Record that a transactional batch has been appended or rejected."""
         self.queued -= 1
         if self._deferred_bytes and not self.queued:
-            self.context.unpark(self._deferred_bytes)
+            self.context.release_deferred(self._deferred_bytes)
             if self.request.acks == 0 and not self._has_error:
                 self.context.skip()
 
@@ -348,7 +348,7 @@ class _PartitionAppend(Struct, eq=False):
     partition: PartitionLog
     header: BatchHeader
     records: memoryview
-    outcome: Appended | AppendRefused | None = None
+    outcome: Appended | AppendRejected | None = None
     join_error: tuple[ErrorCode, str] | None = None
 
     @property
@@ -356,10 +356,10 @@ class _PartitionAppend(Struct, eq=False):
         """The partition and the producer id."""
         return self.partition.topic_partition, self.header.producer_id
 
-    def append_on_terms(self, terms: AppendTerms, *, now_ms: int) -> None:
+    def append_conditional(self, terms: AppendConditions, *, now_ms: int) -> None:
         """Append the batch if its conditions hold, and record the result once its version is published."""
         partition = self.partition
-        outcome = partition.append_on_terms(self.header, self.records, terms, now_ms=now_ms)
+        outcome = partition.append_conditional(self.header, self.records, terms, now_ms=now_ms)
 
         def when_published(error: ErrorCode) -> None:
             if error is NO_ERROR:
@@ -464,8 +464,8 @@ def _check_batch(header: BatchHeader, topic: Topic, *, now_ms: int) -> None:
         raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"A transaction cannot write to '{topic.name}'.")
 
 
-def _terms_of(terms: ProduceTerms) -> AppendTerms:
-    return AppendTerms(
+def _terms_of(terms: ProduceTerms) -> AppendConditions:
+    return AppendConditions(
         expected_version=None if terms.expected_version == NO_DELTA_VERSION else terms.expected_version,
         txn_id=terms.txn_id,
         payload_crc=f"{terms.payload_crc:08x}",
@@ -474,7 +474,7 @@ def _terms_of(terms: ProduceTerms) -> AppendTerms:
 
 def _conditional_result(
     write: _PartitionAppend,
-    outcome: Committed | Conflicted | Superseded | PayloadDiffers | AppendRefused,
+    outcome: Committed | Conflicted | Superseded | PayloadDiffers | AppendRejected,
 ) -> PartitionProduceResponse:
     match outcome:
         case Committed():
@@ -489,7 +489,7 @@ def _conditional_result(
             return write.refusal(ErrorCode.INVALID_UPDATE_VERSION, message, delta_version=actual)
         case PayloadDiffers(message=message, version=version):
             return write.refusal(ErrorCode.INVALID_REQUEST, message, delta_version=version)
-        case AppendRefused(error_code=error_code, message=message):
+        case AppendRejected(error_code=error_code, message=message):
             return write.refusal(error_code, message)
         case Superseded():
             raise InvariantError("a Produce request has no origin sequence, so it cannot be superseded")

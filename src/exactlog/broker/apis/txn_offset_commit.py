@@ -158,7 +158,7 @@ class _OffsetsInTransaction:
         """Write the offsets, now that the coordinator has accepted the partition into the transaction."""
         commit = self._commit
         self._runner.decide(
-            lambda shard, now_ms: shard.commit_transactional_offsets(commit, self, now_ms=now_ms), asker=self
+            lambda shard, now_ms: shard.commit_transactional_offsets(commit, self, now_ms=now_ms), request_waiter=self
         )
 
     def on_joined(self, error: ErrorCode) -> None:

@@ -25,7 +25,7 @@ from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.transaction.requests import EndAnswer, EndRequest, ErrorAnswer
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.engines.port import RoundGuarantee
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.partition.waiters import WaitFunction
 
 TransactionRunner = ShardRunner[TransactionShard]
@@ -46,7 +46,7 @@ class Coordinator(Protocol):
 class EndTxnStrategy(ABC):
     """Decides when the outcome of an EndTxn request and its markers are appended."""
 
-    def __init__(self, coordinator: Coordinator, rounds: RoundCommitter) -> None:
+    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
         self._coordinator = coordinator
         self._rounds = rounds
 
@@ -76,13 +76,13 @@ class OrderedEnd(EndTxnStrategy):
 
     _COMPLETES_ON_APPEND: ClassVar[bool] = False
 
-    def __init__(self, coordinator: Coordinator, rounds: RoundCommitter) -> None:
+    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
         super().__init__(coordinator, rounds)
         self._ends: list[PendingEnd] = []
         """The requests to decide when the next round is gathered.
 
         Deciding there guarantees that the outcome and the markers share a round, and that a failure between the two
-        cancels it (`RoundCommitter.withdraw`).
+        cancels it (`CommitScheduler.withdraw`).
         """
 
     def prepare(self, end: "PendingEnd") -> None:
@@ -135,7 +135,9 @@ class PendingEnd(Struct, eq=False):
 
     def queue(self) -> None:
         """Wait behind the deferred requests of the same transactional id."""
-        self.runner.decide(lambda shard, now_ms: shard.queue_end(self.request, self, now_ms=now_ms), asker=self)
+        self.runner.decide(
+            lambda shard, now_ms: shard.queue_end(self.request, self, now_ms=now_ms), request_waiter=self
+        )
 
     def answer(self, outcome: Struct) -> None:
         """Leave the queue, because the earlier requests are done or the wait timed out."""
@@ -169,7 +171,7 @@ class PendingEnd(Struct, eq=False):
 
     def decide(self, on_effect_now: Callable[[Struct], None] | None = None) -> None:
         """Decide the outcome. See `ShardRunner.decide` for the argument."""
-        self.runner.decide(self._decide, asker=self._waiter, on_effect_now=on_effect_now)
+        self.runner.decide(self._decide, request_waiter=self._waiter, on_effect_now=on_effect_now)
 
     def _on_write_finished(self, _: ErrorCode) -> None:
         self._missing -= 1

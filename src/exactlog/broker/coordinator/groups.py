@@ -19,7 +19,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 
@@ -39,7 +39,7 @@ class GroupCoordinator(Shards[GroupShard]):
         *,
         config: BrokerConfig,
         topics: TopicRegistry,
-        rounds: RoundCommitter,
+        rounds: CommitScheduler,
         timers: Timers,
         clock: Clock,
         metrics: Registry,

@@ -14,7 +14,7 @@ from exactlog.core.record.batch_format import BatchHeader, iter_headers
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.waiters import await_callback
 
 _READ_BYTES: Final = 1024 * 1024
 
@@ -31,7 +31,7 @@ async def load_shard(partition: PartitionLog, machine: Machine, *, is_wanted: Ca
         DecodeError: a record matches no known schema.
         OSError: the partition cannot be read.
     """
-    await until_settled(partition.when_committed)
+    await await_callback(partition.when_committed)
     offset: int = partition.log_start_offset
     end_offset, size_bytes = partition.high_watermark, 0
     while offset < end_offset and is_wanted():

@@ -53,8 +53,8 @@ from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.batch_builder import build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.group_commit.committer import RoundCommitter
-from exactlog.storage.partition.partition_log import Appended, AppendRefused, PartitionLog
+from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
 
 _logger = logging.getLogger(__name__)
 
@@ -89,7 +89,7 @@ class ShardRunner(Generic[AnyMachine]):
         partition: PartitionLog,
         machine: AnyMachine,
         *,
-        rounds: RoundCommitter,
+        rounds: CommitScheduler,
         timers: Timers,
         clock: Clock,
         on_effect: Callable[[Struct], None] = expect_no_effect,
@@ -149,19 +149,19 @@ class ShardRunner(Generic[AnyMachine]):
         self,
         work: Callable[[AnyMachine, int], Decision],
         *,
-        asker: Waiter | None = None,
+        request_waiter: Waiter | None = None,
         on_effect_now: Callable[[Struct], None] | None = None,
     ) -> None:
         """Call the state machine and execute its decision. An unexpected error stops only this shard.
 
         Args:
-            asker: the waiter of the request. It is failed if the shard can no longer decide.
+            request_waiter: the waiter of the request. It is failed if the shard can no longer decide.
             on_effect_now: if given, it executes the effects immediately, instead of `on_effect` after the commit. Use
                 it only while a round is being gathered, and only if that round cannot store the effects without the
                 decision.
         """
         if self._is_resigned or (on_effect_now is not None and self._partition.failure is not None):
-            fail_waiters([] if asker is None else [asker])
+            fail_waiters([] if request_waiter is None else [request_waiter])
             return
         decision = NOTHING
         now_ms = self._clock.now_ms()
@@ -181,11 +181,11 @@ class ShardRunner(Generic[AnyMachine]):
                 self.when_committed(partial(self._on_decision_committed, answers, effects))
         except Exception:
             _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
-            unanswered = [] if asker is None else [asker]
+            unanswered = [] if request_waiter is None else [request_waiter]
             self._stop_after_error((*unanswered, *waiters_of(decision)))
             return
-        if decision.told_at_once:
-            send_answers(decision.told_at_once, asker=asker)
+        if decision.immediate_answers:
+            send_answers(decision.immediate_answers, request_waiter=request_waiter)
 
     def _record(self, decision: Decision, now_ms: TimestampMs) -> bool:
         """Buffer or append the decision's records. On failure, fail its waiters and return False."""
@@ -351,7 +351,7 @@ class ShardRunner(Generic[AnyMachine]):
             transaction_version=transaction_version,
             now_ms=self._clock.now_ms(),
         )
-        if isinstance(outcome, AppendRefused):
+        if isinstance(outcome, AppendRejected):
             return self._reason(outcome)
         self._note_appended(outcome, count=1, size_bytes=_MARKER_BYTES)
         self._await_commit(partial(self._on_marker_committed, identity.producer_id, marker))
@@ -359,7 +359,7 @@ class ShardRunner(Generic[AnyMachine]):
         self._decided += 1
         return NO_ERROR if self._rewrite_if_due() else ErrorCode.NOT_COORDINATOR
 
-    def _reason(self, refused: AppendRefused) -> ErrorCode:
+    def _reason(self, refused: AppendRejected) -> ErrorCode:
         """Return the error for a rejected append. If the partition is offline, also roll back all pending decisions."""
         if self._partition.failure is None:
             return refused.error_code
@@ -368,7 +368,7 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _append(
         self, records: list[DecidedRecord], producer: ProducerIdentity = _NO_PRODUCER, *, then: Callable[[], None]
-    ) -> AppendRefused | None:
+    ) -> AppendRejected | None:
         """Append one batch and call `then` when it is committed. Return the rejection, if any."""
         batch = build_batch(
             records,
@@ -380,7 +380,7 @@ class ShardRunner(Generic[AnyMachine]):
         outcome = self._partition.append(
             decode_header(batch), memoryview(batch), now_ms=now_ms, is_client=False, is_verified=True
         )
-        if isinstance(outcome, AppendRefused):
+        if isinstance(outcome, AppendRejected):
             return outcome
         self._note_appended(outcome, count=len(records), size_bytes=len(batch))
         self._await_commit(then)

@@ -35,8 +35,8 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.requests import WriteMarkers
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import PREPARE_ABORT, PREPARE_COMMIT
-from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
+from exactlog.storage.partition.waiters import await_callback
 
 _logger = logging.getLogger(__name__)
 
@@ -85,7 +85,7 @@ class _Job(Struct, eq=False):
     async def wait_for_outcome(self) -> None:
         """Wait until the round that holds the outcome has succeeded or failed."""
         if self.in_round_of is not None:
-            await until_settled(self.in_round_of.when_committed)
+            await await_callback(self.in_round_of.when_committed)
 
     @property
     def has_outcome(self) -> bool:
@@ -191,9 +191,9 @@ class MarkerWriter:
         )
         if self._opening and (opening := self._opening.get(target.topic_partition)) is not None:
             opening.changed.set()
-            if isinstance(outcome, AppendRefused):
+            if isinstance(outcome, AppendRejected):
                 opening.refused.add(identity.producer_id)
-        if isinstance(outcome, AppendRefused):
+        if isinstance(outcome, AppendRejected):
             refusal = outcome.error_code
             target.when_committed(lambda error: refused(refusal if error is NO_ERROR else error))
             return None

@@ -30,8 +30,8 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX, TransactionEntry
 from exactlog.core.transaction.requests import ErrorAnswer
 from exactlog.core.transaction.shard import TransactionShard
-from exactlog.storage.partition.partition_log import AppendRefused, PartitionLog
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
+from exactlog.storage.partition.waiters import await_callback
 
 _logger = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class Orphans:
             for producer in orphaned:
                 if not await self._end(partition, producer, shards.runners):
                     skipped.add(producer.producer_id)
-            await until_settled(partition.when_committed)
+            await await_callback(partition.when_committed)
             if not orphaned or partition.failure is not None or self._topics.by_name(key.topic) is None:
                 return
             if partition.open_transactions():
@@ -167,7 +167,7 @@ class Orphans:
     async def _abort_blocked_in(self, partition: PartitionLog, producer_id: ProducerId, shards: _Shards) -> _Status:
         """Try to abort one orphan and return the new status. COORDINATED also means that nothing is open any more."""
         key = partition.topic_partition
-        await until_settled(partition.when_committed)
+        await await_callback(partition.when_committed)
         producer = _open_transaction(partition, producer_id)
         # If an orphan remains, the next opening finds it.
         if producer is None or not (shards.runners or shards.missing):
@@ -178,12 +178,12 @@ class Orphans:
         owner = _find_owner(shards.runners, producer_id)
         runner = shards.runners[0] if owner is None else owner[0]
         if status is _Status.COORDINATED:
-            is_certain = await until_settled(runner.when_committed) is ErrorCode.NONE
+            is_certain = await await_callback(runner.when_committed) is ErrorCode.NONE
             return _Status.COORDINATED if is_certain else _Status.ORPHANED
         _warn_of_abort(key, producer)
         if await _request_abort(runner, producer, key) is not ErrorCode.NONE:
             return _Status.ORPHANED
-        await until_settled(partition.when_committed)
+        await await_callback(partition.when_committed)
         left = _open_transaction(partition, producer_id)
         return _Status.COORDINATED if left is None else _classify(shards, left, key)
 
@@ -202,7 +202,7 @@ class Orphans:
             transaction_version=1,
             now_ms=self._clock.now_ms(),
         )
-        if isinstance(outcome, AppendRefused):
+        if isinstance(outcome, AppendRejected):
             _logger.error("%s: cannot abort an orphaned transaction: %s", partition.topic_partition, outcome.message)
             return False
         return True
@@ -277,7 +277,7 @@ async def _request_abort(runner: _Runner, producer: ProducerEntry, partition: To
         waiter = _Waiter(on_result)
         runner.decide(
             lambda shard, now_ms: shard.abort_orphan(producer_id, producer_epoch, partition, waiter, now_ms=now_ms),
-            asker=waiter,
+            request_waiter=waiter,
         )
 
-    return await until_settled(abort)
+    return await await_callback(abort)

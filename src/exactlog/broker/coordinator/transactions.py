@@ -45,7 +45,7 @@ from exactlog.core.transaction.requests import (
 )
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.timer_keys import TimeoutCheck
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
@@ -73,7 +73,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         leader_epoch: int,
         topics: TopicRegistry,
         groups: GroupCoordinator,
-        rounds: RoundCommitter,
+        rounds: CommitScheduler,
         timers: Timers,
         clock: Clock,
         metrics: Registry,
@@ -339,7 +339,7 @@ class _CountingShard(TransactionShard):
 
 def _add(runner: TransactionRunner, request: AddPartitionsRequest, then: AddCallback) -> None:
     waiter = _OneWaiter(then, runner.when_committed)
-    runner.decide(lambda shard, now_ms: shard.add_partitions(request, waiter, now_ms=now_ms), asker=waiter)
+    runner.decide(lambda shard, now_ms: shard.add_partitions(request, waiter, now_ms=now_ms), request_waiter=waiter)
 
 
 def _fail_immediately(callback: WaitCallback) -> None:

@@ -12,14 +12,14 @@ _logger = logging.getLogger(__name__)
 NOTIFY_FAILED: Final = "a callback that was waiting for a coordinator raised an unexpected error"
 
 
-def send_answers(answers: Iterable[Answer], *, asker: Waiter | None = None) -> None:
-    """Give each waiter its result. An exception from `asker` is re-raised at the end, and others are logged."""
+def send_answers(answers: Iterable[Answer], *, request_waiter: Waiter | None = None) -> None:
+    """Give each waiter its result. Re-raise an exception from `request_waiter` at the end, and log the others."""
     own_error: Exception | None = None
     for answer in answers:
         try:
             answer.waiter.answer(answer.outcome)
         except Exception as error:
-            if answer.waiter is asker:
+            if answer.waiter is request_waiter:
                 own_error = error
             else:
                 _logger.exception(NOTIFY_FAILED)
@@ -29,7 +29,7 @@ def send_answers(answers: Iterable[Answer], *, asker: Waiter | None = None) -> N
 
 def waiters_of(decision: Decision) -> list[Waiter]:
     """Return every waiter that a decision answers."""
-    return [answer.waiter for answer in (*decision.answers, *decision.told_at_once)]
+    return [answer.waiter for answer in (*decision.answers, *decision.immediate_answers)]
 
 
 def fail_waiters(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:

@@ -48,7 +48,7 @@ def submit_to_shard(shards: Shards[AnyMachine], key: str, decide: Decide[AnyMach
     runner = shards.find(key)
     if runner is None:
         return _submit_when_loaded(shards, key, decide, waiter)
-    runner.decide(lambda machine, now_ms: decide(machine, waiter, now_ms), asker=waiter)
+    runner.decide(lambda machine, now_ms: decide(machine, waiter, now_ms), request_waiter=waiter)
     return None
 
 
@@ -57,7 +57,7 @@ async def _submit_when_loaded(shards: Shards[AnyMachine], key: str, decide: Deci
     if isinstance(runner, ErrorCode):
         waiter.fail(runner)
     else:
-        runner.decide(lambda machine, now_ms: decide(machine, waiter, now_ms), asker=waiter)
+        runner.decide(lambda machine, now_ms: decide(machine, waiter, now_ms), request_waiter=waiter)
 
 
 class Slot:
@@ -98,7 +98,7 @@ class OutcomeCollector:
 
 def read_latest(runner: Runner, read: Callable[[GroupShard], Struct], waiter: Waiter) -> None:
     """Read the shard's latest state now, and respond once that state is committed."""
-    runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, read(shard)),)), asker=waiter)
+    runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, read(shard)),)), request_waiter=waiter)
 
 
 def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter) -> None:

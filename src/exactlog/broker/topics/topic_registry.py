@@ -31,7 +31,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import collision_key, is_internal
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition.waiters import until_settled
+from exactlog.storage.partition.waiters import await_callback
 from exactlog.storage.partition_store import PartitionStore
 
 _logger = logging.getLogger(__name__)
@@ -325,7 +325,7 @@ class TopicRegistry:
             found = self._partitions.get((topic.name, index))
             if found is not None:
                 self._store.apply(found, topic.config)
-                published.append(until_settled(found.when_published))
+                published.append(await_callback(found.when_published))
         for error in await asyncio.gather(*published):
             if error is not ErrorCode.NONE:  # the change is in effect, and the partition records it when it next opens
                 _logger.error(
@@ -396,7 +396,7 @@ class TopicRegistry:
                 TopicPartition(topic.name, index), topic.topic_id, config=topic.config, created_ms=now_ms
             )
         self._store.sync_root()
-        self._catalog.carry_out_plan(topic.topic_id)
+        self._catalog.apply_partition_plan(topic.topic_id)
 
     def _undo_growth_or_leave_files(self, topic: Topic, planned_count: int) -> None:
         try:

@@ -21,7 +21,7 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
-from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum as vacuum_table
@@ -156,7 +156,7 @@ def vacuum(settings: Settings, /, *, path: Path, keep_versions: int, dry_run: bo
     data_dir = str(data_dir_of(path))
     with nullcontext() if dry_run else DirectoryLock(data_dir):
         if not dry_run:
-            redo_journal(OsFilesystem(), data_dir)
+            replay_commit_journal(OsFilesystem(), data_dir)
         for each in paths:
             try:
                 rows.append(vacuum_row(each, versions_keep=keep_versions, dry_run=dry_run))

@@ -15,11 +15,11 @@ from exactlog.cli.settings import Command, Settings
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.storage.catalog.catalog import CATALOG_NAME
-from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory, audit_partition
-from exactlog.storage.verify.findings import AuditReport, Finding, TableReport
+from exactlog.storage.verify.data_directory import verify_data_directory, verify_partition
+from exactlog.storage.verify.findings import Finding, TableReport, VerificationReport
 from exactlog.storage.verify.repair import RepairReport, TableRepair
 from exactlog.storage.verify.repair import repair as repair_findings
 
@@ -74,7 +74,7 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
     data_dir = os.fspath(path.resolve().parent if is_partition(path) else path)
     with nullcontext() if dry_run else DirectoryLock(data_dir):
         if not dry_run:
-            redo_journal(OsFilesystem(), data_dir)
+            replay_commit_journal(OsFilesystem(), data_dir)
         report = repair_findings(OsFilesystem(), audit(path, is_deep=False), dry_run=dry_run)
     if settings.output_of_list() == "table":
         write_repair(report, path)
@@ -83,7 +83,7 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
     return ExitCode.DAMAGE if report.damage else ExitCode.OK
 
 
-def audit(path: Path, *, is_deep: bool) -> AuditReport:
+def audit(path: Path, *, is_deep: bool) -> VerificationReport:
     """Verify a partition directory or a data directory.
 
     Raises:
@@ -92,9 +92,9 @@ def audit(path: Path, *, is_deep: bool) -> AuditReport:
     require_log_path(path)
     if is_partition(path):
         location = path.resolve()
-        report = audit_partition(OsFilesystem(), os.fspath(location.parent), location.name, is_deep=is_deep)
+        report = verify_partition(OsFilesystem(), os.fspath(location.parent), location.name, is_deep=is_deep)
         return replace(report, tables=tuple(replace(table, path=os.fspath(path)) for table in report.tables))
-    return audit_data_directory(OsFilesystem(), os.fspath(path), is_deep=is_deep)
+    return verify_data_directory(OsFilesystem(), os.fspath(path), is_deep=is_deep)
 
 
 def is_partition(path: Path) -> bool:
@@ -115,7 +115,7 @@ def require_log_path(path: Path) -> None:
     )
 
 
-def write_audit(report: AuditReport, path: Path) -> None:
+def write_audit(report: VerificationReport, path: Path) -> None:
     """Print a table with one row per partition, followed by the findings."""
     for line in table_lines(map(_table_row, report.tables), columns=_TABLE_COLUMNS):
         write_line(line)

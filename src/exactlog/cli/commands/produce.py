@@ -71,7 +71,7 @@ class TransactionOptions(Struct, frozen=True, kw_only=True):
         return min((limit - count for limit, count in limits if limit is not None), default=None)
 
 
-class AppendConditions(Struct, frozen=True, kw_only=True):
+class ConditionOptions(Struct, frozen=True, kw_only=True):
     """The expected version and the idempotency key of a conditional append. Each is optional."""
 
     expected_version: int | None
@@ -154,7 +154,7 @@ def produce(
             )
         return
     if expect_version is not None or txn_id is not None:
-        conditions = AppendConditions(expected_version=expect_version, txn_id=txn_id)
+        conditions = ConditionOptions(expected_version=expect_version, txn_id=txn_id)
         row = run_with_client(settings, lambda client: append_lines(client, options, conditions, file))
         with RowPrinter(output, heading=_APPEND_HEADING, line_of=_append_line_of) as printer:
             printer.write(row)
@@ -272,7 +272,7 @@ async def _produce_runs(
     return produced
 
 
-async def append_lines(client: Client, options: RecordOptions, conditions: AppendConditions, source: BinaryIO) -> Row:
+async def append_lines(client: Client, options: RecordOptions, conditions: ConditionOptions, source: BinaryIO) -> Row:
     """Append all lines of `source` as one delta version, and return their offset range.
 
     Raises:

@@ -208,7 +208,7 @@ class StopRequests:
             raise _ForcedStopError
 
 
-async def serve_until_asked(
+async def serve_until_signalled(
     node: RunningNode, requests: StopRequests, on_ready: Callable[[RunningNode], None]
 ) -> ExitCode:
     """Start the node and run it until a stop signal arrives.
@@ -231,7 +231,7 @@ async def _serve(node: RunningNode, on_ready: Callable[[RunningNode], None]) -> 
     loop = asyncio.get_running_loop()
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, requests.request)
-    return await serve_until_asked(node, requests, on_ready)
+    return await serve_until_signalled(node, requests, on_ready)
 
 
 async def _start(node: RunningNode, requests: StopRequests) -> None:

@@ -19,7 +19,7 @@ from exactlog.client.ports import (
     TopicListing,
 )
 from exactlog.client.replication import warn_of_single_replica
-from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_refusal
+from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_error
 from exactlog.client.wire.connection import WireConnection
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
@@ -296,7 +296,7 @@ class WireAdmin:
 
     def _check_topic(self, name: str, error_code: int, what: str, detail: str | None) -> None:
         if as_error_code(error_code) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            raise topic_refusal(name, error_code)
+            raise topic_error(name, error_code)
         self._check(error_code, what, detail)
 
     async def _find_ready(self, name: str) -> TopicMetadata:

@@ -230,11 +230,11 @@ class Cluster:
         for topic in response.topics:
             if topic.name == name:
                 if topic.error_code:
-                    raise topic_refusal(name, topic.error_code)
+                    raise topic_error(name, topic.error_code)
                 if name not in self._topics:
                     raise UnavailableError(f"find topic {name}: the broker's metadata has outdated leader epochs")
                 return self._topics[name]
-        raise topic_refusal(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        raise topic_error(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
     async def leader_of(self, topic_partition: TopicPartition, *, may_create: bool = False) -> BrokerId:
         """Return the partition's leader.
@@ -276,7 +276,7 @@ def describe(topic: MetadataResponseTopic) -> TopicMetadata:
     return TopicMetadata(topic, tuple(map(_describe_partition, partitions)))
 
 
-def topic_refusal(name: str, error_code: int) -> KafkaError | NotFoundError:
+def topic_error(name: str, error_code: int) -> KafkaError | NotFoundError:
     """Return the exception for a topic's error code."""
     code = as_error_code(error_code)
     if code in {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID}:

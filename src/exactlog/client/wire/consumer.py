@@ -66,7 +66,7 @@ class WireConsumer:
         include_control: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
         """See `Consumer`."""
-        reading = Reading(
+        reading = FetchLoop(
             self._cluster,
             self._admin,
             self._settings,
@@ -75,13 +75,13 @@ class WireConsumer:
             isolation=isolation,
             include_control=include_control,
         )
-        while reading.places:
+        while reading.unfinished_partitions:
             for topic_partition, fetched in (await reading.fetch_round()).items():
                 for found in reading.records(topic_partition, fetched):
                     yield found
 
 
-class Reading:
+class FetchLoop:
     """One reader's positions and fetch loop.
 
     A position advances only past batches that were received. A partition with an unavailable leader does not stop the
@@ -115,7 +115,7 @@ class Reading:
         self._topic_ids: dict[str, UUID] = {}
 
     @property
-    def places(self) -> list[TopicPartition]:
+    def unfinished_partitions(self) -> list[TopicPartition]:
         """The partitions that have not reached their end."""
         ends = self._ends
         return [
@@ -126,7 +126,7 @@ class Reading:
 
     async def fetch_round(self) -> Fetched:
         """Fetch from all leaders, retrying until one responds. The result is empty if there are no new records."""
-        topic_partitions = self.places
+        topic_partitions = self.unfinished_partitions
         others = f" and {len(topic_partitions) - 1} others" if len(topic_partitions) > 1 else ""
         return await retry(f"fetch from {min(topic_partitions)}{others}", self._attempt_round, self._settings)
 
@@ -208,7 +208,7 @@ class Reading:
         fetched: Fetched = {}
         failures: Failures = {}
         by_leader: defaultdict[BrokerId, list[TopicPartition]] = defaultdict(list)
-        for topic_partition in self.places:
+        for topic_partition in self.unfinished_partitions:
             try:
                 by_leader[await self._cluster.leader_of(topic_partition)].append(topic_partition)
             except ExactlogError as error:

@@ -9,7 +9,7 @@ from typing import Self
 from exactlog.client.ports import EARLIEST, ClientSettings, ConsumedRecord, IsolationLevel
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster
-from exactlog.client.wire.consumer import Reading
+from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.group_membership import GroupMembership
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -46,7 +46,7 @@ class WireGroupConsumer:
         self._commit_interval_s = commit_interval_ms / 1000
         self._before_commit = before_commit
         self._find_start = find_start
-        self._reading: Reading | None = None
+        self._reading: FetchLoop | None = None
         self._committed: dict[TopicPartition, Offset] = {}
         self._last: ConsumedRecord | None = None
 
@@ -90,7 +90,7 @@ class WireGroupConsumer:
         self._committed = (
             await self._membership.fetch_offsets(topic_partitions, is_stable=is_stable) if topic_partitions else {}
         )
-        self._reading = Reading(
+        self._reading = FetchLoop(
             self._cluster,
             self._admin,
             self._settings,
@@ -128,7 +128,7 @@ class WireGroupConsumer:
         reading, is_stale, now = self._reading, self._membership.is_stale, asyncio.get_running_loop().time
         assert reading is not None, "the member has joined"
         commit_at = now() + self._commit_interval_s
-        while reading.places and not is_stale.is_set():
+        while reading.unfinished_partitions and not is_stale.is_set():
             for topic_partition, fetched in (await reading.fetch_round()).items():
                 for found in reading.records(topic_partition, fetched):
                     self._last = found

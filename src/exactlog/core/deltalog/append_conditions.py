@@ -22,7 +22,7 @@ NO_ORIGIN_SEQ = 0
 """The last sequence of an origin that has not appended yet."""
 
 
-class AppendTerms(Struct, frozen=True, kw_only=True):
+class AppendConditions(Struct, frozen=True, kw_only=True):
     """The conditions and idempotency keys of an append. Each is optional.
 
     Attributes:
@@ -82,7 +82,7 @@ class Unavailable(Struct, frozen=True):
     reason: str
 
 
-class TermsRefused(Struct, frozen=True):
+class InvalidConditions(Struct, frozen=True):
     """The conditions are invalid, so a retry cannot succeed."""
 
     message: str
@@ -94,7 +94,7 @@ class Accepted(Struct, frozen=True):
     origin_seq: int | None
 
 
-Evaluation = Accepted | Committed | Conflicted | Superseded | PayloadDiffers | TermsRefused
+Evaluation = Accepted | Committed | Conflicted | Superseded | PayloadDiffers | InvalidConditions
 
 
 class DecidedIds:
@@ -106,7 +106,7 @@ class DecidedIds:
         self._txn_ids: dict[str, TxnIdEntry] = {}
         self._origins: dict[int, OriginEntry] = {}
 
-    def judge(self, terms: AppendTerms, *, closed_version: int, is_forming: bool) -> Evaluation:
+    def evaluate(self, terms: AppendConditions, *, closed_version: int, is_forming: bool) -> Evaluation:
         """Evaluate an append's conditions without changing any state.
 
         Args:
@@ -115,7 +115,7 @@ class DecidedIds:
         """
         error = self._validate(terms)
         if error is not None:
-            return TermsRefused(error)
+            return InvalidConditions(error)
         first = self._earlier_result(terms)
         if first is not None:
             return first
@@ -128,7 +128,7 @@ class DecidedIds:
             return Conflicted(terms.expected_origin_seq, last_seq)
         return Accepted(last_seq + 1 if terms.origin_seq is None else terms.origin_seq)
 
-    def decide(self, terms: AppendTerms, accepted: Accepted, committed: Committed) -> None:
+    def decide(self, terms: AppendConditions, accepted: Accepted, committed: Committed) -> None:
         """Record an accepted append and its position, so that later appends are evaluated against it."""
         crc: str | UnsetType = UNSET if terms.payload_crc is None else terms.payload_crc
         version = DeltaVersion(committed.version)
@@ -153,7 +153,7 @@ class DecidedIds:
         self._txn_ids = {key: entry for key, entry in self._txn_ids.items() if entry.version > version}
         self._origins = {key: entry for key, entry in self._origins.items() if entry.version > version}
 
-    def _validate(self, terms: AppendTerms) -> str | None:
+    def _validate(self, terms: AppendConditions) -> str | None:
         if terms.txn_id is not None and not 0 < len(terms.txn_id) <= TXN_ID_LENGTH_MAX:
             return f"txn_id must have 1 to {TXN_ID_LENGTH_MAX} characters, not {len(terms.txn_id)}"
         if terms.payload_crc is None and (terms.txn_id is not None or terms.origin_seq is not None):
@@ -174,7 +174,7 @@ class DecidedIds:
             )
         return None
 
-    def _earlier_result(self, terms: AppendTerms) -> Committed | Superseded | PayloadDiffers | None:
+    def _earlier_result(self, terms: AppendConditions) -> Committed | Superseded | PayloadDiffers | None:
         """Return the outcome of an earlier attempt with the same key, if there was one."""
         if terms.txn_id is not None:
             entry = self._txn_ids.get(terms.txn_id) or self._table.txn_ids.get(terms.txn_id)
@@ -196,7 +196,7 @@ class DecidedIds:
         return NO_ORIGIN_SEQ if last is None else last.last_seq
 
 
-def _result_of_retry(entry: TxnIdEntry | OriginEntry, terms: AppendTerms, what: str) -> Committed | PayloadDiffers:
+def _result_of_retry(entry: TxnIdEntry | OriginEntry, terms: AppendConditions, what: str) -> Committed | PayloadDiffers:
     if entry.payload_crc is not UNSET and entry.payload_crc != terms.payload_crc:
         return PayloadDiffers(
             f"{what} was already used for a different payload (CRC {entry.payload_crc}, now {terms.payload_crc}) in "

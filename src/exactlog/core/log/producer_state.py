@@ -25,7 +25,7 @@ A transaction is open in a partition from its first batch until its marker. Thes
 4. Otherwise it is `Fresh`. This includes a retried marker that finds no open transaction.
 
 The rules follow Apache Kafka (``UnifiedLog.analyzeAndValidateProducerState``, ``ProducerAppendInfo``; trunk of August
-2026). `decide` and `judge_marker` only read the state. Only `replay` and `replay_marker` apply batches to it, both at
+2026). `decide` and `check_marker` only read the state. Only `replay` and `replay_marker` apply batches to it, both at
 runtime and in recovery. Entries are immutable, so the pending state, the committed state and a checkpoint that is being
 written can share them.
 """
@@ -282,7 +282,7 @@ class ProducerStates(KnownProducers):
             )
         return None
 
-    def judge_marker(
+    def check_marker(
         self,
         *,
         producer_id: ProducerId,

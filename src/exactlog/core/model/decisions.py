@@ -82,7 +82,7 @@ class Decision(Struct, frozen=True):
         answers: responses to send after all records decided so far are committed.
         timers: timers to set or cancel.
         producer: the producer whose transaction the records belong to. If None, they take effect immediately.
-        told_at_once: responses to deliver as soon as the decision is applied. Their receivers must wait for the
+        immediate_answers: responses to deliver as soon as the decision is applied. Their receivers must wait for the
             commit themselves.
         effects: side effects to run after all records decided so far are committed. They are dropped if that fails.
     """
@@ -91,7 +91,7 @@ class Decision(Struct, frozen=True):
     answers: tuple[Answer, ...] = ()
     timers: tuple[SetTimer | CancelTimer, ...] = ()
     producer: ProducerIdentity | None = None
-    told_at_once: tuple[Answer, ...] = ()
+    immediate_answers: tuple[Answer, ...] = ()
     effects: tuple[Struct, ...] = ()
 
 

@@ -76,8 +76,8 @@ TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB of memo
 TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a week; Kafka allows 32,767 bytes
 OPEN_TRANSACTIONS_MAX: Final = 50_000  # each holds back the last stable offset of its partitions
 OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB in total
-PARKED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # deferred requests, each with a timer; a client sends 5
-PARKED_REQUEST_MS_MAX: Final = 100  # as in Kafka, a deferred request then fails with CONCURRENT_TRANSACTIONS
+DEFERRED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # deferred requests, each with a timer; a client sends 5
+DEFERRED_REQUEST_MS_MAX: Final = 100  # as in Kafka, a deferred request then fails with CONCURRENT_TRANSACTIONS
 TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired per event loop iteration: about 20 ms
 
 # --- compaction ------------------------------------------------------------------------------------------------

@@ -208,7 +208,7 @@ def checksum(buffer: Buffer, position: int, size_bytes: int) -> int:
     return crc32c(memoryview(buffer)[position + ATTRIBUTES_POSITION : position + size_bytes])
 
 
-def place(
+def assign_offset(
     batch: bytearray | memoryview, header: BatchHeader, base_offset: Offset, leader_epoch: LeaderEpoch
 ) -> BatchHeader:
     """Write the base offset and leader epoch into a batch, and return its updated header.

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 
 from exactlog.core.model.decisions import Waiter
-from exactlog.core.model.limits import PARKED_REQUEST_MS_MAX, PARKED_REQUESTS_PER_TRANSACTION_MAX
+from exactlog.core.model.limits import DEFERRED_REQUEST_MS_MAX, DEFERRED_REQUESTS_PER_TRANSACTION_MAX
 from exactlog.core.transaction.draft import Draft
 from exactlog.core.transaction.requests import AddPartitionsRequest, EndRequest
 from exactlog.core.transaction.timer_keys import DeferralTimer
@@ -33,11 +33,11 @@ class DeferredRequests:
     def defer(self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, draft: Draft) -> bool:
         """Queue a request and start its timeout. Return False if the queue of its transactional id is full."""
         of_id = self.by_id.setdefault(request.transactional_id, {})
-        if len(of_id) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
+        if len(of_id) >= DEFERRED_REQUESTS_PER_TRANSACTION_MAX:
             return False
         self._count += 1
         of_id[self._count] = DeferredRequest(request, waiter)
-        draft.set_timer(DeferralTimer(request.transactional_id, self._count), PARKED_REQUEST_MS_MAX)
+        draft.set_timer(DeferralTimer(request.transactional_id, self._count), DEFERRED_REQUEST_MS_MAX)
         return True
 
     def pop(self, key: DeferralTimer) -> DeferredRequest | None:

@@ -37,7 +37,7 @@ class Draft(Struct, eq=False):
     # Tuples are cheaper than lists here, because nearly every decision has at most one of each.
     _records: tuple[TransactionRecord, ...] = ()
     _answers: tuple[Answer, ...] = ()
-    _told_at_once: tuple[Answer, ...] = ()
+    _immediate_answers: tuple[Answer, ...] = ()
     _effects: tuple[WriteMarkers, ...] = ()
     _timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
@@ -81,7 +81,7 @@ class Draft(Struct, eq=False):
         """Add a response. Set `at_once` only if the waiter itself waits for the commit before it responds."""
         answer = (Answer(waiter, outcome),)
         if at_once:
-            self._told_at_once += answer
+            self._immediate_answers += answer
         else:
             self._answers += answer
 
@@ -98,6 +98,6 @@ class Draft(Struct, eq=False):
             self._answers,
             tuple(self._timers.values()) if self._timers else (),
             None,
-            self._told_at_once,
+            self._immediate_answers,
             self._effects,
         )

@@ -15,7 +15,7 @@ from exactlog.core.model.decisions import NOTHING, CoordinatorRecord, Decision, 
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
-from exactlog.core.model.limits import PARKED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
+from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
 from exactlog.core.transaction.adding import add_partitions
 from exactlog.core.transaction.deferred_requests import DeferredRequests
@@ -274,8 +274,8 @@ class TransactionShard:
             )
         if error is not ErrorCode.CONCURRENT_TRANSACTIONS:
             return None
-        if len(self._deferred.by_id.get(transactional_id, ())) >= PARKED_REQUESTS_PER_TRANSACTION_MAX:
-            return f"{PARKED_REQUESTS_PER_TRANSACTION_MAX} requests already wait for the previous transaction; retry"
+        if len(self._deferred.by_id.get(transactional_id, ())) >= DEFERRED_REQUESTS_PER_TRANSACTION_MAX:
+            return f"{DEFERRED_REQUESTS_PER_TRANSACTION_MAX} requests already wait for the previous transaction; retry"
         if self.is_ending(transactional_id):
             return None
         if transactional_id not in head.open_ids and len(head.open_ids) >= limits.open_transactions_max:

@@ -19,7 +19,7 @@ from exactlog.journal.eventsourcing.recorders import (
     JournalProcessRecorder,
     JournalTrackingRecorder,
 )
-from exactlog.node.log_url import InDirectory, log_place
+from exactlog.node.log_url import InDirectory, parse_log_url
 
 T = TypeVar("T")
 
@@ -96,7 +96,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
         topic = self.env.get(self.EXACTLOG_TOPIC) or self.env.name.lower() or _TOPIC_WITHOUT_NAME
         transactional_id = self.env.get(self.EXACTLOG_TRANSACTIONAL_ID) or None
         with persistence_errors():
-            is_embedded = isinstance(log_place(self._url, what="the log in EXACTLOG_URL"), InDirectory)
+            is_embedded = isinstance(parse_log_url(self._url, what="the log in EXACTLOG_URL"), InDirectory)
         if transactional_id is None and is_embedded:  # the directory lock guarantees a single instance
             transactional_id = f"exactlog-recorders-{topic}"
         use = TopicUse(

@@ -36,7 +36,7 @@ from exactlog.journal.log.topic_guard import create_topic
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings, ReadBarrier
 from exactlog.journal.store_binding import checked_topic, describe
-from exactlog.node.log_url import InDirectory, InMemory, log_place
+from exactlog.node.log_url import InDirectory, InMemory, parse_log_url
 
 _log = logging.getLogger(__name__)
 
@@ -246,7 +246,7 @@ class LogReference:
 
     def __init__(self, url: str, store_url: str) -> None:
         with persistence_errors():
-            location = log_place(url, what="the log in EXACTLOG_URL")
+            location = parse_log_url(url, what="the log in EXACTLOG_URL")
             if isinstance(location, InMemory):
                 shared = _Shared(url, store_url)
             else:

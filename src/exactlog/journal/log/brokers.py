@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from exactlog.client.adapters import connect
 from exactlog.client.ports import Client, ClientSettings
-from exactlog.node.log_url import AtBrokers, log_place, start_own_broker
+from exactlog.node.log_url import AtBrokers, parse_log_url, start_own_broker
 
 Connect: TypeAlias = Callable[[], Client]
 """Creates a client with its own connections, so that its long fetches do not delay other clients."""
@@ -24,11 +24,11 @@ async def open_brokers(url: str, settings: ClientSettings | None = None) -> Asyn
         ClientUrlError: the URL is malformed.
         DirectoryLockedError: another process has the directory open.
     """
-    location = log_place(url, what="the event journal's log")
+    location = parse_log_url(url, what="the event journal's log")
     if isinstance(location, AtBrokers):
         yield partial(connect, location.url, settings)
         return
-    node = await start_own_broker(location, said_by="the URL of the log")
+    node = await start_own_broker(location, config_source="the URL of the log")
     try:
         yield partial(connect, f"kafka://{node.bootstrap_servers}", settings)
     finally:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.log.compaction import CompactionPlace, CompactionRun, compact_partition, partitions_at
+from exactlog.log.compaction import CompactionRun, PartitionToCompact, compact_partition, partitions_at
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.pipeline.write.task_writer import check_attempt
 
@@ -119,7 +119,7 @@ def compact_log(
     )
 
 
-def _size_of(partition: CompactionPlace) -> int:
+def _size_of(partition: PartitionToCompact) -> int:
     directory = f"{partition.root}/{partition.name}"
     return sum(entry.stat().st_size for entry in os.scandir(directory) if entry.is_file())
 
@@ -131,7 +131,7 @@ def _partition_of(outcome: CompactedLogPartition) -> tuple[str, int]:
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _compact(partition: CompactionPlace) -> CompactedLogPartition:
+def _compact(partition: PartitionToCompact) -> CompactedLogPartition:
     try:
         done = compact_partition(partition)
     except ExactlogError as error:

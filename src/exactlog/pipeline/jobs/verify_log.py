@@ -24,8 +24,8 @@ from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import find_tables
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory, audit_partitions
-from exactlog.storage.verify.findings import AuditReport, TableReport, summarise
+from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
+from exactlog.storage.verify.findings import TableReport, VerificationReport, summarise
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -53,7 +53,7 @@ class VerifyReport(Struct, frozen=True, kw_only=True):
     records: int
     damage: int
     is_stopped: bool
-    audit: AuditReport
+    audit: VerificationReport
 
 
 class _Part(Struct, frozen=True):
@@ -91,9 +91,9 @@ def verify_log(
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)
     if _is_partition(where):
         run = _Run(spark, where.parent, topics=frozenset(), is_deep=deep, progress=progress, is_stopping=is_stopping)
-        return run.report(summarise(tuple(run.audit_tables([where.name]).values())))
+        return run.report(summarise(tuple(run.verify_tables([where.name]).values())))
     _require_log_path(where, topics)
-    return run.report(audit_data_directory(OsFilesystem(), os.fspath(where), audit_tables=run.audit_tables))
+    return run.report(verify_data_directory(OsFilesystem(), os.fspath(where), verify_tables=run.verify_tables))
 
 
 class _Run:
@@ -117,7 +117,7 @@ class _Run:
         self._is_stopping = is_stopping
         self._left = 0
 
-    def audit_tables(self, names: Sequence[str]) -> Mapping[str, TableReport]:
+    def verify_tables(self, names: Sequence[str]) -> Mapping[str, TableReport]:
         """Verify these partitions in tasks. The result omits those that a stop request skipped."""
         parts = self._parts([name for name in names if self._is_wanted(name)])
         count, size = sum(len(part.names) for part in parts), sum(part.size_bytes for part in parts)
@@ -136,7 +136,7 @@ class _Run:
         self._left = count - len(found)
         return found
 
-    def report(self, audit: AuditReport) -> VerifyReport:
+    def report(self, audit: VerificationReport) -> VerifyReport:
         return VerifyReport(
             partitions=len(audit.tables),
             partitions_left=self._left,
@@ -171,7 +171,7 @@ class _Run:
 
 def _audit_part(part: _Part, *, data_directory: str, is_deep: bool) -> dict[str, TableReport]:
     """Verify partitions in a task, and return the reports by directory name."""
-    found = audit_partitions(OsFilesystem(), data_directory, part.names, is_deep=is_deep)
+    found = verify_partitions(OsFilesystem(), data_directory, part.names, is_deep=is_deep)
     return dict(zip(part.names, found, strict=True))
 
 

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from exactlog.client.adapters import bootstrap_addresses
 from exactlog.client.ports import EARLIEST, LATEST, ClientSettings
 from exactlog.client.wire.admin import WireAdmin
-from exactlog.client.wire.cluster import Cluster, describe, topic_refusal
-from exactlog.client.wire.consumer import Reading
+from exactlog.client.wire.cluster import Cluster, describe, topic_error
+from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.errors import (
@@ -165,7 +165,7 @@ class BrokerSource:
 
     def _fetched(self, piece: Slice) -> Iterator[FetchedBatch]:
         topic_partition = _partition_of(piece)
-        reading = Reading(
+        reading = FetchLoop(
             self._cluster,
             self._admin,
             self._settings,
@@ -176,7 +176,7 @@ class BrokerSource:
         )
         topic_id = self.topic_id(piece)
         position, progressed_at = piece.start_offset, time.monotonic()
-        while reading.places:
+        while reading.unfinished_partitions:
             if reading.positions[topic_partition] != position:
                 position, progressed_at = reading.positions[topic_partition], time.monotonic()
             elif (time.monotonic() - progressed_at) * 1000 > self._settings.deadline_ms:
@@ -273,7 +273,7 @@ def _requested_topics(response: MetadataResponse, names: Sequence[str]) -> list[
     found = []
     for topic in sorted(response.topics, key=lambda topic: topic.name or ""):
         if topic.error_code:
-            raise topic_refusal(topic.name or "", topic.error_code)
+            raise topic_error(topic.name or "", topic.error_code)
         if names or not topic.is_internal:
             found.append(topic)
     return found

@@ -34,7 +34,7 @@ class ClientThread:
     ) -> None:
         loop = self._running()
         try:
-            loop.give_up_all()
+            loop.cancel_all()
             loop.wait(self.client.close())
         finally:
             loop.close()

@@ -79,7 +79,7 @@ class CatalogTopic(Struct, frozen=True):
     created_ms: int
 
 
-class CatalogRefusedError(OSError):
+class CatalogError(OSError):
     """The catalog could not be read or written, usually because the disk is full or a topic name is taken."""
 
 
@@ -110,13 +110,13 @@ class Catalog:
         """Serialize access to the connection and translate SQLite's errors.
 
         Raises:
-            CatalogRefusedError: nothing was changed, or the outcome is unknown.
+            CatalogError: nothing was changed, or the outcome is unknown.
         """
         with self._lock:
             try:
                 yield
             except sqlite3.Error as error:
-                raise CatalogRefusedError(f"{self._path}: {error}") from error
+                raise CatalogError(f"{self._path}: {error}") from error
 
     def close(self) -> None:
         """Close the database. No flush is needed, because every change is durable when its call returns."""
@@ -206,7 +206,7 @@ class Catalog:
         with self._locked():
             self._connection.execute("INSERT OR REPLACE INTO partition_plans VALUES (?, ?)", (str(topic_id), count))
 
-    def carry_out_plan(self, topic_id: UUID) -> None:
+    def apply_partition_plan(self, topic_id: UUID) -> None:
         """Set the topic's partition count to the planned count and delete the plan, atomically."""
         ids = {"id": str(topic_id)}
         with self._locked(), self._transaction():

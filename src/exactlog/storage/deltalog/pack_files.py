@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from exactlog.core.deltalog.log_path import CompactedName, print_compacted_name, print_temporary_name
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.fault_points import PACK_AFTER_RENAME, PACK_BEFORE_RENAME
-from exactlog.storage.fs.atomic_write import SyncFailedError, remove_aside, sync_file, sync_names
+from exactlog.storage.fs.atomic_write import SyncFailedError, discard_temporary, sync_file, sync_names
 from exactlog.storage.fs.filesystem import File, Filesystem
 
 _WRITE_BYTES = 1024 * 1024
@@ -39,10 +39,10 @@ def publish_pack(filesystem: Filesystem, directory: str, pack: CompactedName, li
     except SyncFailedError:
         raise
     except (OSError, DamageError):
-        remove_aside(filesystem, directory, name)
+        discard_temporary(filesystem, directory, name)
         raise
     PACK_AFTER_RENAME.reach()
-    remove_aside(filesystem, directory, name)
+    discard_temporary(filesystem, directory, name)
     sync_names(filesystem, directory)
 
 

@@ -286,7 +286,7 @@ class TableReader:
             return header.base_offset, header.next_offset
         return self._snapshot.next_offset, self._snapshot.next_offset
 
-    def first_not_older(
+    def first_offset_at_or_after(
         self, timestamp_ms: int, start_offset: int, end_offset: int, *, as_of_version: int | None = None
     ) -> int:
         """Return the range's first offset whose batch has a timestamp at or after `timestamp_ms`, or `end_offset`.

@@ -34,21 +34,21 @@ from exactlog.storage.engines.port import (
     PartitionWrite,
     PublishFailed,
     SegmentWrite,
-    StorageRefused,
     Stored,
     SyncFailed,
+    WriteFailed,
     WriteOutcome,
 )
 from exactlog.storage.engines.round_files import RoundFiles, delta_log_of
 from exactlog.storage.fault_points import JOURNAL_BEFORE_REMOVE, JOURNAL_BEFORE_SETTLE_SYNC
 from exactlog.storage.fs.atomic_write import (
     SyncFailedError,
-    publish_aside,
-    remove_aside,
+    discard_temporary,
+    publish_temporary,
     sync_data,
     sync_file,
     sync_names,
-    write_aside,
+    write_temporary,
 )
 from exactlog.storage.fs.filesystem import Buffer, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -79,7 +79,7 @@ class TouchedFiles(Struct):
     directories: dict[str, None] = field(default_factory=dict)
 
 
-class JournalEngine:
+class CommitJournalEngine:
     """Commits rounds through the commit journal."""
 
     is_atomic_across_partitions = True
@@ -143,7 +143,7 @@ class JournalEngine:
         )
         if missing is not None:
             reason = f"another partition of the same group commit has a version conflict: {missing.reason}"
-            outcomes = iter([StorageRefused(f"{write.name}: {reason}", 0) for write in accepted])
+            outcomes = iter([WriteFailed(f"{write.name}: {reason}", 0) for write in accepted])
         else:
             outcomes = iter(self._commit(accepted, has_commit_files=True))
         return [next(outcomes) if foreign is None else foreign for foreign in foreign_versions]
@@ -252,7 +252,7 @@ class JournalEngine:
             for write, error_outcome in zip(writes, errors, strict=True)
         ]
 
-    def _write(self, write: PartitionWrite) -> StorageRefused | None:
+    def _write(self, write: PartitionWrite) -> WriteFailed | None:
         """Write data and temporary commit files without syncing. Return an outcome if only this write failed.
 
         Raises:
@@ -264,7 +264,7 @@ class JournalEngine:
             for group in write.groups:
                 commit = group.commit
                 if commit is not None:
-                    write_aside(self._filesystem, delta_log_of(write), commit.name, commit.content, durable=False)
+                    write_temporary(self._filesystem, delta_log_of(write), commit.name, commit.content, durable=False)
         except OSError as error:
             if write.is_tied or isinstance(error, SyncFailedError):
                 raise
@@ -272,7 +272,7 @@ class JournalEngine:
                 self._files.roll_back(write, write.groups)
             except OSError as second:
                 raise SyncFailedError(f"cannot roll back a failed write: {second} (after {error})") from second
-            return StorageRefused(f"{write.name}: {error}", 0)
+            return WriteFailed(f"{write.name}: {error}", 0)
         return None
 
     def _describe(self, writes: Sequence[PartitionWrite]) -> tuple[list[JournaledPartition], list[Buffer]]:
@@ -335,7 +335,7 @@ class JournalEngine:
             if commit is None:
                 continue
             try:
-                publish_aside(self._filesystem, delta_log_of(write), commit.name, durable=False)
+                publish_temporary(self._filesystem, delta_log_of(write), commit.name, durable=False)
             except FileExistsError:
                 foreign = self._files.check_existing_commit(write, commit)
                 if foreign is not None:
@@ -351,7 +351,7 @@ class JournalEngine:
         commits = [group.commit for group in write.groups[position:] if group.commit is not None]
         try:
             for commit in commits:
-                remove_aside(self._filesystem, delta_log_of(write), commit.name)
+                discard_temporary(self._filesystem, delta_log_of(write), commit.name)
         except OSError as second:
             return SyncFailed(f"{write.name}, version {commits[0].version}: {second} (after {error})")
         return PublishFailed(f"{write.name}, version {commits[0].version}: {error}", position)
@@ -366,7 +366,7 @@ class JournalEngine:
                 SyncFailed(f"{write.name}: cannot roll back a failed group commit: {second} (after {error})")
                 for write in writes
             ]
-        return [StorageRefused(f"{write.name}: {error}", 0) for write in writes]
+        return [WriteFailed(f"{write.name}: {error}", 0) for write in writes]
 
 
 def _has_bytes(write: PartitionWrite) -> bool:

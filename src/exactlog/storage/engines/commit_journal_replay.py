@@ -52,7 +52,7 @@ class JournaledTail(Struct):
     damage: str | None = None
 
 
-class RedoneJournal(Struct):
+class ReplayedCommitJournal(Struct):
     """The result of replaying a commit journal.
 
     Attributes:
@@ -68,7 +68,7 @@ class RedoneJournal(Struct):
     next_sequence: int = 1
 
 
-def redo_journal(filesystem: Filesystem, root: str) -> RedoneJournal:
+def replay_commit_journal(filesystem: Filesystem, root: str) -> ReplayedCommitJournal:
     """Replay the commit journal of a data directory, if it has one.
 
     Raises:
@@ -82,7 +82,7 @@ def redo_journal(filesystem: Filesystem, root: str) -> RedoneJournal:
     return replay.journal
 
 
-def remove_redone(filesystem: Filesystem, root: str, journal: RedoneJournal) -> None:
+def remove_replayed_files(filesystem: Filesystem, root: str, journal: ReplayedCommitJournal) -> None:
     """Delete the replayed files. Each of their partitions must have been opened or carried over. This blocks.
 
     Raises:
@@ -129,7 +129,7 @@ class _ReplayTarget:
 
 class _Replay:
     def __init__(self, filesystem: Filesystem, root: str) -> None:
-        self.journal = RedoneJournal()
+        self.journal = ReplayedCommitJournal()
         self._filesystem = filesystem
         self._root = root
         self._targets: dict[tuple[str, str], _ReplayTarget | None] = {}

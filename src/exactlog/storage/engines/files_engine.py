@@ -19,9 +19,9 @@ from concurrent.futures import ThreadPoolExecutor
 from exactlog.storage.engines.port import (
     CommitWrite,
     PartitionWrite,
-    StorageRefused,
     Stored,
     SyncFailed,
+    WriteFailed,
     WriteOutcome,
 )
 from exactlog.storage.engines.round_files import RoundFiles, delta_log_of
@@ -29,7 +29,7 @@ from exactlog.storage.fault_points import (
     ROUND_AFTER_DIRECTORY_SYNC,
     ROUND_AFTER_SEGMENT_SYNC,
 )
-from exactlog.storage.fs.atomic_write import SyncFailedError, publish_aside, write_aside
+from exactlog.storage.fs.atomic_write import SyncFailedError, publish_temporary, write_temporary
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
@@ -66,7 +66,7 @@ class FilesEngine:
         failed_leader: PartitionWrite | None = None
         for write in writes:
             if failed_leader is not None and write.is_tied and not write.is_leading:
-                outcomes.append(StorageRefused(f"{write.name}: skipped because {failed_leader.name} failed", 0))
+                outcomes.append(WriteFailed(f"{write.name}: skipped because {failed_leader.name} failed", 0))
                 continue
             outcome = self._commit_partition(write)
             if write.is_leading and not isinstance(outcome, Stored):
@@ -80,7 +80,7 @@ class FilesEngine:
         try:
             for group in write.groups:
                 if is_staged and group.commit is not None:
-                    write_aside(self._filesystem, delta_log, group.commit.name, group.commit.content, durable=False)
+                    write_temporary(self._filesystem, delta_log, group.commit.name, group.commit.content, durable=False)
             self._files.write_bytes(write)
         except OSError as error:
             return self._fail_write(write, groups_stored=0, error=error)
@@ -119,8 +119,8 @@ class FilesEngine:
         directory = delta_log_of(write)
         try:
             if not is_staged:
-                write_aside(self._filesystem, directory, commit.name, commit.content, durable=write.durable)
-            publish_aside(self._filesystem, directory, commit.name, durable=write.durable)
+                write_temporary(self._filesystem, directory, commit.name, commit.content, durable=write.durable)
+            publish_temporary(self._filesystem, directory, commit.name, durable=write.durable)
         except FileExistsError:
             return self._files.check_existing_commit(write, commit)
         except SyncFailedError as error:
@@ -134,4 +134,4 @@ class FilesEngine:
             self._files.roll_back(write, write.groups[groups_stored:])
         except OSError as second:
             return SyncFailed(f"{write.name}: cannot roll back a failed write: {second} (after {error})")
-        return StorageRefused(f"{write.name}: {error}", groups_stored)
+        return WriteFailed(f"{write.name}: {error}", groups_stored)

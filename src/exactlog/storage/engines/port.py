@@ -100,7 +100,7 @@ class Stored(Struct, frozen=True):
     """The whole write succeeded."""
 
 
-class StorageRefused(Struct, frozen=True):
+class WriteFailed(Struct, frozen=True):
     """The operating system rejected a write, usually because the disk is full.
 
     The first `groups_stored` groups are stored. The data of the others has been truncated. Earlier data is unchanged
@@ -145,7 +145,7 @@ class SyncFailed(Struct, frozen=True):
     reason: str
 
 
-WriteOutcome = Stored | StorageRefused | PublishFailed | ForeignVersion | SyncFailed
+WriteOutcome = Stored | WriteFailed | PublishFailed | ForeignVersion | SyncFailed
 
 
 class DurabilityEngine(Protocol):

@@ -7,7 +7,7 @@ from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.engines.port import CommitWrite, ForeignVersion, GroupWrite, PartitionWrite, SegmentWrite
 from exactlog.storage.fault_points import ROUND_AFTER_SEGMENT_WRITE, ROUND_BEFORE_WRITE
-from exactlog.storage.fs.atomic_write import remove_aside
+from exactlog.storage.fs.atomic_write import discard_temporary
 from exactlog.storage.fs.filesystem import Buffer, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
@@ -54,7 +54,7 @@ class RoundFiles:
         self._cut_off(groups)
         for group in groups:
             if group.commit is not None:
-                remove_aside(self._filesystem, delta_log_of(write), group.commit.name)
+                discard_temporary(self._filesystem, delta_log_of(write), group.commit.name)
 
     def check_existing_commit(self, write: PartitionWrite, commit: CommitWrite) -> ForeignVersion | None:
         """Inspect a commit file that already exists. Return None if an earlier attempt of ours published it."""

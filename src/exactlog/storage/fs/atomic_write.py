@@ -29,11 +29,11 @@ def publish_new(filesystem: Filesystem, directory: str, name: str, content: byte
         SyncFailedError: the file may or may not exist after a crash.
         OSError: the file could not be written; nothing was changed.
     """
-    write_aside(filesystem, directory, name, content, durable=durable)
-    publish_aside(filesystem, directory, name, durable=durable)
+    write_temporary(filesystem, directory, name, content, durable=durable)
+    publish_temporary(filesystem, directory, name, durable=durable)
 
 
-def write_aside(filesystem: Filesystem, directory: str, name: str, content: bytes, *, durable: bool) -> None:
+def write_temporary(filesystem: Filesystem, directory: str, name: str, content: bytes, *, durable: bool) -> None:
     """Write `content` to the temporary file for `name`. This is the first half of `publish_new`.
 
     Raises:
@@ -46,7 +46,7 @@ def write_aside(filesystem: Filesystem, directory: str, name: str, content: byte
         sync_file(file)
 
 
-def publish_aside(filesystem: Filesystem, directory: str, name: str, *, durable: bool) -> None:
+def publish_temporary(filesystem: Filesystem, directory: str, name: str, *, durable: bool) -> None:
     """Link the temporary file to `name` and remove it. This is the second half of `publish_new`, with its errors."""
     temporary = f"{directory}/{print_temporary_name(name)}"
     try:
@@ -125,7 +125,7 @@ def sync_names(filesystem: Filesystem, directory: str) -> None:
         raise SyncFailedError(*error.args) from error
 
 
-def remove_aside(filesystem: Filesystem, directory: str, name: str) -> None:
+def discard_temporary(filesystem: Filesystem, directory: str, name: str) -> None:
     """Remove the temporary file for `name`, if it exists.
 
     Raises:

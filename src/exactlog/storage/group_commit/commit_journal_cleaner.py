@@ -15,18 +15,18 @@ from functools import partial
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.storage.engines.commit_journal_carryover import read_carryover
-from exactlog.storage.engines.commit_journal_engine import JournalEngine, TouchedFiles
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine, TouchedFiles
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 
 FILE_AGE_MS_MAX = 30_000
 
 
-class JournalUpkeep:
-    """The commit journal cleaner. Used only on the event loop, which must call `look` periodically.
+class CommitJournalCleaner:
+    """The commit journal cleaner. Used only on the event loop, which must call `poll` periodically.
 
     Args:
         root: the data directory.
@@ -36,8 +36,8 @@ class JournalUpkeep:
 
     def __init__(
         self,
-        engine: JournalEngine,
-        rounds: RoundCommitter,
+        engine: CommitJournalEngine,
+        rounds: CommitScheduler,
         *,
         filesystem: Filesystem,
         root: str,
@@ -60,7 +60,7 @@ class JournalUpkeep:
         self._began_ms: int | None = None
         self._running: asyncio.Task[None] | None = None
         self._is_finishing = False
-        """Set at shutdown, so that `look` starts no second cleanup concurrently with `finish`.
+        """Set at shutdown, so that `poll` starts no second cleanup concurrently with `finish`.
 
         `published` reports a stalled partition to only one of two concurrent callers. The other would delete the file
         without carrying that partition's data over, and so lose its only copy.
@@ -68,7 +68,7 @@ class JournalUpkeep:
         self._has_failed = False
         """Set after a failed sync, which must never be retried."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """End the current file if it is due, and start deleting the ended files."""
         if self._is_finishing or (self._running is not None and not self._running.done()):
             return
@@ -102,7 +102,7 @@ class JournalUpkeep:
         except SyncFailedError as error:
             self._has_failed = True
             self._on_sync_failed(f"the commit journal: {error}")
-        except (OSError, DecodeError, DamageError) as error:  # Nothing is lost, and the next `look` retries.
+        except (OSError, DecodeError, DamageError) as error:  # Nothing is lost, and the next `poll` retries.
             _logger.error("cannot delete a commit journal file, will retry: %s", error)
 
     async def _end_file(self) -> None:

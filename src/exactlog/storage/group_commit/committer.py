@@ -23,7 +23,7 @@ from exactlog.storage.engines.port import (
     PartitionWrite,
     PublishFailed,
     RoundGuarantee,
-    StorageRefused,
+    WriteFailed,
     WriteOutcome,
 )
 from exactlog.storage.group_commit.interval_syncer import IntervalSyncer
@@ -44,7 +44,7 @@ DEFERRED_WRITE_DELAY_MS = 10
 
 _FLUSH_POLL_S: Final = 0.001
 _IS_LEADING: Final = attrgetter("is_leading")
-_INCOMPLETE: Final = StorageRefused("the group commit was cancelled because one of its partitions failed", 0)
+_INCOMPLETE: Final = WriteFailed("the group commit was cancelled because one of its partitions failed", 0)
 
 # Looking up an enum member through its class is slow in Python 3.11.
 _IDLE: Final = RoundState.IDLE
@@ -54,7 +54,7 @@ _WRITING: Final = RoundState.WRITING
 _PUBLISHING: Final = PublisherState.WRITING
 
 
-class RoundCommitter:
+class CommitScheduler:
     """Turns pending writes into committed ones. It owns the publisher and the interval syncer.
 
     Used only on the event loop.

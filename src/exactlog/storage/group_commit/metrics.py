@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.engines.port import PartitionWrite, PublishFailed, StorageRefused, Stored, WriteOutcome
+from exactlog.storage.engines.port import PartitionWrite, PublishFailed, Stored, WriteFailed, WriteOutcome
 
 _ROUND_SIZE_BOUNDS = [4.0**exponent for exponent in range(5, 14)]  # 1 KiB to 64 MiB
 _SYNC_SECONDS_BOUNDS = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0]
@@ -34,7 +34,7 @@ class RoundMetrics:
             if write.has_commit_files:
                 versions += _versions_stored(write, outcome)
             if not isinstance(outcome, Stored):
-                refused += isinstance(outcome, StorageRefused)
+                refused += isinstance(outcome, WriteFailed)
         self._rounds.inc()
         self._round_bytes.inc(size_bytes)
         self._round_sizes.observe(size_bytes)
@@ -57,7 +57,7 @@ def _versions_stored(write: PartitionWrite, outcome: WriteOutcome) -> int:
     match outcome:
         case Stored():
             stored = len(write.groups)
-        case StorageRefused(groups_stored=stored) | PublishFailed(groups_stored=stored):
+        case WriteFailed(groups_stored=stored) | PublishFailed(groups_stored=stored):
             pass
         case _:
             stored = 0

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.core.model.clock import Clock
-from exactlog.storage.engines.port import PartitionWrite, PublishFailed, StorageRefused, WriteOutcome
+from exactlog.storage.engines.port import PartitionWrite, PublishFailed, WriteFailed, WriteOutcome
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.group_commit.states import PUBLISHER_TRANSITIONS, PublisherState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
@@ -99,7 +99,7 @@ class Publisher:
         self._loop.call_later(RETRY_DELAY_MS / 1000, self._retry, partition)
 
     async def wait_published(self) -> list[PartitionLog] | None:
-        """See `RoundCommitter.published`."""
+        """See `CommitScheduler.published`."""
         unconfirmed, self._unconfirmed = self._unconfirmed, {}
         ends = {partition: partition.committed.end_offset for partition in unconfirmed}
         stalled: dict[PartitionLog, None] = {}
@@ -149,7 +149,7 @@ class Publisher:
                 partition.complete_publication(outcome, now_ms=now_ms)
             except Exception as error:  # noqa: BLE001  it is logged, and the other partitions need their outcomes
                 fail_partition(partition, "applying a published delta version", error)
-            if isinstance(outcome, StorageRefused | PublishFailed):
+            if isinstance(outcome, WriteFailed | PublishFailed):
                 self.retry_later(partition)
             if partition.failure not in (None, DELETED):
                 self._on_partition_failed()

@@ -220,7 +220,7 @@ class CommittedLog:
             return None
         return self._checkpointer.prepare(self.producers, self.segments)
 
-    def make_up_for_checkpoint(self, due: DeltaVersion, *, now_ms: int) -> bool:
+    def write_skipped_checkpoint(self, due: DeltaVersion, *, now_ms: int) -> bool:
         """Write a checkpoint of the newest version if the one due at version `due` was skipped.
 
         Call it only when all committed data is published. Return True if the checkpoint is durable on return, which is

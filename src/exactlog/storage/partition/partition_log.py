@@ -24,13 +24,13 @@ from typing import Final
 
 from exactlog.core.deltalog.append_conditions import (
     Accepted,
-    AppendTerms,
+    AppendConditions,
     Committed,
     Conflicted,
     DecidedIds,
+    InvalidConditions,
     PayloadDiffers,
     Superseded,
-    TermsRefused,
 )
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Refused
@@ -47,14 +47,14 @@ from exactlog.storage.engines.port import (
     PartitionWrite,
     PublishFailed,
     SegmentWrite,
-    StorageRefused,
     Stored,
     SyncFailed,
+    WriteFailed,
     WriteOutcome,
 )
 from exactlog.storage.fs.background import Lane
 from exactlog.storage.partition.committed_log import ClosedVersion, CommittedLog, InFlightGroups, OpenedLog
-from exactlog.storage.partition.pending_log import Appended, AppendRefused, PendingLog
+from exactlog.storage.partition.pending_log import Appended, AppendRejected, PendingLog
 from exactlog.storage.partition.pending_versions import PendingChanges, PendingVersion, PendingVersions, TableChange
 from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
@@ -63,7 +63,7 @@ from exactlog.storage.rate_limited_log import RateLimitedLog
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
-__all__ = ["DELETED", "HIGH_WATERMARK", "AppendRefused", "Appended", "PartitionLog"]
+__all__ = ["DELETED", "HIGH_WATERMARK", "AppendRejected", "Appended", "PartitionLog"]
 
 _logger = logging.getLogger(__name__)
 
@@ -192,7 +192,7 @@ class PartitionLog:
         is_client: bool = True,
         is_verified: bool = False,
         first_sequence_max: int | None = None,
-    ) -> Appended | AppendRefused:
+    ) -> Appended | AppendRejected:
         """Assign offsets to a validated batch, return the original offsets of a duplicate, or reject the batch.
 
         `batch` must be writable, and the caller must not modify it afterwards. Do not report any result, including a
@@ -200,7 +200,7 @@ class PartitionLog:
         `ProducerStates.decide` for the rules and the last three arguments.
         """
         if self.failure is not None:
-            return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
+            return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
         decision = self._head.producers.decide(
             header,
             log_is_empty_forever=self._head.offset == 0,
@@ -213,13 +213,13 @@ class PartitionLog:
                 reason = (
                     f"too much data is waiting for a commit file that cannot be written: {self._publication.last_error}"
                 )
-                return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, reason)
+                return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, reason)
             appended = self._head.append(header, batch, now_ms)
             self._mark_dirty(self, len(batch))
             return appended
         if isinstance(decision, Duplicate):
             return Appended(decision.batch.offset_start, decision.batch.timestamp)
-        return AppendRefused(decision.error_code, decision.message)
+        return AppendRejected(decision.error_code, decision.message)
 
     def append_marker(
         self,
@@ -229,22 +229,22 @@ class PartitionLog:
         producer_epoch: ProducerEpoch,
         transaction_version: int,
         now_ms: int,
-    ) -> Appended | AppendRefused:
+    ) -> Appended | AppendRejected:
         """Append a marker that ends the producer's transaction, or reject it.
 
-        As with `append`, do not report the result until `when_committed` calls back. See `ProducerStates.judge_marker`
+        As with `append`, do not report the result until `when_committed` calls back. See `ProducerStates.check_marker`
         for the rules and arguments.
         """
         if self.failure is not None:
-            return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
-        verdict = self._head.producers.judge_marker(
+            return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
+        verdict = self._head.producers.check_marker(
             producer_id=producer_id,
             producer_epoch=producer_epoch,
             coordinator_epoch=marker.coordinator_epoch,
             transaction_version=transaction_version,
         )
         if isinstance(verdict, Refused):
-            return AppendRefused(verdict.error_code, verdict.message)
+            return AppendRejected(verdict.error_code, verdict.message)
         appended, size_bytes = self._head.append_marker(marker, producer_id, producer_epoch, now_ms)
         self._has_markers = True
         self._mark_dirty(self, size_bytes)
@@ -258,9 +258,9 @@ class PartitionLog:
         """Return the producers with an open transaction, including pending writes, oldest transaction first."""
         return self._head.producers.open_transactions()
 
-    def append_on_terms(
-        self, header: BatchHeader, batch: memoryview, terms: AppendTerms, *, now_ms: int
-    ) -> Committed | Conflicted | Superseded | PayloadDiffers | AppendRefused:
+    def append_conditional(
+        self, header: BatchHeader, batch: memoryview, terms: AppendConditions, *, now_ms: int
+    ) -> Committed | Conflicted | Superseded | PayloadDiffers | AppendRejected:
         """Append a batch without a producer id if its conditions hold (a conditional append).
 
         A retry with the id or sequence of an earlier append gets the original result. Do not report the result until
@@ -268,16 +268,16 @@ class PartitionLog:
         """
         refusal = self.failure or self._publication.unpublished_reason
         if refusal is not None:
-            return AppendRefused(ErrorCode.KAFKA_STORAGE_ERROR, refusal)
+            return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, refusal)
         if header.has_producer_id:
-            return AppendRefused(ErrorCode.INVALID_REQUEST, "a conditional append cannot have a producer id")
+            return AppendRejected(ErrorCode.INVALID_REQUEST, "a conditional append cannot have a producer id")
         versions = self._versions
-        verdict = self._ids.judge(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
+        verdict = self._ids.evaluate(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
         match verdict:
             case Accepted():
                 pass
-            case TermsRefused(message=message):
-                return AppendRefused(ErrorCode.INVALID_REQUEST, message)
+            case InvalidConditions(message=message):
+                return AppendRejected(ErrorCode.INVALID_REQUEST, message)
             case Conflicted():
                 self._conflicts.inc()
                 self._versions.close()  # Close it, so that a retry can expect the reported version.
@@ -428,7 +428,7 @@ class PartitionLog:
             case PublishFailed(reason=reason, groups_stored=stored):
                 self._commit(taken, published=stored, now_ms=now_ms)
                 self._publication.defer(taken[stored:], reason, now_ms=now_ms)
-            case StorageRefused(reason=reason, groups_stored=stored):
+            case WriteFailed(reason=reason, groups_stored=stored):
                 self._write_error = f"cannot write to the data directory: {reason}"
                 self._error_log.log("write", self._write_error)
                 self._commit(taken[:stored], now_ms=now_ms)

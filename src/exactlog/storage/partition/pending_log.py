@@ -5,7 +5,7 @@ from msgspec import Struct
 from exactlog.core.log.producer_state import ProducerEntry, ProducerStates
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
-from exactlog.core.record.batch_format import BatchHeader, decode_header, place, set_log_append_time
+from exactlog.core.record.batch_format import BatchHeader, assign_offset, decode_header, set_log_append_time
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.partition.active_segment import ActiveSegment
@@ -23,7 +23,7 @@ class Appended(Struct, frozen=True, gc=False):
     log_append_time_ms: TimestampMs
 
 
-class AppendRefused(Struct, frozen=True, gc=False):
+class AppendRejected(Struct, frozen=True, gc=False):
     """The batch was rejected, and nothing was appended."""
 
     error_code: ErrorCode
@@ -90,7 +90,7 @@ class PendingLog:
             set_log_append_time(batch, 0, timestamp_ms=append_time)
             header = decode_header(batch)
         base_offset = self.offset
-        placed = place(batch, header, base_offset, self._leader_epoch)
+        placed = assign_offset(batch, header, base_offset, self._leader_epoch)
         self._join(placed, batch, self.producers.replay(placed))
         return Appended(base_offset, append_time)
 

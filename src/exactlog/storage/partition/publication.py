@@ -13,9 +13,9 @@ from exactlog.storage.engines.port import (
     ForeignVersion,
     GroupWrite,
     PublishFailed,
-    StorageRefused,
     Stored,
     SyncFailed,
+    WriteFailed,
     WriteOutcome,
 )
 from exactlog.storage.partition.committed_log import ClosedVersion, CommittedLog, InFlightGroups
@@ -119,10 +119,10 @@ class Publication:
             case PublishFailed(reason=reason, groups_stored=stored):
                 self._defer(taken[stored:], reason)
                 return taken[:stored], ()
-            case StorageRefused(reason=reason, groups_stored=stored) if self.is_publish_retry:
+            case WriteFailed(reason=reason, groups_stored=stored) if self.is_publish_retry:
                 self._defer(taken[stored:], reason)
                 return taken[:stored], ()
-            case StorageRefused(reason=reason, groups_stored=stored):
+            case WriteFailed(reason=reason, groups_stored=stored):
                 version = taken[stored].write.version
                 _logger.error("cannot publish committed version %d, will retry: %s", version, reason)
                 self.last_error = reason

@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 from msgspec import UNSET
 
-from exactlog.core.deltalog.append_conditions import AppendTerms
+from exactlog.core.deltalog.append_conditions import AppendConditions
 from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.checkpoint_policy import is_checkpoint_due
 from exactlog.core.deltalog.commit_format import (
@@ -25,7 +25,7 @@ from exactlog.storage.partition.write_group import AddRange, WriteGroup
 from exactlog.storage.settings import LogSettings
 
 NO_CHANGE: Final = TableChange()
-NO_TERMS: Final = AppendTerms()
+NO_TERMS: Final = AppendConditions()
 
 
 class VersionChain:

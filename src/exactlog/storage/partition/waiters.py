@@ -14,7 +14,7 @@ WaitFunction = Callable[[WaitCallback], None]
 """Registers a `WaitCallback`. `PartitionLog.when_committed` is an example."""
 
 
-async def until_settled(wait: WaitFunction) -> ErrorCode:
+async def await_callback(wait: WaitFunction) -> ErrorCode:
     """Await a callback-style wait function, and return NONE or its error."""
     result: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
     wait(partial(_set_result, result))

@@ -6,7 +6,7 @@ Appends join a group until a round takes it. One or more groups are published as
 import crc32c
 from msgspec import Struct
 
-from exactlog.core.deltalog.append_conditions import AppendTerms
+from exactlog.core.deltalog.append_conditions import AppendConditions
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.ids import Offset
@@ -26,7 +26,7 @@ class AddRange(Struct, frozen=True, gc=False):
     offset_end: int
     position: int
     size: int
-    terms: AppendTerms | None = None
+    terms: AppendConditions | None = None
     origin_seq: int | None = None
 
 
@@ -91,7 +91,7 @@ class WriteGroup:
         self.end_position += header.batch_length + LENGTH_OVERHEAD
         self.end_offset = Offset(header.base_offset + header.last_offset_delta + 1)
 
-    def mark_last_as_conditional(self, terms: AppendTerms, *, origin_seq: int | None) -> None:
+    def mark_last_as_conditional(self, terms: AppendConditions, *, origin_seq: int | None) -> None:
         """Record that the last batch is a conditional append."""
         header = self.headers[-1]
         size = header.size_bytes

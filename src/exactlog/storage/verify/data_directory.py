@@ -25,12 +25,20 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
-from exactlog.storage.engines.commit_journal_replay import JournaledTail, RedoneJournal, redo_journal
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, replay_commit_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
-from exactlog.storage.verify.findings import AuditReport, Finding, Findings, Kind, TableReport, make_finding, summarise
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.findings import (
+    Finding,
+    Findings,
+    Kind,
+    TableReport,
+    VerificationReport,
+    make_finding,
+    summarise,
+)
+from exactlog.storage.verify.partition import verify_table
 
 _CATALOG_JOURNAL_NAME: Final = "catalog.db-journal"
 _UNFINISHED_DIRECTORIES: Final = (CREATING_DIRECTORY, DELETED_DIRECTORY)
@@ -46,14 +54,14 @@ VerifyTables: TypeAlias = Callable[[Sequence[str]], Mapping[str, TableReport]]
 """Verifies partitions by directory name. A partition that is absent from the result was not verified."""
 
 
-def audit_data_directory(
-    filesystem: Filesystem, directory: str, *, is_deep: bool = False, audit_tables: VerifyTables | None = None
-) -> AuditReport:
+def verify_data_directory(
+    filesystem: Filesystem, directory: str, *, is_deep: bool = False, verify_tables: VerifyTables | None = None
+) -> VerificationReport:
     """Verify the catalog, each partition, and that they agree with each other.
 
     Args:
         is_deep: whether to decode every record too.
-        audit_tables: verifies the partitions elsewhere, using `audit_partitions`. If None, they are verified here in
+        verify_tables: verifies the partitions elsewhere, using `verify_partitions`. If None, they are verified here in
             sequence.
 
     Raises:
@@ -64,10 +72,10 @@ def audit_data_directory(
     partitions = sorted(name for name in names if parse_partition_directory_name(name) is not None)
     topics = _read_topics(filesystem, directory, findings)
     journal = _ReplayedCommitJournal(filesystem, directory, findings)
-    verified = None if audit_tables is None else audit_tables(partitions)
+    verified = None if verify_tables is None else verify_tables(partitions)
     tables = []
     for name in partitions:
-        table = journal.audit_table(name, is_deep=is_deep) if verified is None else verified.get(name)
+        table = journal.verify_table(name, is_deep=is_deep) if verified is None else verified.get(name)
         if table is None or not filesystem.exists(f"{directory}/{name}"):
             continue  # deleted concurrently; if its topic still exists, it is reported as missing below
         tables.append(table)
@@ -84,18 +92,20 @@ def audit_data_directory(
     return summarise(tuple(tables), findings.all())
 
 
-def audit_partition(filesystem: Filesystem, data_directory: str, name: str, *, is_deep: bool = False) -> AuditReport:
+def verify_partition(
+    filesystem: Filesystem, data_directory: str, name: str, *, is_deep: bool = False
+) -> VerificationReport:
     """Verify one partition, given by its directory name, together with its data in the commit journal.
 
     Raises:
         UnavailableError: a running broker keeps removing the files that are being verified.
     """
     findings = Findings()
-    table = _ReplayedCommitJournal(filesystem, data_directory, findings).audit_table(name, is_deep=is_deep)
+    table = _ReplayedCommitJournal(filesystem, data_directory, findings).verify_table(name, is_deep=is_deep)
     return summarise((table,), findings.all())
 
 
-def audit_partitions(
+def verify_partitions(
     filesystem: Filesystem, data_directory: str, names: Sequence[str], *, is_deep: bool = False
 ) -> Iterator[TableReport]:
     """Verify only the named partitions. This is one task's part of a distributed verification.
@@ -105,7 +115,7 @@ def audit_partitions(
     """
     journal = _ReplayedCommitJournal(filesystem, data_directory, Findings())  # the driver reports these findings
     for name in names:
-        yield journal.audit_table(name, is_deep=is_deep)
+        yield journal.verify_table(name, is_deep=is_deep)
 
 
 class _ReplayedCommitJournal:
@@ -137,12 +147,12 @@ class _ReplayedCommitJournal:
         else:
             self._seen, self._tails, self._changed = overlay, redone.tails, overlay.changed_paths()
 
-    def _redo(self) -> tuple[OverlayFilesystem, RedoneJournal]:
+    def _redo(self) -> tuple[OverlayFilesystem, ReplayedCommitJournal]:
         last: DamageError | None = None
         for _ in range(_ATTEMPTS_MAX):
             overlay = OverlayFilesystem(self._below)
             try:
-                return overlay, redo_journal(overlay, self._directory)
+                return overlay, replay_commit_journal(overlay, self._directory)
             except FileNotFoundError:  # a running broker removed a journal file
                 last = None
             except DamageError as error:  # a concurrent topic deletion looks like corruption, but only once
@@ -153,10 +163,10 @@ class _ReplayedCommitJournal:
             f"{self._directory}/{JOURNAL_DIRECTORY} keeps changing while it is read", hint="run verify again"
         )
 
-    def audit_table(self, name: str, *, is_deep: bool) -> TableReport:
+    def verify_table(self, name: str, *, is_deep: bool) -> TableReport:
         """Verify one partition as the next startup would find it."""
         directory, tail = f"{self._directory}/{name}", self._tails.get(name, JournaledTail())
-        report = audit_table(self._seen, directory, is_deep=is_deep)
+        report = verify_table(self._seen, directory, is_deep=is_deep)
         findings = Findings()
         if tail.damage is not None:
             findings.add(make_finding(Kind.JOURNAL_DIFFERS, "", tail.damage))

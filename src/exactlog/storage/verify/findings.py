@@ -365,7 +365,7 @@ class TableReport(msgspec.Struct, frozen=True, kw_only=True):
     findings: tuple[Finding, ...]
 
 
-class AuditReport(msgspec.Struct, frozen=True, kw_only=True):
+class VerificationReport(msgspec.Struct, frozen=True, kw_only=True):
     """The result of verifying a partition or a data directory.
 
     Attributes:
@@ -383,11 +383,11 @@ class AuditReport(msgspec.Struct, frozen=True, kw_only=True):
     notes: int
 
 
-def summarise(tables: tuple[TableReport, ...], findings: tuple[Finding, ...] = ()) -> AuditReport:
+def summarise(tables: tuple[TableReport, ...], findings: tuple[Finding, ...] = ()) -> VerificationReport:
     """Combine partition reports and directory-level findings into one report."""
     found = [*findings, *(finding for table in tables for finding in table.findings)]
     damage = sum(finding.is_damage for finding in found)
-    return AuditReport(
+    return VerificationReport(
         tables=tables,
         findings=findings,
         damage=damage,

@@ -47,7 +47,7 @@ _CONCURRENT_REMOVAL_KINDS: Final = frozenset({Kind.SEGMENT_MISSING, Kind.VERSION
 """The findings that a running broker could cause by removing files concurrently."""
 
 
-def audit_table(filesystem: Filesystem, directory: str, *, is_deep: bool = False) -> TableReport:
+def verify_table(filesystem: Filesystem, directory: str, *, is_deep: bool = False) -> TableReport:
     """Verify a partition's directory.
 
     Args:

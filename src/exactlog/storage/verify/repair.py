@@ -39,9 +39,9 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.aborted_transactions import rebuild_aborted
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FlushMode
-from exactlog.storage.verify.findings import AuditReport, Finding, Kind, Severity, TableReport
+from exactlog.storage.verify.findings import Finding, Kind, Severity, TableReport, VerificationReport
 from exactlog.storage.verify.indexes import NOTHING_COUNTED
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.storage.verify.segments import SegmentWalk
 
 _logger = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class RepairReport(Struct, frozen=True, kw_only=True):
     damage: int
 
 
-def repair(filesystem: Filesystem, found: AuditReport, *, dry_run: bool) -> RepairReport:
+def repair(filesystem: Filesystem, found: VerificationReport, *, dry_run: bool) -> RepairReport:
     """Repair the findings of a verification. Except in a dry run, the caller must hold the data directory's lock.
 
     Raises:
@@ -154,7 +154,7 @@ def _repair_table(filesystem: Filesystem, found: TableReport, *, dry_run: bool) 
     remaining = plan.remaining
     if plan.steps and not dry_run:
         _Repair(filesystem, found.path).execute(plan.steps)
-        after = audit_table(filesystem, found.path)
+        after = verify_table(filesystem, found.path)
         remaining = tuple(finding for finding in after.findings if finding.is_damage)
     return TableRepair(
         topic=found.topic, partition=found.partition, path=found.path, steps=plan.steps, remaining=remaining

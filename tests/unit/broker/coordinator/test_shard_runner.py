@@ -11,7 +11,7 @@ from exactlog.core.model.decisions import Answer, Decision
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.port import WriteFailed
 from tests.support.partitions import DataDirectory
 from tests.support.shard_runtime import Numbers, Outcome, Put, Shard, Waiter
 
@@ -71,7 +71,7 @@ async def test_write_error_rolls_back_and_fails_all_waiters(shard):
     taken = shard.rounds.take()
     later = shard.put("a", 3)
 
-    shard.rounds.finish(taken, [StorageRefused("no space left", 0)])
+    shard.rounds.finish(taken, [WriteFailed("no space left", 0)])
     assert lost.told == asked.told == later.told == [ErrorCode.NOT_COORDINATOR]
     assert parked.told == [-1]
     assert shard.machine.head == shard.machine.committed == {"a": 1}
@@ -93,7 +93,7 @@ async def test_offline_partition_makes_the_shard_unusable(shard):
 async def test_timer_triggers_a_decision(shard):
     waiter = shard.park("p", delay_ms=100)
     shard.clock.time_ms += 100
-    shard.timers.look()
+    shard.timers.fire_due()
     assert waiter.told == []
     shard.rounds.run()
     assert waiter.told == [0]
@@ -104,7 +104,7 @@ async def test_cancelled_timer_does_not_fire(shard):
     shard.park("p", delay_ms=100)
     shard.runner.decide(lambda machine, _: machine.unpark("p"))
     shard.clock.time_ms += 100
-    shard.timers.look()
+    shard.timers.fire_due()
     assert shard.machine.head == {}
 
 
@@ -129,7 +129,7 @@ async def test_resign_fails_all_waiters_and_stops_deciding(shard):
 
     shard.rounds.finish(taken)
     shard.clock.time_ms += 1_000
-    shard.timers.look()
+    shard.timers.fire_due()
     assert put.told == parked.told == [ErrorCode.NOT_COORDINATOR], "told once"
 
 
@@ -176,7 +176,7 @@ async def test_request_to_a_resigned_shard_fails(shard):
     shard.runner.when_committed(read.append)
     assert put.told == parked.told == read == [ErrorCode.NOT_COORDINATOR]
     shard.clock.time_ms += 1_000
-    shard.timers.look()
+    shard.timers.fire_due()
     assert parked.told == [ErrorCode.NOT_COORDINATOR], "no timer was set"
 
 
@@ -189,7 +189,7 @@ async def test_reset_error_stops_only_the_shard_and_fails_its_waiters(shard):
     told = []
     taken = shard.rounds.take()
     shard.partition.when_committed(told.append)
-    shard.rounds.finish(taken, [StorageRefused("no space left", 0)])
+    shard.rounds.finish(taken, [WriteFailed("no space left", 0)])
     assert lost.told == parked.told == [ErrorCode.NOT_COORDINATOR]
     assert told == [ErrorCode.KAFKA_STORAGE_ERROR]
     assert shard.partition.failure is None
@@ -244,7 +244,7 @@ async def test_failed_rewrite_changes_nothing(directory, shard, monkeypatch):
         shard.rounds.run()
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 100)
     waiter = shard.put("one", 1)
-    shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)])
+    shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
     assert waiter.told == [ErrorCode.NOT_COORDINATOR]
     assert shard.partition.log_start_offset == 0
 
@@ -264,7 +264,7 @@ async def test_failed_log_start_move_does_not_fail_later_waiters(directory, shar
     moving = shard.rounds.take()
     waiter = shard.put("a", 2)
 
-    shard.rounds.finish(moving, [StorageRefused("no space left", 0)])
+    shard.rounds.finish(moving, [WriteFailed("no space left", 0)])
     assert (waiter.told, shard.partition.log_start_offset) == ([], 0)
 
     shard.rounds.run()
@@ -306,7 +306,7 @@ class Deaf(Waiter):
 def tell_all(waiters, *, at_once):
     """Build a decision that answers each waiter."""
     answers = tuple(Answer(waiter, Outcome(number)) for number, waiter in enumerate(waiters))
-    return Decision(told_at_once=answers) if at_once else Decision(answers=answers)
+    return Decision(immediate_answers=answers) if at_once else Decision(answers=answers)
 
 
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "once it is committed"])
@@ -327,7 +327,7 @@ async def test_error_of_the_requester_is_raised_after_the_others_are_answered(sh
     waiters = [Waiter(), Deaf(), Waiter()]
 
     with pytest.raises(AssertionError, match="on purpose"):
-        shard.runner.decide(lambda machine, _: tell_all(waiters, at_once=True), asker=waiters[1])
+        shard.runner.decide(lambda machine, _: tell_all(waiters, at_once=True), request_waiter=waiters[1])
 
     assert [waiter.told for waiter in waiters] == [[0], [1], [2]]
     assert shard.runner.is_usable
@@ -345,7 +345,7 @@ async def test_all_waiters_are_failed_even_if_one_raises(shard, end):
     if end == "it resigns":
         shard.runner.resign()
     else:
-        shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)])
+        shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
 
     assert [waiter.told[0] for waiter in waiters] == [ErrorCode.NOT_COORDINATOR] * 3
     assert last == [ErrorCode.NOT_COORDINATOR]

@@ -7,7 +7,7 @@ from exactlog.core.model.decisions import Answer, Decision, ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.port import WriteFailed
 from tests.support.partitions import DataDirectory
 from tests.support.shard_runtime import Outcome, Put, Shard, Waiter
 
@@ -136,7 +136,7 @@ async def test_who_was_refused_by_what_failed_then_may_try_again(shard):
     shard.rounds.run()
     shard.end(epoch=4, coordinator_epoch=5, is_commit=False)
     zombie, marker = shard.put_pending("a", 2, epoch=3), shard.end(epoch=4, coordinator_epoch=4)
-    shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)])
+    shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
     assert zombie.told == marker == [ErrorCode.NOT_COORDINATOR]
     assert shard.machine.pending == {1: {"a": 1}}
 
@@ -147,7 +147,7 @@ async def test_who_decides_on_after_a_failed_round_does_so_by_what_is_left(shard
     shard.put("a", 2)
     found = []
     shard.runner.when_committed(lambda error: found.append(shard.get("a").told))
-    shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)])
+    shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
     assert found == [[1]]
 
 
@@ -165,7 +165,7 @@ async def test_a_failed_round_forgets_pending_records_and_markers(shard):
     shard.rounds.run()
     ended, later = shard.end(), shard.put_pending("b", 2, producer=2)
     read = shard.get("a")
-    shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)])
+    shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
     assert ended == later.told == read.told == [ErrorCode.NOT_COORDINATOR]
     assert shard.machine.head == {}
     assert shard.machine.pending == shard.machine.pending_committed == {1: {"a": 1}}
@@ -204,7 +204,7 @@ async def test_who_is_told_at_once_does_not_wait_for_the_round_and_the_others_do
     decision = Decision(
         records=(Put("a", 1),),
         answers=(Answer(waiting, Outcome(1)),),
-        told_at_once=(Answer(told, Outcome(2)),),
+        immediate_answers=(Answer(told, Outcome(2)),),
     )
     seen = []
     told.answer = lambda outcome: seen.append((outcome.number, dict(shard.machine.head)))
@@ -218,7 +218,9 @@ async def test_who_is_told_at_once_does_not_wait_for_the_round_and_the_others_do
 async def test_who_is_told_at_once_may_decide_on(shard):
     told = Waiter()
     told.answer = lambda outcome: shard.put("b", 2)
-    shard.runner.decide(lambda machine, now_ms: Decision(records=(Put("a", 1),), told_at_once=(Answer(told, None),)))
+    shard.runner.decide(
+        lambda machine, now_ms: Decision(records=(Put("a", 1),), immediate_answers=(Answer(told, None),))
+    )
     assert shard.machine.head == {"a": 1, "b": 2}
     assert shard.rounds.run() == 1
     assert batches_of(shard.partition) == [(None, False, 2)]
@@ -232,7 +234,9 @@ async def test_an_error_of_who_is_told_at_once_is_his_own(shard):
 
     told.answer = break_down
     with pytest.raises(ZeroDivisionError):
-        shard.runner.decide(lambda machine, now_ms: Decision(told_at_once=(Answer(told, None),)), asker=told)
+        shard.runner.decide(
+            lambda machine, now_ms: Decision(immediate_answers=(Answer(told, None),)), request_waiter=told
+        )
     assert shard.runner.is_usable
     assert told.told == []
 
@@ -248,7 +252,7 @@ async def test_an_effect_waits_for_what_was_decided_before_it(shard):
 
 async def test_an_effect_of_a_decision_that_failed_never_happens(shard):
     for end in (
-        lambda: shard.rounds.finish(shard.rounds.take(), [StorageRefused("no space left", 0)]),
+        lambda: shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)]),
         shard.runner.resign,
     ):
         shard.runner.decide(lambda machine, now_ms: Decision(records=(Put("a", 1),), effects=(Outcome(7),)))
@@ -280,11 +284,11 @@ async def test_a_decision_that_cannot_be_written_down_tells_everybody_so_once(sh
     decision = Decision(
         records=(Unwritable("a", 1),),
         answers=(Answer(first, Outcome(1)), Answer(second, Outcome(1))),
-        told_at_once=(Answer(second, Outcome(1)),),
+        immediate_answers=(Answer(second, Outcome(1)),),
         effects=(Outcome(7),),
         producer=producer,
     )
-    shard.runner.decide(lambda machine, now_ms: decision, asker=first)
+    shard.runner.decide(lambda machine, now_ms: decision, request_waiter=first)
     shard.rounds.run()
     assert first.told == second.told == [ErrorCode.UNKNOWN_SERVER_ERROR]
     assert shard.effects == []

@@ -124,17 +124,17 @@ async def test_a_shard_that_cannot_be_loaded_is_not_read_again_for_a_while(coord
         raise OSError
 
     with monkeypatch.context() as patch:
-        patch.setattr(loading, "until_settled", fail)
+        patch.setattr(loading, "await_callback", fail)
         for _ in range(5):
             assert await coordinator.shards.load("a") is ErrorCode.COORDINATOR_NOT_AVAILABLE
         assert len(reads) == 1
         coordinator.clock.time_ms += LOAD_RETRY_DELAY_MS
-        coordinator.timers.look()
+        coordinator.timers.fire_due()
         assert await coordinator.shards.load("a") is ErrorCode.COORDINATOR_NOT_AVAILABLE
         assert len(reads) == 2
 
     coordinator.clock.time_ms += LOAD_RETRY_DELAY_MS
-    coordinator.timers.look()
+    coordinator.timers.fire_due()
     assert await coordinator.shards.load("a") in coordinator.loaded
 
 
@@ -182,7 +182,7 @@ class Clockwork:
 
     async def advance(self, duration_ms):
         self.coordinator.clock.time_ms += duration_ms
-        self.coordinator.timers.look()
+        self.coordinator.timers.fire_due()
         for _ in range(10):
             await asyncio.sleep(0)
 
@@ -225,7 +225,7 @@ async def test_a_shard_that_could_not_be_loaded_is_loaded_though_nobody_asks(coo
         raise OSError
 
     with monkeypatch.context() as patch:
-        patch.setattr(loading, "until_settled", fail)
+        patch.setattr(loading, "await_callback", fail)
         assert await coordinator.shards.load("a") is ErrorCode.COORDINATOR_NOT_AVAILABLE
         await clockwork.advance(BACKGROUND_LOAD_DELAY_MS)
         assert coordinator.shards.find("a") is None
@@ -280,7 +280,7 @@ async def test_a_shard_whose_topic_goes_while_it_is_loaded_is_not_found(coordina
         for callback in coordinator.topics.deleted:
             callback(coordinator.topics)
 
-    monkeypatch.setattr(loading, "until_settled", delete_topic)
+    monkeypatch.setattr(loading, "await_callback", delete_topic)
     await coordinator.shards.load("a")
     assert coordinator.shards.find("a") is None
 
@@ -295,7 +295,7 @@ async def test_shards_go_with_their_topic(coordinator):
 
 async def test_who_has_given_up_waiting_harms_nobody_when_it_is_settled():
     tellers = []
-    given_up, waiting = (asyncio.ensure_future(loading.until_settled(tellers.append)) for _ in range(2))
+    given_up, waiting = (asyncio.ensure_future(loading.await_callback(tellers.append)) for _ in range(2))
     await asyncio.sleep(0)
     given_up.cancel()
     await asyncio.sleep(0)

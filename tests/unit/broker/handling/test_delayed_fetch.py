@@ -137,11 +137,11 @@ async def test_it_goes_off_when_its_time_is_over_by_the_brokers_clock(start, clo
     went_off = start(partition, wait_ms=NEVER_MS)
 
     clock.time_ms += NEVER_MS - 1
-    timers.look()
+    timers.fire_due()
     assert went_off == []
 
     clock.time_ms += 1
-    timers.look()
+    timers.fire_due()
     assert went_off == [0]
     assert partition.watchers == []
 

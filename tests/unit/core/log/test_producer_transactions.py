@@ -14,7 +14,7 @@ def transactional(sequence, count=1, **fields):
 
 
 def judge(states, *, epoch, coordinator_epoch=3, transaction_version=1, producer_id=PRODUCER):
-    return states.judge_marker(
+    return states.check_marker(
         producer_id=producer_id,
         producer_epoch=epoch,
         coordinator_epoch=coordinator_epoch,

@@ -8,11 +8,11 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import (
     BATCH_OVERHEAD,
+    assign_offset,
     batch_size,
     crc_is_valid,
     decode_header,
     iter_headers,
-    place,
     set_log_append_time,
 )
 from exactlog.core.record.record_format import decode_records
@@ -76,7 +76,7 @@ def test_sequences_go_on_at_zero_behind_the_highest(base_sequence, last_sequence
 def test_a_batch_that_gets_its_place_has_the_header_that_is_told():
     batch = build_batch(TWO_RECORDS, producer_id=1, producer_epoch=2, base_sequence=3)
 
-    told = place(batch, decode_header(batch), base_offset=1 << 40, leader_epoch=9)
+    told = assign_offset(batch, decode_header(batch), base_offset=1 << 40, leader_epoch=9)
 
     assert told == decode_header(batch)
     assert (told.base_offset, told.leader_epoch) == (1 << 40, 9)
@@ -99,7 +99,7 @@ def test_an_offset_and_an_epoch_are_assigned_without_a_new_checksum():
     batch = bytearray(b"before") + build_batch(TWO_RECORDS)
     as_sent = decode_header(batch, 6)
 
-    place(memoryview(batch)[6:], as_sent, base_offset=1 << 40, leader_epoch=9)
+    assign_offset(memoryview(batch)[6:], as_sent, base_offset=1 << 40, leader_epoch=9)
 
     assert crc_is_valid(batch, 6)
     assert decode_header(batch, 6) == replace(as_sent, base_offset=1 << 40, leader_epoch=9)

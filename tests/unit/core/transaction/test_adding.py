@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
-from exactlog.core.model.limits import PARKED_REQUESTS_PER_TRANSACTION_MAX
+from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX
 from tests.support.transaction_runtime import BILLS, ORDERS, START_MS, TransactionRuntime, identity
 
 
@@ -184,9 +184,9 @@ def test_late_request_of_the_prepared_transaction_is_not_deferred():
 def test_deferred_requests_per_transaction_are_limited():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
-    waiting = [runtime.add(producer) for _ in range(PARKED_REQUESTS_PER_TRANSACTION_MAX + 1)]
+    waiting = [runtime.add(producer) for _ in range(DEFERRED_REQUESTS_PER_TRANSACTION_MAX + 1)]
 
-    assert [each.is_done for each in waiting] == [False] * PARKED_REQUESTS_PER_TRANSACTION_MAX + [True]
+    assert [each.is_done for each in waiting] == [False] * DEFERRED_REQUESTS_PER_TRANSACTION_MAX + [True]
     assert waiting[-1].error_code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 

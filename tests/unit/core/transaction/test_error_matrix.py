@@ -186,12 +186,12 @@ def test_the_epoch_before_is_no_retry_where_the_end_raised_none(direction, state
     assert (told.outcome.producer_id, told.outcome.producer_epoch) == (-1, -1)
 
 
-@pytest.mark.parametrize("told_at_once", [True, False])
-def test_an_empty_transactional_id_is_no_request(told_at_once):
+@pytest.mark.parametrize("immediate_answers", [True, False])
+def test_an_empty_transactional_id_is_no_request(immediate_answers):
     runtime, transactional_id = TransactionRuntime(), ""
     producer = (PRODUCER, EPOCH)
 
-    added = runtime.add(producer, transactional_id=transactional_id, answers_before_commit=told_at_once)
+    added = runtime.add(producer, transactional_id=transactional_id, answers_before_commit=immediate_answers)
 
     assert added.error_code is ErrorCode.INVALID_REQUEST
     for version in (1, 2):

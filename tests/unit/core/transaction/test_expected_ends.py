@@ -139,7 +139,7 @@ def test_an_end_that_is_queued_when_a_round_fails_is_sent_away(runtime, producer
 
 
 def test_where_too_many_wait_an_end_is_told_so(runtime, producer, monkeypatch):
-    monkeypatch.setattr(parking, "PARKED_REQUESTS_PER_TRANSACTION_MAX", 1)
+    monkeypatch.setattr(parking, "DEFERRED_REQUESTS_PER_TRANSACTION_MAX", 1)
     runtime.add(producer, BILLS, transaction_version=1)
 
     assert queue_end(runtime, producer).error_code is ErrorCode.CONCURRENT_TRANSACTIONS

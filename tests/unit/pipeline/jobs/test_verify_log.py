@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory, audit_partitions
+from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
 from tests.support.generated_logs import write_log
 
 PLACES = tuple(TopicPartition("orders", number) for number in range(3))
@@ -24,21 +24,21 @@ def directory(tmp_path):
 def test_it_finds_what_one_audit_of_all_finds(directory):
     asked = []
 
-    def audit_tables(names):
+    def verify_tables(names):
         asked.append(list(names))
-        return {name: table for name in names for table in audit_partitions(FILES, directory, [name])}
+        return {name: table for name in names for table in verify_partitions(FILES, directory, [name])}
 
-    report = audit_data_directory(FILES, directory, audit_tables=audit_tables)
+    report = verify_data_directory(FILES, directory, verify_tables=verify_tables)
 
     assert asked == [[f"topic=orders-part={number}" for number in range(3)]]
-    assert report == audit_data_directory(FILES, directory)
+    assert report == verify_data_directory(FILES, directory)
     assert report.damage > 0
 
 
 def test_partitions_that_nobody_came_to_are_left_out(directory):
-    def audit_tables(names):
-        return dict(zip(names[:2], audit_partitions(FILES, directory, names[:2]), strict=True))
+    def verify_tables(names):
+        return dict(zip(names[:2], verify_partitions(FILES, directory, names[:2]), strict=True))
 
-    report = audit_data_directory(FILES, directory, audit_tables=audit_tables)
+    report = verify_data_directory(FILES, directory, verify_tables=verify_tables)
 
-    assert report.tables == audit_data_directory(FILES, directory).tables[:2]
+    assert report.tables == verify_data_directory(FILES, directory).tables[:2]

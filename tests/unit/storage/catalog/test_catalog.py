@@ -12,7 +12,7 @@ from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 from exactlog.storage.catalog.catalog import (
     BrokerScope,
     Catalog,
-    CatalogRefusedError,
+    CatalogError,
     CatalogTopic,
     TopicState,
     open_catalog_copy,
@@ -111,7 +111,7 @@ def test_partition_plan_is_applied_dropped_or_removed_with_its_topic(open_catalo
     assert open_catalog().partition_plans() == {each.topic_id: 5 for each in topics}
 
     catalog = open_catalog()
-    catalog.carry_out_plan(topics[0].topic_id)
+    catalog.apply_partition_plan(topics[0].topic_id)
     catalog.drop_plan(topics[1].topic_id)
     catalog.remove_topic(topics[2].topic_id)
     catalog.plan_partitions(topics[3].topic_id, 7)
@@ -125,8 +125,8 @@ def test_applying_a_missing_plan_fails_and_changes_nothing(open_catalog):
     catalog, orders = open_catalog(), topic("orders")
     catalog.add_topic(orders)
 
-    with pytest.raises(CatalogRefusedError):
-        catalog.carry_out_plan(orders.topic_id)
+    with pytest.raises(CatalogError):
+        catalog.apply_partition_plan(orders.topic_id)
     assert open_catalog().topics() == [orders]
 
 
@@ -157,7 +157,7 @@ def test_topic_names_and_ids_are_unique(open_catalog, which):
     catalog.add_topic(first)
     second = topic("orders") if which == "name" else topic("others", topic_id=first.topic_id)
 
-    with pytest.raises(CatalogRefusedError):
+    with pytest.raises(CatalogError):
         catalog.add_topic(second)
     assert open_catalog().topics() == [first]
 
@@ -216,7 +216,7 @@ def test_disk_error_is_an_os_error_that_names_the_catalog(tmp_path):
     catalog._connection.execute("PRAGMA max_page_count = 1")  # as good as a full disk
     big = "x" * 1_000_000
 
-    with pytest.raises(CatalogRefusedError, match=r"catalog\.db.*full"):
+    with pytest.raises(CatalogError, match=r"catalog\.db.*full"):
         catalog.put("name", big)
 
     assert catalog.get("name") is None

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, decode_file_header, print_journal_name
 from exactlog.storage.engines import commit_journal_engine as engine_module
-from exactlog.storage.engines.commit_journal_engine import JournalEngine
-from exactlog.storage.engines.port import ForeignVersion, GroupWrite, PublishFailed, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
+from exactlog.storage.engines.port import ForeignVersion, GroupWrite, PublishFailed, Stored, SyncFailed, WriteFailed
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -81,7 +81,7 @@ def big_write(rounds, other, **fields):
 
 
 def test_engine_is_atomic_across_partitions():
-    assert JournalEngine.is_atomic_across_partitions
+    assert CommitJournalEngine.is_atomic_across_partitions
 
 
 # --- the order of operations -------------------------------------------------------------------------------------
@@ -239,7 +239,7 @@ def test_tied_round_that_fails_at_any_write_leaves_nothing(monkeypatch, long_fro
             assert content_of(filesystem) == content_with(before, *writes[0].groups, *writes[1].groups)
         else:
             refused += 1
-            assert [type(outcome) for outcome in outcomes] == [StorageRefused] * 2
+            assert [type(outcome) for outcome in outcomes] == [WriteFailed] * 2
             assert [outcome.groups_stored for outcome in outcomes] == [0, 0]
             assert ["orders-0" in outcomes[0].reason, "orders-1" in outcomes[1].reason] == [True, True]
             assert content_of(filesystem) == before
@@ -275,7 +275,7 @@ def test_untied_write_that_fails_at_any_step_fails_alone(monkeypatch, long_from,
         else:
             refused += 1
             assert outcomes[1 - place] == Stored()
-            assert isinstance(outcomes[place], StorageRefused)
+            assert isinstance(outcomes[place], WriteFailed)
             assert (outcomes[place].groups_stored, writes[place].name in outcomes[place].reason) == (0, True)
             assert content_of(filesystem) == content_with(before, *writes[1 - place].groups)
             there = [partition.directory for partition in journaled(filesystem)[-1].round.partitions]
@@ -302,7 +302,7 @@ def test_failed_tied_write_fails_the_whole_round(engine, filesystem, rounds, oth
     outcomes = engine.commit(writes)
     filesystem.before = lambda operation: None
 
-    assert [type(outcome) for outcome in outcomes] == [StorageRefused] * 2
+    assert [type(outcome) for outcome in outcomes] == [WriteFailed] * 2
     assert content_of(filesystem) == before
     assert filesystem.read_file(journal_path()) == journal
 
@@ -318,7 +318,7 @@ def test_round_whose_writes_all_fail_is_not_logged(engine, filesystem, rounds, o
     filesystem.before = refuse
     outcomes = engine.commit(big_write(rounds, other))
 
-    assert [type(outcome) for outcome in outcomes] == [StorageRefused] * 2
+    assert [type(outcome) for outcome in outcomes] == [WriteFailed] * 2
     assert filesystem.read_file(journal_path()) == journal
 
 
@@ -337,7 +337,7 @@ def test_partly_written_record_is_truncated(engine, filesystem, rounds):
     (outcome,) = engine.commit([write])
     filesystem.before = lambda operation: None
 
-    assert isinstance(outcome, StorageRefused)
+    assert isinstance(outcome, WriteFailed)
     assert filesystem.file_size(journal_path()) == end
     assert engine.commit([write]) == [Stored()]
     assert len(journaled(filesystem)) == 2
@@ -396,7 +396,7 @@ def test_failed_file_creation_fails_the_round_and_can_be_retried(engine, filesys
 
     filesystem.before = refuse
     write = rounds.write(rounds.group())
-    assert isinstance(engine.commit([write])[0], StorageRefused)
+    assert isinstance(engine.commit([write])[0], WriteFailed)
     filesystem.before = lambda operation: None
     assert filesystem.list_names(JOURNAL) == []
     assert content_of(filesystem) == {}
@@ -413,7 +413,7 @@ def test_undeletable_half_created_file_does_not_block_later_rounds(engine, files
 
     filesystem.before = refuse
     write = rounds.write(rounds.group())
-    assert isinstance(engine.commit([write])[0], StorageRefused)
+    assert isinstance(engine.commit([write])[0], WriteFailed)
     filesystem.before = lambda operation: None
 
     assert engine.commit([write]) == [Stored()]
@@ -489,7 +489,7 @@ def test_foreign_version_in_a_tied_write_fails_the_whole_round(engine, filesyste
 
     outcomes = engine.commit([rounds.write(group, is_tied=True), other.write(other.group())])
 
-    assert [type(outcome) for outcome in outcomes] == [ForeignVersion, StorageRefused]
+    assert [type(outcome) for outcome in outcomes] == [ForeignVersion, WriteFailed]
     assert outcomes[0].reason in outcomes[1].reason
     assert (content_of(filesystem), filesystem.read_file(journal_path())) == (before, journal)
 

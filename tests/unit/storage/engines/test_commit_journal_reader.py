@@ -10,7 +10,7 @@ from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY, Jour
 from exactlog.storage.engines import commit_journal_reader as journal_reading
 from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_reader import count_torn_bytes
-from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from tests.support.journal_rounds import end_of_rounds
 
@@ -35,7 +35,7 @@ def test_torn_write_is_logged_but_preallocated_zeros_are_not(torn: int, caplog: 
     filesystem.open(PATH).write_at((b"x" * torn,), end)
 
     with caplog.at_level(logging.WARNING):
-        found = redo_journal(filesystem, ROOT)
+        found = replay_commit_journal(filesystem, ROOT)
 
     assert found.next_sequence == 4
     assert len(caplog.messages) == (1 if torn else 0)

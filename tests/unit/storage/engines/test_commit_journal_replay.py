@@ -10,8 +10,8 @@ from exactlog.core.deltalog.commit_journal_format import HEADER_BYTES, print_jou
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.engines import commit_journal_engine as journal_engine
-from exactlog.storage.engines.commit_journal_replay import redo_journal
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
+from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.ordered_failures import Crashed
@@ -56,7 +56,7 @@ def journal_path(number):
 def redone(filesystem):
     """Replay the commit journal and return the resulting files."""
     content = copy_of(filesystem)
-    redo_journal(content, ROOT)
+    replay_commit_journal(content, ROOT)
     return files_below(content)
 
 
@@ -72,7 +72,7 @@ def table_files(files):
 def test_replay_without_a_commit_journal_does_nothing():
     with DataDirectory(is_journaled=False) as disk:
         before = files_below(disk.filesystem)
-        found = redo_journal(disk.filesystem, ROOT)
+        found = replay_commit_journal(disk.filesystem, ROOT)
 
     assert (found.tails, found.files, found.next_number, found.next_sequence) == ({}, [], 1, 1)
     assert files_below(disk.filesystem) == before
@@ -87,7 +87,7 @@ def test_replay_changes_nothing_if_nothing_was_lost():
 def test_replay_returns_the_next_file_and_sequence_numbers():
     filesystem = written(versions=3, unpublished=2)
 
-    found = redo_journal(filesystem, ROOT)
+    found = replay_commit_journal(filesystem, ROOT)
 
     assert (found.files, found.next_number, found.next_sequence) == ([1], 2, 9)
     (tail,) = found.tails.values()
@@ -101,9 +101,9 @@ def test_replay_is_idempotent(seed):
     written(filesystem, versions=4, unpublished=seed % 3)
     content = filesystem.after_power_cut(Random(seed))
 
-    first = redo_journal(content, ROOT)
+    first = replay_commit_journal(content, ROOT)
     once = files_below(content)
-    second = redo_journal(content, ROOT)
+    second = replay_commit_journal(content, ROOT)
 
     assert files_below(content) == once
     assert (first.tails, first.files, first.next_number) == (second.tails, second.files, second.next_number)
@@ -121,7 +121,7 @@ def test_replay_interrupted_at_any_step_can_be_repeated(seed):
         machine = FailingFilesystem(content, sector_bytes=64)
         machine.crash_at(step)
         try:
-            redo_journal(machine, ROOT)
+            replay_commit_journal(machine, ROOT)
         except Crashed:
             for left in (machine.after_kill(), machine.after_power_cut(), machine.after_power_cut(Random(step))):
                 found = redone(left)
@@ -181,7 +181,7 @@ def test_replay_restores_a_torn_commit_file_that_still_has_its_temporary_name():
     filesystem.link(commit_path(2), aside)
     filesystem.open(commit_path(2)).truncate(3)
 
-    redo_journal(filesystem, ROOT)
+    replay_commit_journal(filesystem, ROOT)
 
     found = files_below(filesystem)
     found.pop(aside, None)
@@ -319,7 +319,7 @@ def test_failed_direct_write_does_not_hide_the_next_segment(every_run_is_long):
     with filesystem.fail("write_at", path_pattern=f"{JOURNAL}/*"):
         disk.append(partition, batch_of(b"refused"))
         (outcome,) = disk.run_round()
-    assert isinstance(outcome, StorageRefused)
+    assert isinstance(outcome, WriteFailed)
     disk.commit(partition, batch_of(b"in another segment", timestamp_ms=disk.clock.time_ms + 1_000))
     assert len(partition.segments) == 2
     disk.close()
@@ -417,7 +417,7 @@ def test_deleted_topic_is_not_restored():
     disk.close()
 
     assert redone(disk.filesystem) == files_below(disk.filesystem)
-    assert redo_journal(disk.filesystem, ROOT).tails == {}
+    assert replay_commit_journal(disk.filesystem, ROOT).tails == {}
 
 
 @pytest.mark.parametrize(
@@ -512,7 +512,7 @@ def test_oldest_files_may_be_missing():
     filesystem = several_files()
     filesystem.remove(journal_path(1))
 
-    assert redo_journal(filesystem, ROOT).files == [2, 3]
+    assert replay_commit_journal(filesystem, ROOT).files == [2, 3]
 
 
 def test_gap_between_files_is_corruption():
@@ -520,7 +520,7 @@ def test_gap_between_files_is_corruption():
     filesystem.remove(journal_path(2))
 
     with pytest.raises(DamageError, match=r"3\.journal: .*\b5\b.*\b3\b") as caught:
-        redo_journal(filesystem, ROOT)
+        replay_commit_journal(filesystem, ROOT)
     assert caught.value.hint
 
 
@@ -530,7 +530,7 @@ def test_lost_last_round_is_corruption_if_another_file_follows():
     filesystem.open(journal_path(2)).truncate(end - 100)
 
     with pytest.raises(DamageError, match=r"3\.journal: .*\b5\b.*\b4\b"):
-        redo_journal(filesystem, ROOT)
+        replay_commit_journal(filesystem, ROOT)
 
 
 def test_corrupt_record_before_intact_ones_is_reported_with_its_file():
@@ -538,7 +538,7 @@ def test_corrupt_record_before_intact_ones_is_reported_with_its_file():
     filesystem.flip_bit(journal_path(1), HEADER_BYTES + 25, 3)
 
     with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: record 1 at byte 32 is corrupt"):
-        redo_journal(filesystem, ROOT)
+        replay_commit_journal(filesystem, ROOT)
 
 
 @pytest.mark.parametrize("bit", range(0, HEADER_BYTES * 8, 7))
@@ -547,7 +547,7 @@ def test_corrupt_header_before_rounds_is_corruption(bit):
     filesystem.flip_bit(journal_path(1), bit // 8, bit % 8)
 
     with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: ") as caught:
-        redo_journal(filesystem, ROOT)
+        replay_commit_journal(filesystem, ROOT)
     assert caught.value.hint
 
 
@@ -556,7 +556,7 @@ def test_renamed_file_is_corruption():
     filesystem.rename(journal_path(3), journal_path(4))
 
     with pytest.raises(DamageError, match="file number 3"):
-        redo_journal(filesystem, ROOT)
+        replay_commit_journal(filesystem, ROOT)
 
 
 @pytest.mark.parametrize("left", [b"", b"exlj", bytes(HEADER_BYTES)])
@@ -565,13 +565,13 @@ def test_last_file_with_an_unsynced_header_is_treated_as_empty(left):
     filesystem = several_files()
     replace_file(filesystem, journal_path(4), left)
 
-    found = redo_journal(filesystem, ROOT)
+    found = replay_commit_journal(filesystem, ROOT)
     assert (found.files, found.next_number, found.next_sequence) == ([1, 2, 3, 4], 5, 7)
     with journaled(filesystem) as disk:
         disk.commit(disk.open(), batch_of(b"after the first crash"))
     replace_file(filesystem, journal_path(6), left)
 
-    found = redo_journal(filesystem, ROOT)
+    found = replay_commit_journal(filesystem, ROOT)
     assert (found.files, found.next_number, found.next_sequence) == ([1, 2, 3, 4, 5, 6], 7, 8)
     assert opened_values(filesystem)[-1] == b"after the first crash"
 
@@ -581,7 +581,7 @@ def test_first_file_without_a_header_allows_any_next_sequence():
     replace_file(filesystem, journal_path(2), b"")
     filesystem.remove(journal_path(1))
 
-    assert redo_journal(filesystem, ROOT).next_sequence == 7
+    assert replay_commit_journal(filesystem, ROOT).next_sequence == 7
 
 
 def test_unrelated_files_in_the_directory_are_ignored():
@@ -589,4 +589,4 @@ def test_unrelated_files_in_the_directory_are_ignored():
     for name in ("notes.txt", "1.journal", f"{0:020d}.journal", f"{10**20 - 1}.journal", f"{1:020d}.journal.tmp"):
         replace_file(filesystem, f"{JOURNAL}/{name}", b"not of the journal")
 
-    assert redo_journal(filesystem, ROOT).files == [1]
+    assert replay_commit_journal(filesystem, ROOT).files == [1]

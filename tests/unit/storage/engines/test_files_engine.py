@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.storage.engines.files_engine import FilesEngine
-from exactlog.storage.engines.port import GroupWrite, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.port import GroupWrite, Stored, SyncFailed, WriteFailed
 from tests.support.engine_rounds import (
     DELTA_LOG,
     DIRECTORY,
@@ -62,7 +62,7 @@ def test_what_is_tied_is_not_written_without_what_leads_it(engine, filesystem, r
         [unsynced(rounds, is_leading=True, is_tied=True), unsynced(others, is_tied=True), unsynced(plain)]
     )
 
-    assert [type(outcome) for outcome in outcomes] == [StorageRefused, StorageRefused, Stored]
+    assert [type(outcome) for outcome in outcomes] == [WriteFailed, WriteFailed, Stored]
     assert "orders-0" in outcomes[1].reason
     assert not filesystem.exists(others.directory + "/00000000000000000000.log")
 
@@ -139,7 +139,7 @@ def test_a_partition_that_is_refused_hurts_no_other(engine, filesystem, rounds):
     outcomes = engine.commit([rounds.write(rounds.group()), other.write(other.group()), rounds.write()])
 
     assert outcomes[0] == outcomes[2] == Stored()
-    assert isinstance(outcomes[1], StorageRefused)
+    assert isinstance(outcomes[1], WriteFailed)
     assert "orders-1" in outcomes[1].reason
     assert "No space left" in outcomes[1].reason
     assert all(path.startswith(DIRECTORY) for path in content_of(filesystem))
@@ -153,7 +153,7 @@ def test_groups_before_the_refused_one_are_in_place_and_the_others_can_be_writte
             raise OSError(errno.ENOSPC, "No space left on device")
 
     filesystem.before = refuse
-    assert engine.commit([write]) == [StorageRefused("orders-0: [Errno 28] No space left on device", 1)]
+    assert engine.commit([write]) == [WriteFailed("orders-0: [Errno 28] No space left on device", 1)]
     filesystem.before = lambda operation: None
     rest = rounds.write(*write.groups[1:])
 

@@ -12,8 +12,8 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.record.batch_format import decode_header
 from exactlog.storage.engines import commit_journal_carryover as journal_remainder
 from exactlog.storage.engines import commit_journal_engine as journal_engine
-from exactlog.storage.group_commit.commit_journal_cleaner import FILE_AGE_MS_MAX, JournalUpkeep
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.commit_journal_cleaner import FILE_AGE_MS_MAX, CommitJournalCleaner
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.group_commit.states import PublisherState
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
@@ -38,7 +38,7 @@ class Upkept:
         self.clock = self.disk.clock
         self.executor = ThreadPoolExecutor(1)
         self.failed_syncs = []
-        self.rounds = RoundCommitter(
+        self.rounds = CommitScheduler(
             self.disk.engine,
             flush_mode=FlushMode.COMMIT,
             publishes_in_round=False,
@@ -48,7 +48,7 @@ class Upkept:
             on_sync_failed=self.failed_syncs.append,
         )
         self.disk.store._mark_dirty = self.rounds.mark_dirty
-        self.upkeep = JournalUpkeep(
+        self.upkeep = CommitJournalCleaner(
             self.disk.engine,
             self.rounds,
             filesystem=self.filesystem,
@@ -72,7 +72,7 @@ class Upkept:
 
     async def look(self):
         """Run one check, and wait for the cleanup that it starts."""
-        self.upkeep.look()
+        self.upkeep.poll()
         if self.upkeep._running is not None:
             await asyncio.wait([self.upkeep._running])
 
@@ -163,7 +163,7 @@ async def test_file_is_kept_until_all_its_data_has_a_version(upkept):
     await upkept.append(*batches_of(2))
     await upkept.look()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
-    upkept.upkeep.look()
+    upkept.upkeep.poll()
     for _ in range(20):
         await asyncio.sleep(0.005)
     assert upkept.files == names(1)
@@ -222,7 +222,7 @@ async def test_check_during_shutdown_never_loses_data_of_a_stalled_partition(upk
     finishing = asyncio.ensure_future(upkept.upkeep.finish())
     while not finishing.done():
         await asyncio.sleep(0)
-        upkept.upkeep.look()
+        upkept.upkeep.poll()
 
     assert upkept.left() == VALUES
     await finishing
@@ -241,9 +241,9 @@ async def test_shutdown_leaves_no_file_and_complete_tables(upkept):
 
 async def test_shutdown_waits_for_a_running_cleanup(upkept):
     await upkept.append(*batches_of(2))
-    upkept.upkeep.look()
+    upkept.upkeep.poll()
     upkept.clock.time_ms += FILE_AGE_MS_MAX
-    upkept.upkeep.look()
+    upkept.upkeep.poll()
     await upkept.append(batch_of(b"while a file goes"))
     await upkept.rounds.flush()
     await upkept.upkeep.finish()
@@ -257,7 +257,7 @@ async def test_rounds_continue_during_cleanup(upkept, monkeypatch):
     batches = batches_of(40)
     for batch in batches:
         await upkept.append(batch)
-        upkept.upkeep.look()
+        upkept.upkeep.poll()
     await upkept.rounds.flush()
     await upkept.upkeep.finish()
 

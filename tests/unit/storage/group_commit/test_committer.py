@@ -10,10 +10,10 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
-from exactlog.storage.engines.port import StorageRefused, SyncFailed
+from exactlog.storage.engines.port import SyncFailed, WriteFailed
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.group_commit import committer as round_committer
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -66,7 +66,7 @@ class Served:
         self.metrics = Registry()
         self.disk = DataDirectory(filesystem, flush_mode=flush_mode)
         self.engine = GatedEngine(self.disk.engine)
-        self.committer = RoundCommitter(
+        self.committer = CommitScheduler(
             self.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT,
@@ -308,7 +308,7 @@ async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve)
     served = serve()
     served.engine.is_gated = True
     refused, other = served.make("refused"), served.make("other")
-    served.engine.outcome_of = lambda write: StorageRefused("full", 0) if write.name == "refused-0" else None
+    served.engine.outcome_of = lambda write: WriteFailed("full", 0) if write.name == "refused-0" else None
     lost = served.append(refused, batch_of(b"lost"))
     await served.engine.begun()
     second = served.append(other, batch_of(b"second"))
@@ -340,7 +340,7 @@ async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve)
 async def test_write_error_fails_only_its_partition(serve):
     served = serve()
     orders, others = served.make(), served.make("others")
-    served.engine.outcome_of = lambda write: StorageRefused("full", 0) if write.name == "orders-0" else None
+    served.engine.outcome_of = lambda write: WriteFailed("full", 0) if write.name == "orders-0" else None
     asks = [served.append(partition, batch_of(b"a")) for partition in (orders, others)]
     await served.committer.flush()
 
@@ -444,7 +444,7 @@ async def test_failed_publication_is_retried_without_blocking_writes(serve, flus
     def refuse_documents(writes):
         is_publication = any(group.commit is not None for write in writes for group in write.groups)
         if is_publication and next(refusals, False):
-            return [StorageRefused("the disk is full", 0) for _ in writes]
+            return [WriteFailed("the disk is full", 0) for _ in writes]
         return engine_commit(writes)
 
     monkeypatch.setattr(served.disk.engine, "commit", refuse_documents)
@@ -594,7 +594,7 @@ async def test_outcome_is_dropped_when_the_loop_is_closed():
     """After a kill, the I/O thread finishes its round although the loop is closed."""
     disk = DataDirectory()
     loop = asyncio.new_event_loop()
-    committer = RoundCommitter(
+    committer = CommitScheduler(
         disk.engine,
         flush_mode=FlushMode.COMMIT,
         publishes_in_round=True,

@@ -8,7 +8,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.group_commit.committer import RoundCommitter
+from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DataDirectory, ManualClock, batch_of, decode_header
 
@@ -19,7 +19,7 @@ class Served:
     def __init__(self, flush_mode):
         self.metrics = Registry()
         self.disk = DataDirectory(MemoryFilesystem(), flush_mode=flush_mode)
-        self.committer = RoundCommitter(
+        self.committer = CommitScheduler(
             self.disk.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT,

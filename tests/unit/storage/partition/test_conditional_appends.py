@@ -9,12 +9,12 @@ from exactlog.core.deltalog.append_conditions import Committed, Conflicted, Payl
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import ORIGINS_PER_PARTITION_MAX, TXN_ID_LENGTH_MAX
-from exactlog.storage.engines.port import StorageRefused
-from exactlog.storage.partition.partition_log import AppendRefused
+from exactlog.storage.engines.port import WriteFailed
+from exactlog.storage.partition.partition_log import AppendRejected
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, sequenced, state_of, values_of
 
-REFUSED = StorageRefused("the disk is full", 0)
+REFUSED = WriteFailed("the disk is full", 0)
 
 
 @pytest.fixture(params=FlushMode)
@@ -49,10 +49,10 @@ def test_an_expected_version_holds_once_and_conflicts_afterwards(disk, partition
 
 
 def test_of_two_with_the_same_expectation_one_wins_and_the_other_can_expect_the_version_it_is_told(disk, partition):
-    winner = disk.append_on_terms(partition, batch_of(b"a"), expected_version=0)
-    loser = disk.append_on_terms(partition, batch_of(b"b"), expected_version=0)
+    winner = disk.append_conditional(partition, batch_of(b"a"), expected_version=0)
+    loser = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
     assert loser.outcome == Conflicted(0, 1)
-    again = disk.append_on_terms(partition, batch_of(b"b"), expected_version=1)
+    again = disk.append_conditional(partition, batch_of(b"b"), expected_version=1)
     assert [ask.told for ask in (winner, loser, again)] == [None, None, None], "nothing is told before it is published"
     disk.run_round()
 
@@ -63,7 +63,7 @@ def test_of_two_with_the_same_expectation_one_wins_and_the_other_can_expect_the_
 
 def test_blind_appends_that_are_forming_conflict_with_an_expectation_and_are_closed_by_it(disk, partition):
     disk.append(partition, batch_of(b"blind"))
-    assert disk.append_on_terms(partition, batch_of(b"a"), expected_version=0).outcome == Conflicted(0, 1)
+    assert disk.append_conditional(partition, batch_of(b"a"), expected_version=0).outcome == Conflicted(0, 1)
     disk.append(partition, batch_of(b"blind too"))
     disk.run_round()
 
@@ -83,8 +83,8 @@ def test_a_version_that_is_not_there_yet_is_no_expectation_to_meet(disk, partiti
 
 
 def test_an_append_whose_round_is_refused_was_never_there(disk, partition):
-    refused = disk.append_on_terms(partition, batch_of(b"a"), expected_version=0, txn_id="t")
-    conflicting = disk.append_on_terms(partition, batch_of(b"b"), expected_version=0)
+    refused = disk.append_conditional(partition, batch_of(b"a"), expected_version=0, txn_id="t")
+    conflicting = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
     refuse_round(disk)
     assert refused.error is conflicting.error is ErrorCode.KAFKA_STORAGE_ERROR
 
@@ -95,7 +95,7 @@ def test_refused_with_blind_appends_before_it_that_are_committed_those_stay():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"blind"))
-        refused = disk.append_on_terms(partition, batch_of(b"a"), txn_id="t")
+        refused = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
         refuse_round(disk)
         assert refused.error is ErrorCode.KAFKA_STORAGE_ERROR
         disk.commit(partition, batch_of(b"blind too"))
@@ -121,8 +121,8 @@ def test_the_same_txn_id_again_gets_the_first_result_and_appends_nothing(disk, p
 
 
 def test_a_retry_before_the_first_try_is_published_waits_for_it(disk, partition):
-    first = disk.append_on_terms(partition, batch_of(b"a"), txn_id="t")
-    again = disk.append_on_terms(partition, batch_of(b"a"), txn_id="t")
+    first = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
+    again = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
     assert again.told is None
     disk.run_round()
 
@@ -152,8 +152,8 @@ def test_txn_ids_outlive_a_restart_with_and_without_a_checkpoint(disk, partition
 def test_each_append_with_an_id_is_an_add_of_its_own_and_what_lies_between_is_the_nodes(disk, partition):
     disk.append(partition, batch_of(b"blind"))
     disk.append(partition, batch_of(b"blind"))
-    disk.append_on_terms(partition, batch_of(b"a", b"b"), txn_id="t1", payload_crc="00000001")
-    disk.append_on_terms(partition, batch_of(b"c"), origin_id=9, origin_seq=5, payload_crc="00000002")
+    disk.append_conditional(partition, batch_of(b"a", b"b"), txn_id="t1", payload_crc="00000001")
+    disk.append_conditional(partition, batch_of(b"c"), origin_id=9, origin_seq=5, payload_crc="00000002")
     disk.append(partition, batch_of(b"blind"))
     disk.run_round()
 
@@ -169,7 +169,7 @@ def test_each_append_with_an_id_is_an_add_of_its_own_and_what_lies_between_is_th
 
 @pytest.mark.parametrize("txn_id", ["", "x" * (TXN_ID_LENGTH_MAX + 1)])
 def test_a_txn_id_has_a_sensible_length(disk, partition, txn_id):
-    outcome = disk.append_on_terms(partition, batch_of(b"a"), txn_id=txn_id).outcome
+    outcome = disk.append_conditional(partition, batch_of(b"a"), txn_id=txn_id).outcome
 
     assert outcome.error_code is ErrorCode.INVALID_REQUEST
 
@@ -215,9 +215,9 @@ def test_an_expected_origin_seq_fences_one_origin_beside_blind_appends(disk, par
     ids=str,
 )
 def test_terms_that_make_no_sense_are_refused(disk, partition, terms):
-    outcome = disk.append_on_terms(partition, batch_of(b"a"), **terms).outcome
+    outcome = disk.append_conditional(partition, batch_of(b"a"), **terms).outcome
 
-    assert isinstance(outcome, AppendRefused)
+    assert isinstance(outcome, AppendRejected)
     assert outcome.error_code is ErrorCode.INVALID_REQUEST
     assert partition.high_watermark == 0
 
@@ -228,7 +228,7 @@ def test_origins_are_bounded(disk, partition, monkeypatch):
     disk.commit_on_terms(partition, batch_of(b"a"), origin_id=8)
     disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9)
 
-    assert isinstance(disk.append_on_terms(partition, batch_of(b"b"), origin_id=10).outcome, AppendRefused)
+    assert isinstance(disk.append_conditional(partition, batch_of(b"b"), origin_id=10).outcome, AppendRejected)
     assert isinstance(disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9), Committed)
 
 
@@ -236,14 +236,14 @@ def test_origins_are_bounded(disk, partition, monkeypatch):
 
 
 def test_an_idempotent_producers_batch_takes_no_terms(disk, partition):
-    outcome = disk.append_on_terms(partition, sequenced(1, 0, b"a"), txn_id="t").outcome
+    outcome = disk.append_conditional(partition, sequenced(1, 0, b"a"), txn_id="t").outcome
 
-    assert isinstance(outcome, AppendRefused)
+    assert isinstance(outcome, AppendRejected)
 
 
 def test_a_stopped_partition_refuses_at_once(disk, partition):
     partition.fail("for a test")
-    ask = disk.append_on_terms(partition, batch_of(b"a"), txn_id="t")
+    ask = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
 
     assert ask.told is ErrorCode.NONE
     assert ask.outcome.error_code is ErrorCode.KAFKA_STORAGE_ERROR
@@ -255,7 +255,7 @@ def test_a_round_that_publishes_waits_for_a_publication_that_is_under_way(flush_
         partition = disk.make()
         disk.commit(partition, batch_of(b"a"))
         write = partition.take_publication(now_ms=disk.clock.now_ms())
-        ask = disk.append_on_terms(partition, batch_of(b"b"), txn_id="t")
+        ask = disk.append_conditional(partition, batch_of(b"b"), txn_id="t")
         disk.run_round()
         assert ask.told is None
 

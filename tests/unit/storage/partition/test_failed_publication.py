@@ -7,8 +7,8 @@ import pytest
 from exactlog.core.deltalog.append_conditions import Committed
 from exactlog.core.deltalog.commit_journal_format import decode_file_header, print_journal_name
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.engines.port import PublishFailed, StorageRefused, Stored
-from exactlog.storage.partition.partition_log import AppendRefused
+from exactlog.storage.engines.port import PublishFailed, Stored, WriteFailed
+from exactlog.storage.partition.partition_log import AppendRejected
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.audits import damage
 from tests.support.journal_rounds import find_rounds
@@ -86,7 +86,7 @@ def test_it_gets_its_name_as_it_was_when_there_is_room(disk, parked):
 def test_a_disk_that_goes_on_refusing_changes_nothing_about_it(disk, parked):
     for operation in ("link", "write_at", "link"):
         disk.filesystem.fail(operation, times=1)
-        assert isinstance(disk.publish(parked), PublishFailed | StorageRefused)
+        assert isinstance(disk.publish(parked), PublishFailed | WriteFailed)
         assert left(disk) == (VALUES, 3)
 
     assert disk.publish(parked) == Stored()
@@ -96,8 +96,8 @@ def test_a_disk_that_goes_on_refusing_changes_nothing_about_it(disk, parked):
 
 
 def test_who_needs_a_version_is_refused_meanwhile_and_not_afterwards(disk, parked):
-    refused = disk.append_on_terms(parked, batch_of(b"on terms"), txn_id="mine")
-    assert isinstance(refused.outcome, AppendRefused)
+    refused = disk.append_conditional(parked, batch_of(b"on terms"), txn_id="mine")
+    assert isinstance(refused.outcome, AppendRejected)
     assert refused.outcome.error_code is STORAGE_ERROR
     assert "version 1" in refused.outcome.message
     assert parked.move_log_start(1) is STORAGE_ERROR
@@ -111,7 +111,7 @@ def test_who_needs_a_version_is_refused_meanwhile_and_not_afterwards(disk, parke
 def test_who_waits_for_such_a_version_is_told_and_gets_the_first_result_with_the_same_id(disk):
     partition = disk.make()
     refuse_names(disk)
-    ask, other = (disk.append_on_terms(partition, batch_of(b"v"), txn_id=name) for name in ("mine", "other"))
+    ask, other = (disk.append_conditional(partition, batch_of(b"v"), txn_id=name) for name in ("mine", "other"))
     disk.run_round()
 
     assert (ask.told, other.told) == (STORAGE_ERROR, STORAGE_ERROR)
@@ -125,7 +125,7 @@ def test_who_waits_for_such_a_version_is_told_and_gets_the_first_result_with_the
 def test_what_is_appended_behind_it_in_the_same_moment_is_not_left_without_an_answer(disk):
     partition = disk.make()
     refuse_names(disk)
-    first = disk.append_on_terms(partition, batch_of(b"first"), txn_id="first")
+    first = disk.append_conditional(partition, batch_of(b"first"), txn_id="first")
     round_ = disk.take_round()
     plain = disk.append(partition, batch_of(b"plain"))
     disk.complete_round(round_, disk.engine.commit([write for _, write in round_]))

@@ -13,9 +13,9 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
-from exactlog.storage.engines.port import ForeignVersion, StorageRefused, Stored, SyncFailed
+from exactlog.storage.engines.port import ForeignVersion, Stored, SyncFailed, WriteFailed
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.partition.partition_log import Appended, AppendRefused
+from exactlog.storage.partition.partition_log import Appended, AppendRejected
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import (
@@ -30,7 +30,7 @@ from tests.support.partitions import (
     values_of,
 )
 
-REFUSED = StorageRefused("the disk is full", 0)
+REFUSED = WriteFailed("the disk is full", 0)
 OTHERS = TopicPartition("others", 0)
 
 
@@ -177,7 +177,7 @@ def test_rejection_based_on_pending_writes_waits_for_their_commit(disk, partitio
 
     gap = disk.append(partition, sequenced(1, 5, b"gap"))
 
-    assert isinstance(gap.outcome, AppendRefused)
+    assert isinstance(gap.outcome, AppendRejected)
     assert gap.told is None
     disk.complete_round(round_, disk.engine.commit([write for _, write in round_]))
     assert gap.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -244,7 +244,7 @@ def test_full_disk_leaves_no_trace_and_appends_resume_with_free_space():
         (outcome,) = disk.run_round()
         filesystem.before = lambda operation: None
 
-        assert isinstance(outcome, StorageRefused)
+        assert isinstance(outcome, WriteFailed)
         assert refused.error == ErrorCode.KAFKA_STORAGE_ERROR
         assert values_of(partition) == [b"%020d" % number for number in range(3)], "reads go on"
         assert disk.commit(partition, batch_of(b"room")) == 3
@@ -259,12 +259,12 @@ def test_partly_failed_round_commits_its_first_groups():
         asks = []
         for batch in batches_of(6, size=40):
             asks.append(disk.append(partition, batch))
-            disk.append_on_terms(partition, batch_of(b"a conflict, which closes the version"), expected_version=99)
+            disk.append_conditional(partition, batch_of(b"a conflict, which closes the version"), expected_version=99)
         ((_, write),) = round_ = disk.take_round()
         assert len(write.groups) >= 3
         disk.engine.commit([replace(write, groups=write.groups[:1])])
 
-        disk.complete_round(round_, [StorageRefused("the disk is full", 1)])
+        disk.complete_round(round_, [WriteFailed("the disk is full", 1)])
 
         stored = partition.high_watermark
         assert 0 < stored < 6
@@ -600,7 +600,7 @@ async def test_retire_waits_for_in_flight_rounds_and_takes_no_more(disk, partiti
     await some_turns()
     assert not retiring.done()
     late = disk.append(partition, batch_of(b"c"))
-    assert isinstance(late.outcome, AppendRefused)
+    assert isinstance(late.outcome, AppendRejected)
 
     disk.complete_round(round_, disk.engine.commit([write for _, write in round_]))
     await some_turns()

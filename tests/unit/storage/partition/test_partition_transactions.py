@@ -10,8 +10,8 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker, decode_marker_batch
 from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.engines.port import StorageRefused
-from exactlog.storage.partition.partition_log import Appended, AppendRefused
+from exactlog.storage.engines.port import WriteFailed
+from exactlog.storage.partition.partition_log import Appended, AppendRejected
 from exactlog.storage.settings import FlushMode
 from tests.support.audits import put_version
 from tests.support.partitions import DIRECTORY, FIRST_MS, DataDirectory, batch_of, sequenced
@@ -35,7 +35,7 @@ def write(disk, partition, producer_id, sequence=0, *values, epoch=0, **options)
 
 
 def refused(ask):
-    assert isinstance(ask.outcome, AppendRefused)
+    assert isinstance(ask.outcome, AppendRejected)
     return ask.outcome.error_code
 
 
@@ -172,7 +172,7 @@ def test_a_refused_round_takes_back_what_it_began_and_what_it_ended(disk, partit
     disk.append_marker(partition, 7, is_commit=False)
     round_ = disk.take_round()
 
-    disk.complete_round(round_, [StorageRefused("no room", 0)])
+    disk.complete_round(round_, [WriteFailed("no room", 0)])
 
     assert [entry.producer_id for entry in partition.open_transactions()] == [7]
     assert (partition.last_stable_offset, partition.high_watermark) == (0, 1)
@@ -231,7 +231,7 @@ def test_several_versions_published_together_have_each_their_own(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
-        disk.append_on_terms(partition, batch_of(b"x"), expected_version=17)  # a conflict: the version ends here
+        disk.append_conditional(partition, batch_of(b"x"), expected_version=17)  # a conflict: the version ends here
         disk.append_marker(partition, 7)
         disk.run_round()
         disk.publish(partition)
@@ -400,6 +400,6 @@ def test_a_producer_whose_batch_the_disk_refused_is_settled(disk, partition):
     write(disk, partition, 7)
     disk.run_round()
     write(disk, partition, 7, 1)
-    disk.complete_round(disk.take_round(), [StorageRefused("full", 0)])
+    disk.complete_round(disk.take_round(), [WriteFailed("full", 0)])
 
     assert partition.is_settled(7)

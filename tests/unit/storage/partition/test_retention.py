@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.engines.port import StorageRefused
+from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import (
@@ -156,7 +156,7 @@ def test_a_removal_that_the_disk_refuses_has_not_happened(disk, partition):
     partition.move_log_start(-1)
     partition.when_published(told.append)
     round_ = disk.take_round()
-    disk.complete_round(round_, [StorageRefused("the disk is full", 0)])
+    disk.complete_round(round_, [WriteFailed("the disk is full", 0)])
 
     assert told == [ErrorCode.KAFKA_STORAGE_ERROR]
     assert partition.log_start_offset == 0

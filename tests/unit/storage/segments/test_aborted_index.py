@@ -13,7 +13,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.findings import summarise
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.storage.verify.repair import repair
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -283,7 +283,7 @@ def test_repair_rebuilds_a_corrupt_aborted_index(name):
         before = rows_of(disk, name)
         damage(disk, name, "another producer")
 
-        report = repair(disk.filesystem, summarise((audit_table(disk.filesystem, DIRECTORY),)), dry_run=False)
+        report = repair(disk.filesystem, summarise((verify_table(disk.filesystem, DIRECTORY),)), dry_run=False)
 
         (table,) = report.tables
         segment = name.replace(".txnindex", ".log")

@@ -9,7 +9,7 @@ from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header, place
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, assign_offset, decode_header
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.batch_scan import (
@@ -31,7 +31,7 @@ PATH = f"{DIRECTORY}/{SEGMENT}"
 def placed(*batches, offset=0, leader_epoch=0):
     """Batches as they stand in a segment, one record each."""
     for number, batch in enumerate(batches):
-        place(batch, decode_header(batch), base_offset=offset + number, leader_epoch=leader_epoch)
+        assign_offset(batch, decode_header(batch), base_offset=offset + number, leader_epoch=leader_epoch)
     return list(map(bytes, batches))
 
 

@@ -9,10 +9,10 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_journal_format import print_journal_name
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.engines import commit_journal_engine as journal_engine
-from exactlog.storage.engines.commit_journal_replay import redo_journal
+from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs import overlay_filesystem
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import audit_data_directory, audit_partition
+from exactlog.storage.verify.data_directory import verify_data_directory, verify_partition
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.file_trees import files_below
@@ -58,7 +58,7 @@ def left_behind(filesystem=None, *, unpublished=0, config=None, **settings):
 def audited(filesystem, **options):
     """The report; nothing is written for it."""
     watched = CountingFilesystem(filesystem)
-    report = audit_data_directory(watched, ROOT, **options)
+    report = verify_data_directory(watched, ROOT, **options)
     assert {"write_at", "create", "truncate", "remove", "link", "rename", "sync"}.isdisjoint(watched.names())
     return report
 
@@ -169,7 +169,7 @@ def test_notes_after_a_power_cut_match_the_replayed_files(seed):
     kinds = found(content)
     before = files_below(content)
     redone = copy_of(content)
-    redo_journal(redone, ROOT)
+    replay_commit_journal(redone, ROOT)
 
     assert {kind for kind, _ in kinds} <= {"journaled", "temporary-file", "index-damaged", "index-incomplete"}
     put_back = {path for path, after in files_below(redone).items() if before.get(path) != after}
@@ -255,7 +255,7 @@ def test_commit_journal_file_removed_during_verification_is_not_damage():
             raise FileNotFoundError(journal_path())
 
     filesystem.before = let_go
-    report = audit_data_directory(filesystem, ROOT)
+    report = verify_data_directory(filesystem, ROOT)
 
     assert report.damage == 0
 
@@ -273,7 +273,7 @@ def test_data_applied_by_a_running_broker_is_not_noted():
                 replace_file(filesystem, f"{DELTA_LOG}/{3:020d}.json", document)
 
     watched.before = publish
-    report = audit_data_directory(watched, ROOT)
+    report = verify_data_directory(watched, ROOT)
 
     assert [str(finding.kind) for table in report.tables for finding in table.findings] == []
 
@@ -283,7 +283,7 @@ def test_single_partition_is_verified_with_its_commit_journal_data():
     filesystem.remove(f"{DIRECTORY}/{commit_file(1)}")
     filesystem.remove(f"{OTHER_DIRECTORY}/{commit_file(1)}")
 
-    report = audit_partition(filesystem, ROOT, "topic=orders-part=0")
+    report = verify_partition(filesystem, ROOT, "topic=orders-part=0")
 
     (table,) = report.tables
     assert [(str(finding.kind), finding.file) for finding in table.findings] == [
@@ -297,7 +297,7 @@ def test_single_partition_report_includes_a_corrupt_commit_journal():
     filesystem = left_behind()
     replace_file(filesystem, journal_path(), bytes(1_000))
 
-    report = audit_partition(filesystem, ROOT, "topic=orders-part=0")
+    report = verify_partition(filesystem, ROOT, "topic=orders-part=0")
 
     assert [str(finding.kind) for finding in report.findings] == ["journal-damaged"]
     assert report.damage == 1
@@ -317,7 +317,7 @@ def test_commit_journal_verification_uses_bounded_memory(tmp_path, monkeypatch):
 
     monkeypatch.setattr(overlay_filesystem, "MEMORY_BYTES", 1_000_000)
     tracemalloc.start()
-    report = audit_data_directory(OsFilesystem(), root)
+    report = verify_data_directory(OsFilesystem(), root)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 

@@ -9,7 +9,7 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
-from exactlog.storage.verify.data_directory import audit_data_directory, decode_catalog
+from exactlog.storage.verify.data_directory import decode_catalog, verify_data_directory
 from exactlog.testing import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import FIRST_MS, ROOT, TOPIC_ID, DataDirectory, batch_of, replace_file
@@ -48,7 +48,7 @@ def files(tmp_path):
 
 def found(filesystem):
     """What an audit finds beside the partitions, as kinds and files."""
-    return [(str(finding.kind), finding.file) for finding in audit_data_directory(filesystem, ROOT).findings]
+    return [(str(finding.kind), finding.file) for finding in verify_data_directory(filesystem, ROOT).findings]
 
 
 def put_catalog(filesystem, folder, *topics):
@@ -56,7 +56,7 @@ def put_catalog(filesystem, folder, *topics):
 
 
 def test_healthy_data_directory_has_a_report_per_partition(files):
-    report = audit_data_directory(files, ROOT)
+    report = verify_data_directory(files, ROOT)
 
     assert [(table.topic, table.partition, table.end_offset) for table in report.tables] == [
         ("orders", 0, 1),
@@ -70,7 +70,7 @@ def test_damage_in_a_partition_counts_for_the_whole(files):
     replace_file(files, f"{ORDERS[1]}/_delta_log/{1:020d}.checkpoint.json", b"")
     replace_file(files, f"{ROOT}/notes.txt", b"")
 
-    report = audit_data_directory(files, ROOT)
+    report = verify_data_directory(files, ROOT)
 
     assert (report.damage, report.harmless, report.notes) == (2, 1, 1)
 
@@ -79,7 +79,7 @@ def test_missing_catalog_is_a_note(files):
     files.remove(f"{ROOT}/catalog.db")
 
     assert found(files) == [("catalog-missing", "catalog.db")]
-    assert audit_data_directory(files, ROOT).damage == 0
+    assert verify_data_directory(files, ROOT).damage == 0
 
 
 def test_a_catalog_that_cannot_be_read_is_damage(files):
@@ -202,4 +202,4 @@ def test_a_data_directory_without_topics_is_well(tmp_path):
     with DataDirectory(config=TopicConfig()) as disk:
         put_catalog(disk.filesystem, tmp_path)
 
-        assert audit_data_directory(disk.filesystem, ROOT).damage == 0
+        assert verify_data_directory(disk.filesystem, ROOT).damage == 0

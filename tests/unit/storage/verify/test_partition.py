@@ -15,7 +15,7 @@ from exactlog.storage.deltalog.packing import pack
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.findings import MEANINGS, Kind, Severity
-from exactlog.storage.verify.partition import audit_table
+from exactlog.storage.verify.partition import verify_table
 from exactlog.storage.verify.repair import StepKind
 from exactlog.testing import FailingFilesystem
 from tests.architecture.tree import PROJECT
@@ -652,7 +652,7 @@ def test_another_directory_than_a_partition_has_no_delta_log():
     filesystem = MemoryFilesystem()
     filesystem.make_directories("/empty")
 
-    report = audit_table(filesystem, "/empty")
+    report = verify_table(filesystem, "/empty")
 
     assert (report.topic, [str(each.kind) for each in report.findings]) == (None, ["delta-log-missing"])
 
