@@ -101,7 +101,7 @@ class Job:
     async def restart(self):
         replicator = self.replicator(self.store)
         await replicator.catch_up(self.position)
-        self.pointer, self.parked = replicator.pointer, replicator.parking.parked
+        self.pointer, self.parked = replicator.pointer, replicator.quarantine.records
 
     async def run_all(self, batches, *, end):
         """These micro-batches, and one more for what they leave."""
@@ -168,7 +168,7 @@ def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batch
             await replicator.apply(records)
             await replicator._applier.move_to(end)
         assert contents(job.store) == contents(whole)
-        assert job.parked == replicator.parking.parked
+        assert job.parked == replicator.quarantine.records
 
     asyncio.run(run())
 
