@@ -1,4 +1,4 @@
-"""A broker, connections and topics for those who misuse them."""
+"""Broker, connection and topic fixtures for the bad-input tests."""
 
 from tests.support.broker_fixtures import broker, connect, raw, topic
 

@@ -1,7 +1,7 @@
-"""What a hostile or broken client can put into the records of a Produce request, and what a damaged file can hold.
+"""Malformed record batches, as sent by a broken client or read from a corrupt file.
 
-Whatever it is, the broker answers with a code and the readers raise `DecodeError`: never another exception, never a
-long wait, never more memory than the limit.
+Validation returns an error code and readers raise `DecodeError`. Neither raises another exception, takes long, or
+allocates more memory than the limit.
 """
 
 import tracemalloc
@@ -31,13 +31,13 @@ EACH_CODEC = pytest.mark.parametrize("batch", BATCHES.values(), ids=BATCHES.keys
 
 
 def sealed(batch):
-    """The batch with the checksum its bytes now call for."""
+    """Recompute the batch's checksum in place, and return the batch."""
     batch[17:21] = checksum(batch, 0, len(batch)).to_bytes(4)
     return batch
 
 
 def read(batch):
-    """Read the batch as all readers do; return its records, or None where it is malformed."""
+    """Run every reader on the batch. Return its records, or None if it is malformed."""
     try:
         decode_header(batch)
         list(iter_headers(batch))
@@ -48,14 +48,14 @@ def read(batch):
 
 
 @EACH_CODEC
-def test_a_batch_cut_short_anywhere_is_refused_and_malformed(batch):
+def test_batch_truncated_at_any_byte_is_rejected(batch):
     for size in range(len(batch)):
         assert isinstance(validate_produced(batch[:size], batch_bytes_max=10_000), InvalidRecords), size
         assert read(batch[:size]) is None, size
 
 
 @EACH_CODEC
-def test_a_bit_flipped_anywhere_is_refused_or_outside_the_checksum(batch):
+def test_flipped_bit_is_rejected_unless_it_is_in_the_leader_epoch(batch):
     for bit in range(len(batch) * 8):
         flipped = bytearray(batch)
         flipped[bit // 8] ^= 1 << bit % 8
@@ -68,7 +68,7 @@ def test_a_bit_flipped_anywhere_is_refused_or_outside_the_checksum(batch):
 
 
 @EACH_CODEC
-def test_a_bit_flipped_under_a_good_checksum_gives_records_or_malformed(batch):
+def test_flipped_bit_with_a_valid_checksum_gives_records_or_decode_error(batch):
     for bit in range(BATCH_OVERHEAD * 8, len(batch) * 8):
         flipped = bytearray(batch)
         flipped[bit // 8] ^= 1 << bit % 8
@@ -79,7 +79,7 @@ def test_a_bit_flipped_under_a_good_checksum_gives_records_or_malformed(batch):
 
 
 @EACH_CODEC
-def test_a_compacted_topic_takes_no_batch_that_cannot_be_read(batch):
+def test_compacted_topic_accepts_only_decodable_batches(batch):
     for bit in range(BATCH_OVERHEAD * 8, len(batch) * 8):
         flipped = bytearray(batch)
         flipped[bit // 8] ^= 1 << bit % 8
@@ -91,7 +91,7 @@ def test_a_compacted_topic_takes_no_batch_that_cannot_be_read(batch):
 
 
 @pytest.mark.parametrize("codec", [codec for codec in Compression if codec is not Compression.NONE])
-def test_a_small_batch_that_opens_to_gigabytes_takes_no_memory(codec, monkeypatch):
+def test_decompression_bomb_is_rejected_within_the_memory_limit(codec, monkeypatch):
     opened_max = 4 * 1024 * 1024
     monkeypatch.setattr(record_format, "decompress", partial(decompress, bytes_max=opened_max))
     bomb = build_batch([NewRecord(bytes(8 * opened_max), key=b"k")], compression=codec)
@@ -108,7 +108,7 @@ def test_a_small_batch_that_opens_to_gigabytes_takes_no_memory(codec, monkeypatc
 
 
 @pytest.mark.parametrize("count", [2**31 - 1, 2**20])
-def test_a_batch_that_claims_billions_of_records_ends_at_the_first_that_is_missing(count):
+def test_huge_record_count_fails_at_the_first_missing_record(count):
     batch = build_batch(RECORDS)
     batch[57:61] = count.to_bytes(4)
     batch[23:27] = (count - 1).to_bytes(4)
@@ -121,6 +121,6 @@ def test_a_batch_that_claims_billions_of_records_ends_at_the_first_that_is_missi
 
 
 @pytest.mark.parametrize("junk", [b"", b"\x00", b"GET / HTTP/1.1\r\n\r\n" * 10, bytes(61), bytes(1000), b"\xff" * 1000])
-def test_what_is_no_batch_at_all_is_refused(junk):
+def test_bytes_that_are_not_a_batch_are_rejected(junk):
     assert isinstance(validate_produced(memoryview(junk), batch_bytes_max=10_000), InvalidRecords)
     assert isinstance(validate_produced(memoryview(junk), batch_bytes_max=10_000, is_compacted=True), InvalidRecords)

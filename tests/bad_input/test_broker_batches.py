@@ -1,4 +1,4 @@
-"""Record batches no producer may send: refused with Kafka's error, alone, and nothing of them is stored."""
+"""The broker rejects an invalid batch with Kafka's error code, stores none of it, and accepts other partitions."""
 
 import struct
 
@@ -18,7 +18,7 @@ LENGTH, MAGIC, ATTRIBUTES, LAST_OFFSET_DELTA, PRODUCER_EPOCH, SEQUENCE, COUNT = 
 
 
 def changed(position, layout, value, *, batch=None, with_crc=True):
-    """A batch with one field changed, and its checksum made right."""
+    """Return a batch with one field changed and, by default, a recomputed checksum."""
     batch = bytearray(batch or batch_of(b"one", b"two", b"three"))
     struct.pack_into(layout, batch, position, value)
     if with_crc:
@@ -80,7 +80,7 @@ BAD_RECORDS = {
 
 @pytest.mark.parametrize("version", [3, BY_NAME])
 @pytest.mark.parametrize(("records", "error"), BAD_RECORDS.values(), ids=BAD_RECORDS)
-def test_a_bad_batch_is_refused_alone_and_its_neighbours_are_stored(raw, records, error, version):
+def test_invalid_batch_is_rejected_and_other_partitions_are_written(raw, records, error, version):
     topic = raw.create_topic(partitions=3, max_message_bytes=10_000)
     parts = tuple(
         PartitionProduceData(index=index, records=content) for index, content in enumerate((GOOD, records, GOOD))
@@ -88,7 +88,7 @@ def test_a_bad_batch_is_refused_alone_and_its_neighbours_are_stored(raw, records
 
     response = raw.ask(
         ProduceRequest(
-            transactional_id="for the batches that claim a transaction",  # without it the whole request is refused
+            transactional_id="for the batches that claim a transaction",  # else the whole request is rejected
             acks=-1,
             timeout_ms=1_000,
             topic_data=(TopicProduceData(name=topic.name, partition_data=parts),),
@@ -108,7 +108,7 @@ def test_a_bad_batch_is_refused_alone_and_its_neighbours_are_stored(raw, records
 
 
 def unreadable(codec):
-    """A batch whose envelope is right and whose records are noise."""
+    """Return a batch with a valid header and checksum, but undecodable records."""
     batch = bytearray(batch_of(b"v" * 100, compression=codec))
     batch[batch_format.BATCH_OVERHEAD :] = b"\xff" * (len(batch) - batch_format.BATCH_OVERHEAD)
     struct.pack_into(">I", batch, CRC_POSITION, checksum(batch, 0, len(batch)))
@@ -116,7 +116,7 @@ def unreadable(codec):
 
 
 @pytest.mark.parametrize("codec", list(Compression), ids=[codec.name.lower() for codec in Compression])
-def test_records_that_cannot_be_read_pass_through_and_harm_only_who_looks_into_them(raw, codec):
+def test_undecodable_records_are_stored_and_fail_only_requests_that_decode_them(raw, codec):
     topic = raw.create_topic(partitions=2)
     bad = raw.produce(topic, unreadable(codec))
     raw.produce(topic, GOOD, partition=1)
@@ -136,7 +136,7 @@ def test_records_that_cannot_be_read_pass_through_and_harm_only_who_looks_into_t
 
 
 @pytest.mark.parametrize("codec", list(Compression), ids=[codec.name.lower() for codec in Compression])
-def test_records_that_cannot_be_read_are_refused_where_their_keys_are_needed(raw, codec):
+def test_compacted_topic_rejects_undecodable_records(raw, codec):
     topic = raw.create_topic(cleanup_policy="compact")
 
     assert raw.produce(topic, unreadable(codec)).error_code == ErrorCode.INVALID_RECORD

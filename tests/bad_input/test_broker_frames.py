@@ -1,4 +1,4 @@
-"""Frames that are no requests: the broker closes their connection, as Kafka does, and nobody else notices."""
+"""Like Kafka, the broker closes a connection that sends an invalid frame. Other connections are unaffected."""
 
 import contextlib
 import struct
@@ -21,7 +21,7 @@ HANDLER_ERRORS = "kafka_server_socket_server_metrics_handler_error_total"
 
 @pytest.fixture(autouse=True)
 def bystander(broker, connect):
-    """Another connection, which goes on working; and no request was an error of ours."""
+    """Yield a second connection. After the test, check that it still works and that no handler failed."""
     other = connect()
     errors_before = broker.metrics()[HANDLER_ERRORS]
     yield other
@@ -33,29 +33,29 @@ def header(api_key, version, correlation_id=1, client_id=b"\x00\x03raw"):
     return struct.pack(">hhi", api_key, version, correlation_id) + client_id
 
 
-# --- what is not served -------------------------------------------------------------------------------------------
+# --- unsupported APIs and versions --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("api_key", [4, 5, 6, 7, 17, 36, 99, 1_000, 32_767, -1, -32_768])
 @pytest.mark.parametrize("version", [0, 3, -1])
-def test_an_api_nobody_serves_closes_the_connection(raw, api_key, version):
+def test_unknown_api_key_closes_the_connection(raw, api_key, version):
     raw.send_bytes(frame(header(api_key, version) + bytes(64)))
 
     assert raw.is_closed()
 
 
 @pytest.mark.parametrize("api", [api for api in APIS.values() if api.key not in API_TABLE], ids=lambda api: api.name)
-def test_an_api_that_is_known_and_not_served_closes_the_connection(raw, api):
+def test_known_but_unsupported_api_closes_the_connection(raw, api):
     raw.send_bytes(frame(header(api.key, api.versions.highest) + bytes(64)))
 
     assert raw.is_closed()
 
 
-# An unknown version of ApiVersions is answered: see its conformance cases.
+# An unknown version of ApiVersions gets a response, which the conformance tests cover.
 @pytest.mark.parametrize(
     "api", [api for api in API_TABLE.values() if api.key != ApiKey.API_VERSIONS], ids=lambda api: api.name
 )
-def test_a_version_that_is_not_served_closes_the_connection(connect, api):
+def test_unsupported_version_closes_the_connection(connect, api):
     served = APIS[api.key].versions
     for version in (-1, served.lowest - 1, served.highest + 1, 32_767):
         stranger = connect()
@@ -64,17 +64,17 @@ def test_a_version_that_is_not_served_closes_the_connection(connect, api):
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_the_versions_of_produce_that_are_only_advertised_close_the_connection(raw, version):
+def test_advertised_but_unsupported_produce_version_closes_the_connection(raw, version):
     raw.send_bytes(frame(header(ApiKey.PRODUCE, version) + bytes(64)))
 
     assert raw.is_closed()
 
 
-# --- what ends too early or goes on too long ----------------------------------------------------------------------
+# --- truncated requests and trailing bytes ------------------------------------------------------------------------
 
 
 @EACH_API
-def test_a_request_cut_at_any_place_closes_the_connection(connect, raw, topic, api):
+def test_request_truncated_at_any_byte_closes_the_connection(connect, raw, topic, api):
     whole = encode_request(VALID_REQUESTS[api.key](topic, api.max_version), api.max_version)
 
     for size in range(1, len(whole)):
@@ -85,7 +85,7 @@ def test_a_request_cut_at_any_place_closes_the_connection(connect, raw, topic, a
 
 
 @EACH_API
-def test_a_frame_that_never_comes_whole_is_not_a_request(connect, raw, topic, api):
+def test_incomplete_frame_gets_no_response(connect, raw, topic, api):
     whole = frame(encode_request(VALID_REQUESTS[api.key](topic, api.max_version), api.max_version))
     half = connect()
 
@@ -96,7 +96,7 @@ def test_a_frame_that_never_comes_whole_is_not_a_request(connect, raw, topic, ap
 
 
 @EACH_API
-def test_bytes_behind_a_request_are_left_alone(raw, topic, api):
+def test_trailing_bytes_after_a_request_are_ignored(raw, topic, api):
     whole = encode_request(VALID_REQUESTS[api.key](topic, api.max_version), api.max_version, 77)
 
     raw.send_bytes(frame(whole + b"more"))
@@ -104,7 +104,7 @@ def test_bytes_behind_a_request_are_left_alone(raw, topic, api):
     assert struct.unpack_from(">i", raw.receive_frame()) == (77,)
 
 
-def test_requests_before_the_bad_one_are_answered_and_those_behind_it_are_not(raw):
+def test_only_requests_before_an_invalid_frame_get_responses(raw):
     good = frame(encode_request(ApiVersionsRequest(), 0, 1))
 
     raw.send_bytes(good + good + frame(b"\x00") + good)
@@ -114,7 +114,7 @@ def test_requests_before_the_bad_one_are_answered_and_those_behind_it_are_not(ra
     assert raw.is_closed()
 
 
-# --- lengths that lie ---------------------------------------------------------------------------------------------
+# --- invalid lengths ----------------------------------------------------------------------------------------------
 
 LYING_BODIES = {
     "a client id longer than the frame": (ApiKey.METADATA, 1, b"\x7f\xff", b""),
@@ -139,13 +139,13 @@ LYING_BODIES = {
 
 
 @pytest.mark.parametrize(("api_key", "version", "client_id", "body"), LYING_BODIES.values(), ids=LYING_BODIES)
-def test_a_length_that_lies_closes_the_connection(raw, api_key, version, client_id, body):
+def test_invalid_length_field_closes_the_connection(raw, api_key, version, client_id, body):
     raw.send_bytes(frame(header(api_key, version, client_id=client_id) + body))
 
     assert raw.is_closed()
 
 
-def test_claims_that_are_never_made_good_take_no_memory(connect, bystander):
+def test_declared_frame_size_is_not_allocated_before_the_bytes_arrive(connect, bystander):
     connections = [connect() for _ in range(30)]
     bystander.ask(ApiVersionsRequest(), 0)
 
@@ -162,18 +162,18 @@ def test_claims_that_are_never_made_good_take_no_memory(connect, bystander):
 
 
 @pytest.mark.parametrize("size", [0, -1, FRAME_BYTES_MAX + 1, 2**31 - 1, -(2**31)])
-def test_a_size_no_frame_may_have_closes_the_connection(raw, size):
+def test_out_of_range_frame_size_closes_the_connection(raw, size):
     raw.send_bytes(struct.pack(">i", size) + bytes(16))
 
     assert raw.is_closed()
 
 
-def test_a_request_that_brings_no_records_may_not_be_as_large_as_one_that_does(raw, connect):
+def test_request_without_records_has_a_lower_size_limit_than_produce(raw, connect):
     name = "x" * 1_000
     count = REQUEST_WITHOUT_RECORDS_BYTES_MAX // len(name) + 1
     large = MetadataRequest(topics=(MetadataRequestTopic(name=name),) * count)
 
-    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # it may close before it has all
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # the broker may close mid-send
         raw.send_bytes(frame(encode_request(large, 12)))
     assert raw.is_closed()
 
@@ -185,16 +185,16 @@ def test_a_request_that_brings_no_records_may_not_be_as_large_as_one_that_does(r
 @pytest.mark.parametrize(
     "hello", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"]
 )
-def test_another_protocol_closes_the_connection(raw, hello):
+def test_http_or_tls_closes_the_connection(raw, hello):
     raw.send_bytes(hello)
 
     assert raw.is_closed()
 
 
-# --- many of them -------------------------------------------------------------------------------------------------
+# --- many bad connections -----------------------------------------------------------------------------------------
 
 
-def test_a_thousand_bad_connections_leave_the_good_one_as_it_was(connect, bystander):
+def test_good_connection_survives_a_thousand_bad_ones(connect, bystander):
     topic = bystander.create_topic()
     request = (produce_request(topic, batch_of(b"v")), BY_NAME)
 
@@ -208,7 +208,7 @@ def test_a_thousand_bad_connections_leave_the_good_one_as_it_was(connect, bystan
     assert bystander.fetch(topic, 0).high_watermark == 10
 
 
-def test_a_connection_closed_for_a_bad_frame_is_closed_for_its_good_ones_too(raw):
+def test_valid_request_after_an_invalid_frame_fails(raw):
     raw.send_bytes(frame(b"\x00"))
     assert raw.is_closed()
 

@@ -1,4 +1,4 @@
-"""Requests by chance: whatever comes in is answered or closes its connection; no handler fails, nobody else notices."""
+"""Fuzzed requests either get a response or close their connection. No handler fails, and other clients still work."""
 
 import logging
 import struct
@@ -25,7 +25,7 @@ CORRELATION_ID = 77
 
 
 class FailureLog(logging.Handler):
-    """Keeps what is logged with an exception: a failure of ours, not of the peer."""
+    """Collects log records that carry an exception, because those indicate a broker bug rather than a bad client."""
 
     def __init__(self):
         super().__init__(logging.WARNING)
@@ -38,7 +38,7 @@ class FailureLog(logging.Handler):
 
 @contextmanager
 def nobody_else_hurt(broker):
-    """Within the block no handler fails; after it another connection is served."""
+    """Check that no handler fails inside the block, and that a new connection works afterwards."""
     log, logger = FailureLog(), logging.getLogger("exactlog")
     logger.addHandler(log)
     try:
@@ -50,12 +50,12 @@ def nobody_else_hurt(broker):
     assert log.failures == []
 
 
-# --- damaged requests ---------------------------------------------------------------------------------------------
+# --- corrupted requests -------------------------------------------------------------------------------------------
 
 
 @st.composite
 def damages(draw):
-    """A function that damages bytes in a few places."""
+    """Draw a function that corrupts bytes in a few places."""
     kinds = st.sampled_from(["set", "flip", "cut", "drop", "insert", "repeat"])
     steps = draw(st.lists(st.tuples(kinds, st.floats(0, 1), st.binary(min_size=1, max_size=8)), min_size=1, max_size=4))
 
@@ -76,7 +76,7 @@ def damages(draw):
 
 
 def answers_until_the_end(client):
-    """The frames that come before the connection is closed, once we have said all we had to say."""
+    """Half-close the connection, and return the frames that arrive before the broker closes it."""
     client.finish_sending()
     answers = []
     while True:
@@ -88,7 +88,7 @@ def answers_until_the_end(client):
 
 @EACH_API
 @given(data=st.data(), damage=damages(), version_place=st.floats(0, 1, exclude_max=True))
-def test_a_damaged_request_is_answered_once_or_closes_its_connection(broker, api, data, damage, version_place):
+def test_corrupted_request_gets_at_most_one_response(broker, api, data, damage, version_place):
     versions = APIS[api.key].versions
     version = versions.lowest + int(version_place * (versions.highest - versions.lowest + 1))
     topic = Topic(data.draw(st.sampled_from(NAMES)), ZERO_UUID)
@@ -106,7 +106,7 @@ def test_a_damaged_request_is_answered_once_or_closes_its_connection(broker, api
 
 
 @given(pieces=st.lists(st.tuples(st.sampled_from(list(API_TABLE)), damages() | st.none()), min_size=1, max_size=8))
-def test_damaged_requests_among_good_ones_are_answered_in_order_up_to_the_one_that_is_closed_for(broker, pieces):
+def test_pipelined_corrupted_and_valid_requests_get_responses_in_order(broker, pieces):
     stream = b""
     for correlation_id, (api_key, damage) in enumerate(pieces):
         version = API_TABLE[api_key].max_version
@@ -120,11 +120,11 @@ def test_damaged_requests_among_good_ones_are_answered_in_order_up_to_the_one_th
     assert ids == sorted(set(ids))
 
 
-# --- well-formed requests of any content --------------------------------------------------------------------------
+# --- well-formed requests with arbitrary content ------------------------------------------------------------------
 
 
 def plausible_numbers(name):
-    """Numbers that lead somewhere, where any number would mostly lead to the first check or to a long wait."""
+    """Return a strategy for a field in which an arbitrary number would fail the first check or cause a long wait."""
     return {
         "acks": st.sampled_from([-1, 1, 2]),
         "max_wait_ms": st.integers(-1, 2),
@@ -143,7 +143,7 @@ def plausible_numbers(name):
 
 
 def aimed(value, names, topic_ids, records):
-    """The message with topics that may exist, and records that may be good, in place of any text and bytes."""
+    """Replace random names, ids and bytes in a message with topics that may exist and records that may be valid."""
     if isinstance(value, tuple):
         return tuple(aimed(item, names, topic_ids, records) for item in value)
     if not isinstance(value, msgspec.Struct):
@@ -163,14 +163,14 @@ def aimed(value, names, topic_ids, records):
 
 
 def ids_of_topics(client):
-    """Makes the topics that are not there, and tells their ids."""
+    """Create the test topics if they are missing, and return their ids."""
     asked = MetadataRequest(topics=tuple(MetadataRequestTopic(name=name) for name in NAMES[:2]))
     return [described.topic_id for described in client.ask(asked, 12).topics]
 
 
 @EACH_API
 @given(data=st.data())
-def test_any_well_formed_request_is_answered_in_its_version(broker, api, data):
+def test_any_well_formed_request_gets_a_response_in_its_version(broker, api, data):
     api = APIS[api.key]
     version = data.draw(st.integers(api.versions.lowest, api.versions.highest))
     request = data.draw(messages(api.request, version, plausible_numbers))

@@ -1,4 +1,4 @@
-"""Damaged, forged and half-written documents of the delta log: each is refused, and the refusal says which and why."""
+"""Corrupt and half-written commit and checkpoint files are rejected with an error that names the file and cause."""
 
 import json
 import re
@@ -60,7 +60,7 @@ both = pytest.mark.parametrize(
         (b"", "empty"),
         (b"\n", "valid JSON"),
         (b" \n\n", "valid JSON"),
-        (b"\0" * 484, "valid JSON"),  # what a file is after a crash that lost its content, not its size
+        (b"\0" * 484, "valid JSON"),  # a crash can keep a file's size but lose its content
         (b"{", "valid JSON"),
         (b"{}\n", "crc"),
         (b"[]\n", "JSON object"),
@@ -73,18 +73,18 @@ both = pytest.mark.parametrize(
         (b'{"crc":"00000000"}\n', "missing required field"),
     ],
 )
-def test_what_is_no_document_is_refused(refuse, document, content, reason):
+def test_malformed_file_is_rejected_with_the_cause(refuse, document, content, reason):
     assert reason in refuse(content)
 
 
 @both
-def test_every_way_to_cut_a_document_short_is_noticed(refuse, document):
+def test_file_truncated_at_any_byte_is_rejected(refuse, document):
     for size in range(len(document)):
         assert refuse(document[:size])
 
 
 @both
-def test_every_single_flipped_bit_is_noticed(refuse, document):
+def test_any_flipped_bit_is_detected(refuse, document):
     for position in range(len(document)):
         for bit in range(8):
             damaged = bytearray(document)
@@ -93,30 +93,30 @@ def test_every_single_flipped_bit_is_noticed(refuse, document):
 
 
 @both
-def test_a_document_without_its_newline_is_cut_short(refuse, document):
+def test_file_without_a_final_newline_is_reported_as_truncated(refuse, document):
     assert "truncated" in refuse(document[:-1])
 
 
 @both
-def test_anything_behind_the_document_is_refused(refuse, document):
+def test_trailing_bytes_are_rejected(refuse, document):
     assert "valid JSON" in refuse(document + b"{}")
     assert "valid JSON" in refuse(document + document)
     assert "valid JSON" in refuse(document + b"\0")
 
 
 @both
-def test_a_byte_order_mark_is_refused(refuse, document):
+def test_byte_order_mark_is_rejected(refuse, document):
     assert "valid JSON" in refuse(b"\xef\xbb\xbf" + document)
 
 
 @both
-def test_text_that_is_not_utf_8_is_refused(refuse, document):
+def test_invalid_utf8_is_rejected(refuse, document):
     assert "valid JSON" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
 
 
 @both
 @pytest.mark.parametrize("crc", ["00000000", "", "0", 0, None, True, [], "ABCDEF00", "0x12345678"])
-def test_a_crc_of_something_else_is_refused_with_both_named(refuse, document, crc):
+def test_crc_mismatch_error_names_both_values(refuse, document, crc):
     found = json.loads(document)
     right = found["crc"]
 
@@ -125,10 +125,10 @@ def test_a_crc_of_something_else_is_refused_with_both_named(refuse, document, cr
 
 
 @both
-def test_a_crc_in_upper_case_is_refused(refuse, document):
+def test_upper_case_crc_is_rejected(refuse, document):
     found = json.loads(document)
     number = 0
-    while found["crc"].upper() == found["crc"]:  # until it has a letter
+    while found["crc"].upper() == found["crc"]:  # until the CRC contains a letter
         number += 1
         found = json.loads(seal(found, unknown={"note": number}))
 
@@ -136,13 +136,13 @@ def test_a_crc_in_upper_case_is_refused(refuse, document):
 
 
 @both
-def test_a_key_that_stands_twice_is_refused(refuse, document):
+def test_duplicate_key_is_rejected(refuse, document):
     assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":0,"version":1,', 1))
     assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":1,"version":1,', 1))
 
 
 @both
-def test_a_value_spelled_another_way_is_refused(refuse, document):
+def test_non_canonical_value_is_rejected(refuse, document):
     assert "canonical" in refuse(document.replace(b'"payment-93"', b'"\\u0070ayment-93"', 1))
     assert "canonical" in refuse(document.replace(b'"offset_start":0', b'"offset_start":-0', 1))
 
@@ -158,7 +158,7 @@ def test_every_key_is_required(refuse, document):
 
 
 def wrong_values(value: object) -> list[object]:
-    """Values of other types than this one, and of its own where the range ends."""
+    """Return values of other types, and out-of-range values of the same type."""
     others = {"bool": True, "int": 1, "float": 1.5, "str": "x", "null": None, "list": [1], "dict": {"x": 1}}
     if isinstance(value, bool):
         return [others[name] for name in others if name != "bool"] + [0]
@@ -172,7 +172,7 @@ def wrong_values(value: object) -> list[object]:
 
 
 @both
-def test_every_value_of_a_wrong_type_or_out_of_range_is_refused_at_its_place(refuse, document):
+def test_wrong_type_or_range_is_rejected_with_its_json_path(refuse, document):
     found = json.loads(document)
     for key, value in found.items():
         if key == "crc":
@@ -183,7 +183,7 @@ def test_every_value_of_a_wrong_type_or_out_of_range_is_refused_at_its_place(ref
 
 
 @pytest.mark.parametrize("key", list(json.loads(a_commit())["operations"][0]))
-def test_every_value_of_an_operation_is_checked(key):
+def test_every_operation_field_is_validated(key):
     found = json.loads(a_commit())
     operation = found["operations"][0]
 
@@ -210,7 +210,7 @@ def test_every_value_of_an_operation_is_checked(key):
         (("leader_epoch",), 2**31),
     ],
 )
-def test_a_value_that_no_writer_would_write_is_refused(path, value):
+def test_invalid_field_value_is_rejected(path, value):
     found = json.loads(a_commit())
     place: Any = found
     for step in path[:-1]:
@@ -223,25 +223,24 @@ def test_a_value_that_no_writer_would_write_is_refused(path, value):
 @pytest.mark.parametrize(
     "timestamp", ["", "2025-11-07", "2025-11-07T18:15:02Z", "2025-02-30T00:00:00.000Z", "2025-11-07T18:15:02.883+00:00"]
 )
-def test_a_timestamp_that_is_none_is_refused(timestamp):
+def test_invalid_timestamp_is_rejected(timestamp):
     found = json.loads(a_commit())
 
     assert "is not a timestamp" in refuse_commit(seal(found | {"timestamp": timestamp}))
     assert "is not a timestamp" in refuse_commit(seal(found | {"metadata": found["metadata"] | {"created": timestamp}}))
 
 
-def test_a_commit_under_another_versions_name_is_refused():
+def test_commit_whose_version_differs_from_its_file_name_is_rejected():
     with pytest.raises(DamageError, match=r"00000000000000000002\.json: .*version 1\b.* 2$"):
         decode_commit(a_commit(), path_hint="_delta_log/00000000000000000002.json")
 
 
-def test_a_checkpoint_is_no_commit_and_a_commit_no_checkpoint():
+def test_commit_and_checkpoint_cannot_be_decoded_as_each_other():
     assert "missing required field" in refuse_commit(a_checkpoint())
     assert "missing required field" in refuse_checkpoint(a_commit())
 
 
-def test_a_commit_with_no_operations_where_it_needs_some_stops_the_replay():
-    """Elsewhere a version without actions opens as if nothing had happened."""
+def test_commit_without_operations_or_changes_fails_replay():
     history = a_history()
     empty = decode_commit(encode_commit(history.build()).document, path_hint="_delta_log/00000000000000000002.json")
 

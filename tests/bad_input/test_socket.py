@@ -1,4 +1,4 @@
-"""Bad peers on raw sockets: whatever one of them does, it is answered or closed, and nobody else notices."""
+"""Misbehaving peers on raw sockets get a response or are disconnected. Other connections are unaffected."""
 
 import asyncio
 import struct
@@ -52,7 +52,7 @@ GARBAGE = {
 
 @pytest.mark.parametrize("how", ["half-close", "reset", "stay"])
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=GARBAGE)
-def test_garbage_hurts_nobody_else(run, garbage, how):
+def test_garbage_does_not_affect_other_connections(run, garbage, how):
     async def story():
         async with serving() as served:
             other, bad = await served.connect(), await served.connect()
@@ -71,7 +71,7 @@ def test_garbage_hurts_nobody_else(run, garbage, how):
 
 
 @given(st.lists(st.binary(max_size=40), max_size=10), st.sampled_from(sorted(LOOPS)))
-def test_any_bytes_in_any_pieces_hurt_nobody_else(pieces, loop_name):
+def test_random_bytes_in_random_chunks_do_not_affect_other_connections(pieces, loop_name):
     async def story():
         async with serving(frame_bytes_max=1_000) as served:
             other, bad = await served.connect(), await served.connect()
@@ -87,7 +87,7 @@ def test_any_bytes_in_any_pieces_hurt_nobody_else(pieces, loop_name):
         runner.run(story())
 
 
-def test_a_frame_sent_byte_by_byte_is_a_frame(run):
+def test_frame_sent_byte_by_byte_is_reassembled(run):
     async def story():
         async with serving() as served:
             other, slow = await served.connect(), await served.connect()
@@ -99,7 +99,7 @@ def test_a_frame_sent_byte_by_byte_is_a_frame(run):
     run(story())
 
 
-def test_claims_without_bytes_hold_hardly_any_memory(run):
+def test_declared_size_without_bytes_holds_little_memory(run):
     async def story():
         async with serving() as served:
             other = await served.connect()
@@ -119,7 +119,7 @@ def test_claims_without_bytes_hold_hardly_any_memory(run):
     run(story())
 
 
-def test_a_thousand_connections_with_one_request_each_are_all_answered(run):
+def test_thousand_concurrent_connections_all_get_responses(run):
     async def story():
         async with serving() as served:
             peers = await asyncio.gather(*(served.connect() for _ in range(1_000)))
@@ -130,7 +130,7 @@ def test_a_thousand_connections_with_one_request_each_are_all_answered(run):
     run(story())
 
 
-def test_connections_beyond_the_bound_are_closed_cleanly_and_the_others_served(run):
+def test_connections_over_the_limit_are_closed_and_the_others_are_served(run):
     async def story():
         async with serving(connections_max=20) as served:
             kept = [await served.connect() for _ in range(20)]
@@ -145,7 +145,7 @@ def test_connections_beyond_the_bound_are_closed_cleanly_and_the_others_served(r
     run(story())
 
 
-def test_a_flood_of_tiny_frames_is_answered_in_order(run):
+def test_flood_of_tiny_frames_gets_responses_in_order(run):
     async def story():
         async with serving() as served:
             flooder, other = await served.connect(), await served.connect()
@@ -157,7 +157,7 @@ def test_a_flood_of_tiny_frames_is_answered_in_order(run):
     run(story())
 
 
-def test_a_peer_that_vanishes_amid_a_large_answer_hurts_nobody(run):
+def test_reset_during_a_large_response_frees_its_pending_bytes(run):
     async def story():
         async with serving(
             lambda _, frame, reply: reply.send([bytes(8_000_000)] if frame == b"big" else [frame])

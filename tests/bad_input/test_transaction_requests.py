@@ -1,7 +1,7 @@
-"""Whoever speaks of a transaction by a wrong id, producer id or epoch, in any state, by any API in any version, over a
-real connection: the code that Kafka has for it, an answer for each, and nothing appended anywhere.
+"""Transaction requests with a wrong transactional id, producer id or epoch, over a real connection.
 
-The codes are written down from KIP-98, KIP-360, KIP-588 and KIP-890, not from the code.
+In every state, API and version, each request gets Kafka's error code and appends nothing. The expected codes come from
+KIP-98, KIP-360, KIP-588 and KIP-890, not from the implementation.
 """
 
 import contextlib
@@ -50,16 +50,16 @@ IDS = {"own": "own", "other": "other", "nobody's": "nobody", "empty": "", "null"
 PRODUCER_IDS = ("own", "other", "unknown", "none", "negative", "greatest")
 EPOCHS = ("current", "before", "long ago", "next", "none", "negative", "for markers")
 TAKEN_OVER = 12
-"""How often the transactional id was taken over before: its epoch."""
+"""The epoch of the transactional id, which is the number of times it was reinitialised."""
 OTHER_EPOCH = 2
 GROUP = "group"
 AT_ONCE = 200
 NEVER = 1_000
-"""A version in which an API tells PRODUCER_FENCED by that name: these two have none."""
+"""The `fenced_since` version of Produce and TxnOffsetCommit, which never return PRODUCER_FENCED."""
 
 
 class Wrong(NamedTuple):
-    """Who somebody claims to be."""
+    """The identity that a request claims, as keys of `IDS`, `PRODUCER_IDS` and `EPOCHS`."""
 
     transactional_id: str
     producer_id: str
@@ -74,10 +74,9 @@ EVERYBODY_WRONG = [
 
 
 class Scene:
-    """A broker where a transactional id is in one state, and another one is idle.
+    """A broker with one transactional id in a given state, and a second one that is idle.
 
-    Attributes:
-        topic: its partition 0 has records of the transaction, 1 is part of it, 2 is not.
+    Partition 0 of `topic` has records of the transaction. Partition 1 was added to it, and partition 2 was not.
     """
 
     def __init__(self, raw, state, flow):
@@ -86,13 +85,13 @@ class Scene:
         self.flow = flow
         self.topic = raw.create_topic("topic", partitions=3)
         self.other = self._initialise("other", OTHER_EPOCH)
-        self.other.add_offsets(GROUP)  # so that there is a place for offsets
+        self.other.add_offsets(GROUP)  # creates the offsets topic
         assert TransactionalProducer(raw, "other").init() is CONCURRENT
         self.other = open_producer(raw, "other")
         self.own = self._initialise("own", TAKEN_OVER)
 
     def begin(self):
-        """Takes the transactional id to its state."""
+        """Move the transactional id to the scene's state."""
         if self.state != "Empty":
             self.own.add((self.topic, 0), (self.topic, 1))
             assert self.flow.write(self.own, (self.topic, 0, b"value")) == [NONE]
@@ -118,11 +117,11 @@ class Scene:
 
     @property
     def has_retry(self):
-        """Whether the epoch before the present one is that of the transaction that ended last (KIP-890)."""
+        """Whether the previous epoch belongs to the transaction that ended last (KIP-890)."""
         return self.flow.version > 1 and self.state.startswith(("Prepare", "Complete"))
 
     def identity(self, claim):
-        """What stands in a request."""
+        """Return the transactional id, producer id and epoch to send for a claim."""
         own, epoch = self.own.identity
         producer_ids = {
             "own": own, "other": self.other.producer_id, "unknown": 2**40, "none": -1, "negative": -(2**63),
@@ -135,7 +134,7 @@ class Scene:
         return IDS[claim.transactional_id], producer_ids[claim.producer_id], epochs[claim.epoch]
 
     def what_there_is(self):
-        """Everything that a request could change: ends of all partitions, and the ids' descriptions."""
+        """Return everything that a request could change: the partitions' end offsets and the transaction states."""
         logs = [(self.topic, index) for index in range(3)]
         logs += [(Topic(name, None), 0) for name in (TRANSACTION_STATE, CONSUMER_OFFSETS)]
         return [ends(self.raw, *log) for log in logs] + [
@@ -153,11 +152,11 @@ def scene(state, flow):
         yield place
 
 
-# --- the requests of each API, and what Kafka answers -----------------------------------------------------------------
+# --- the requests of each API, and Kafka's error codes ------------------------------------------------------------
 
 
 class Case(NamedTuple):
-    """A request, and the code for it."""
+    """A request, its version and the expected error code."""
 
     request: object
     version: int
@@ -165,11 +164,11 @@ class Case(NamedTuple):
 
 
 def told_by_coordinator(claim):
-    """What the coordinator says to whoever claims that, of any request but InitProducerId; None: nothing is wrong."""
+    """Return the coordinator's error code for a wrong claim, in any request except InitProducerId."""
     if claim.transactional_id == "empty":
         return INVALID_REQUEST
     if claim.producer_id != claim.transactional_id:
-        return MAPPING  # also of an id that nobody has
+        return MAPPING  # also for an unknown transactional id
     return FENCED
 
 
@@ -179,16 +178,16 @@ def of_init_producer_id(place, claim):
     if claim.transactional_id == "null":
         if is_half:
             yield from _inits(transactional_id, producer_id, epoch, INVALID_REQUEST)
-        return  # it gets a producer id of its own, whatever it says
+        return  # the broker assigns a new producer id and ignores the claimed one
     if is_half or claim.transactional_id == "empty":
         yield from _inits(transactional_id, producer_id, epoch, INVALID_REQUEST)
         return
     if claim.producer_id == "none" or claim.transactional_id == "nobody's":
-        return  # takes the id over, or is its first producer
+        return  # valid: it takes over the transactional id, or is its first producer
     if claim.producer_id != claim.transactional_id:
         yield from _inits(transactional_id, producer_id, epoch, FENCED)
     elif claim.transactional_id == "own" and place.state == "Ongoing":
-        return  # Kafka aborts what is open at any epoch of the same producer id
+        return  # Kafka aborts the open transaction for any epoch of the same producer id
     elif claim.transactional_id == "own" and place.is_prepared:
         yield from _inits(transactional_id, producer_id, epoch, CONCURRENT)
     elif not (claim.transactional_id == "own" and claim.epoch == "before" and place.has_retry):
@@ -196,7 +195,7 @@ def of_init_producer_id(place, claim):
 
 
 def _inits(transactional_id, producer_id, epoch, expected):
-    for version in range(3, 6):  # those before say no producer id
+    for version in range(3, 6):  # earlier versions carry no producer id
         request = InitProducerIdRequest(
             transactional_id=transactional_id,
             transaction_timeout_ms=60_000,
@@ -255,7 +254,7 @@ def of_end_txn(place, claim):
 
 
 def of_retry(place, outcome):
-    """The answer to the end of a transaction, asked for once more, or turned round."""
+    """Return the error code for a retried EndTxn, with the same or the opposite outcome."""
     if outcome is place.outcome:
         return CONCURRENT if place.is_prepared else NONE
     return FENCED if outcome is COMMIT else INVALID_STATE  # KAFKA-20785
@@ -303,7 +302,7 @@ NULLABLE = {"InitProducerId", "Produce"}
 
 
 def codes_of(answer):
-    """Every error code in an answer."""
+    """Return every error code in a response."""
     match type(answer).__name__:
         case "ProduceResponse":
             return {part.error_code for topic in answer.responses for part in topic.partition_responses}
@@ -329,7 +328,7 @@ def cases_of(place):
 
 
 def ask_all(raw, cases):
-    """Sends them in pieces, and pairs each with the codes of its answer; the connection must last."""
+    """Send the requests in chunks over one connection, and yield each case with its response's error codes."""
     for start in range(0, len(cases), AT_ONCE):
         piece = cases[start : start + AT_ONCE]
         raw.send_all(*[(case.request, case.version) for _, case in piece])
@@ -340,7 +339,7 @@ def ask_all(raw, cases):
 @pytest.mark.slow
 @pytest.mark.parametrize("flow", FLOWS, ids=repr)
 @pytest.mark.parametrize("state", STATES)
-def test_whoever_is_wrong_gets_kafkas_code_and_changes_nothing(state, flow):
+def test_wrong_identity_gets_kafkas_error_code_and_changes_nothing(state, flow):
     with scene(state, flow) as place:
         before = place.what_there_is()
         cases = list(cases_of(place))
@@ -355,13 +354,13 @@ def test_whoever_is_wrong_gets_kafkas_code_and_changes_nothing(state, flow):
         assert len(cases) > 5_000
 
 
-# --- the right producer at the wrong time -----------------------------------------------------------------------------
+# --- the right producer in the wrong state ------------------------------------------------------------------------
 
 RIGHT = Wrong("own", "own", "current")
 
 
 def untimely(place):
-    """What the producer itself may not do in a state: (request, version, code); what it may is left out."""
+    """Yield a label and a case for each request that the right producer may not send in the scene's state."""
     ends_refused, writes_refused = UNTIMELY[place.state, place.flow.version]
     for told, case in _named(of_end_txn, place):
         refused = ends_refused.get((case.version == 5, case.request.committed))
@@ -372,7 +371,7 @@ def untimely(place):
             if writes_refused is CONCURRENT:
                 is_told_so = make is of_txn_offset_commit or case.version >= 12
                 yield told, case._replace(expected=CONCURRENT if is_told_so else TRY_AGAIN)
-            elif case.version < (12 if make is of_produce else 5):  # from then on it adds what it writes to
+            elif case.version < (12 if make is of_produce else 5):  # later versions add the partition implicitly
                 expected = ABORTABLE if case.version >= abortable_since else INVALID_STATE
                 yield told, case._replace(expected=expected)
     for make in of_add_partitions_to_txn, of_add_offsets_to_txn:
@@ -386,7 +385,7 @@ def _named(make, place):
         yield f"{make.__name__} {case.version}", case
 
 
-# (from version 5 on, commits) -> the code, and the one of writes
+# EndTxn error codes by (version >= 5, is commit). UNTIMELY pairs each table with the error code for writes.
 _NOTHING_IS_OPEN = {(False, COMMIT): INVALID_STATE, (False, ABORT): INVALID_STATE, (True, COMMIT): INVALID_STATE}
 _HAS_COMMITTED = {(False, ABORT): INVALID_STATE, (False, COMMIT): NONE, (True, COMMIT): INVALID_STATE}
 _HAS_ABORTED = {(False, COMMIT): INVALID_STATE, (False, ABORT): NONE, (True, COMMIT): INVALID_STATE}
@@ -417,7 +416,7 @@ UNTIMELY = {
 
 @pytest.mark.parametrize("flow", FLOWS, ids=repr)
 @pytest.mark.parametrize("state", [state for state in STATES if state != "Ongoing"])
-def test_whoever_is_right_at_the_wrong_time_gets_kafkas_code_and_changes_nothing(state, flow):
+def test_request_in_the_wrong_state_gets_kafkas_error_code_and_changes_nothing(state, flow):
     with scene(state, flow) as place:
         before = place.what_there_is()
         cases = list(untimely(place))
@@ -433,7 +432,7 @@ def test_whoever_is_right_at_the_wrong_time_gets_kafkas_code_and_changes_nothing
 
 
 @pytest.mark.parametrize("flow", FLOWS, ids=repr)
-def test_partitions_that_were_not_added_take_nothing(flow):
+def test_produce_to_a_partition_that_was_not_added_is_rejected(flow):
     with scene("Ongoing", flow) as place:
         before = place.what_there_is()
         records = sequenced(*place.own.identity[:1], 0, b"wrong", epoch=place.own.epoch, is_transactional=True)
@@ -448,9 +447,11 @@ def test_partitions_that_were_not_added_take_nothing(flow):
 
 
 @pytest.mark.parametrize("version", [3, 11, 12, 13])
-def test_data_of_a_transaction_vouches_for_its_producer_as_in_kafka(version):
-    """Where a partition has records of the transaction nobody asks the coordinator: so the transactional id may be a
-    wrong one, if the producer id and the epoch are right. What is written is part of that transaction all the same.
+def test_produce_into_an_open_transaction_skips_verification_as_in_kafka(version):
+    """A partition that already has records of the transaction does not ask the coordinator.
+
+    The transactional id may therefore be wrong if the producer id and epoch are right. The records still become part of
+    the transaction.
     """
     with scene("Ongoing", FLOWS[1]) as place:
         own = place.own.request((place.topic, 0, b"more"))

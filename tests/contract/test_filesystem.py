@@ -1,4 +1,4 @@
-"""What every implementation of the file system port does alike."""
+"""The contract that every `Filesystem` implementation meets."""
 
 import errno
 import os
@@ -60,20 +60,20 @@ def test_open_with_create_keeps_existing_content(filesystem, root):
     assert filesystem.open(f"{root}/a", create=True).read_at(10, 0) == b"kept"
 
 
-def test_exclusive_creation_happens_once(filesystem, root):
+def test_exclusive_create_fails_for_an_existing_file(filesystem, root):
     filesystem.open(f"{root}/a", create=True, exclusive=True)
 
     with pytest.raises(FileExistsError):
         filesystem.open(f"{root}/a", create=True, exclusive=True)
 
 
-def test_a_file_in_a_missing_directory_cannot_be_made(filesystem, root):
+def test_create_fails_in_a_missing_directory(filesystem, root):
     with pytest.raises(FileNotFoundError):
         filesystem.open(f"{root}/missing/a", create=True)
     assert not filesystem.exists(f"{root}/missing/a")
 
 
-def test_a_directory_cannot_be_opened_as_a_file(filesystem, root):
+def test_directory_cannot_be_opened_as_a_file(filesystem, root):
     filesystem.make_directories(f"{root}/d")
 
     for create in (False, True):
@@ -92,7 +92,7 @@ def test_bytes_are_read_where_they_were_written(filesystem, root):
     assert file.size() == filesystem.file_size(f"{root}/a") == 11
 
 
-def test_a_read_at_the_end_of_the_file_is_short(filesystem, root):
+def test_read_at_the_end_of_the_file_is_short(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"12345",), 0)
 
@@ -102,7 +102,7 @@ def test_a_read_at_the_end_of_the_file_is_short(filesystem, root):
     assert file.read_at(0, 0) == b""
 
 
-def test_a_gap_that_was_never_written_reads_as_zeros(filesystem, root):
+def test_unwritten_gap_reads_as_zeros(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"x",), 4)
 
@@ -117,7 +117,7 @@ def test_empty_write_past_the_end_does_not_extend_the_file(filesystem, root):
     assert file.size() == 0
 
 
-def test_a_buffer_may_be_used_again_once_it_is_written(filesystem, root):
+def test_buffer_can_be_reused_after_a_write(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     buffer = bytearray(b"first")
     file.write_at((buffer,), 0)
@@ -126,7 +126,7 @@ def test_a_buffer_may_be_used_again_once_it_is_written(filesystem, root):
     assert file.read_at(5, 0) == b"first"
 
 
-def test_what_was_read_does_not_change_with_the_file(filesystem, root):
+def test_returned_bytes_do_not_change_with_later_writes(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"first",), 0)
     found, all_of_it = file.read_at(5, 0), filesystem.read_file(f"{root}/a")
@@ -135,7 +135,7 @@ def test_what_was_read_does_not_change_with_the_file(filesystem, root):
     assert found == all_of_it == b"first"
 
 
-def test_any_number_of_buffers_is_written_whole(filesystem, root):
+def test_write_accepts_any_number_of_buffers(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     buffers = [b"%04d" % number for number in range(5_000)]
     file.write_at(buffers, 3)
@@ -144,7 +144,7 @@ def test_any_number_of_buffers_is_written_whole(filesystem, root):
     assert file.read_at(1 << 20, 3) == b"".join(buffers)
 
 
-def test_truncating_cuts_or_extends_with_zeros(filesystem, root):
+def test_truncate_shortens_or_extends_with_zeros(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"12345",), 0)
     file.truncate(2)
@@ -164,7 +164,7 @@ def test_truncated_bytes_do_not_reappear(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"12\0\0\0\0x"
 
 
-def test_a_file_opened_to_be_read_cannot_be_changed(filesystem, root):
+def test_read_only_file_cannot_be_changed(filesystem, root):
     write(filesystem, f"{root}/a", b"kept")
     file = filesystem.open(f"{root}/a", read_only=True)
 
@@ -176,7 +176,7 @@ def test_a_file_opened_to_be_read_cannot_be_changed(filesystem, root):
     file.sync_data()
 
 
-def test_a_file_opened_twice_is_one_file(filesystem, root):
+def test_two_handles_share_one_file(filesystem, root):
     first = filesystem.open(f"{root}/a", create=True)
     second = filesystem.open(f"{root}/a", read_only=True)
     first.write_at((b"seen",), 0)
@@ -185,7 +185,7 @@ def test_a_file_opened_twice_is_one_file(filesystem, root):
     assert second.size() == 4
 
 
-def test_an_open_file_outlives_its_name(filesystem, root):
+def test_open_file_survives_its_removal(filesystem, root):
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"old",), 0)
     filesystem.remove(f"{root}/a")
@@ -196,7 +196,7 @@ def test_an_open_file_outlives_its_name(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"another"
 
 
-def test_an_open_file_outlives_being_replaced(filesystem, root):
+def test_open_file_survives_being_replaced(filesystem, root):
     write(filesystem, f"{root}/a", b"old")
     old = filesystem.open(f"{root}/a")
     write(filesystem, f"{root}/b", b"new")
@@ -237,7 +237,7 @@ def test_missing_file_cannot_be_sized_or_read(filesystem, root):
 # --- names -------------------------------------------------------------------------------------------------------
 
 
-def test_a_directory_lists_its_names_and_no_deeper(filesystem, root):
+def test_list_names_is_not_recursive(filesystem, root):
     filesystem.make_directories(f"{root}/d/e")
     write(filesystem, f"{root}/a", b"")
     write(filesystem, f"{root}/d/b", b"")
@@ -249,7 +249,7 @@ def test_a_directory_lists_its_names_and_no_deeper(filesystem, root):
         filesystem.list_names(f"{root}/missing")
 
 
-def test_a_list_of_names_is_not_changed_later(filesystem, root):
+def test_list_names_returns_a_snapshot(filesystem, root):
     write(filesystem, f"{root}/a", b"")
     names = filesystem.list_names(root)
     write(filesystem, f"{root}/b", b"")
@@ -280,7 +280,7 @@ def test_file_cannot_be_used_as_a_directory(filesystem, root):
     assert sorted(filesystem.list_names(root)) == ["a", "b"]
 
 
-def test_making_a_directory_again_changes_nothing(filesystem, root):
+def test_make_directories_is_idempotent(filesystem, root):
     filesystem.make_directories(f"{root}/d/e")
     write(filesystem, f"{root}/d/e/a", b"x")
     filesystem.make_directories(f"{root}/d/e")
@@ -288,7 +288,7 @@ def test_making_a_directory_again_changes_nothing(filesystem, root):
     assert filesystem.list_names(f"{root}/d/e") == ["a"]
 
 
-def test_a_directory_cannot_have_the_name_of_a_file(filesystem, root):
+def test_make_directories_fails_on_an_existing_file(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
 
     with pytest.raises(FileExistsError):
@@ -296,7 +296,7 @@ def test_a_directory_cannot_have_the_name_of_a_file(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"x"
 
 
-def test_only_an_empty_directory_is_removed(filesystem, root):
+def test_remove_directory_requires_an_empty_directory(filesystem, root):
     filesystem.make_directories(f"{root}/d")
     write(filesystem, f"{root}/d/a", b"")
     with pytest.raises(OSError, match="not empty"):
@@ -319,7 +319,7 @@ def test_remove_rejects_a_directory(filesystem, root):
     assert filesystem.exists(f"{root}/d")
 
 
-def test_a_rename_replaces_a_file_of_that_name(filesystem, root):
+def test_rename_replaces_an_existing_file(filesystem, root):
     write(filesystem, f"{root}/a", b"new")
     write(filesystem, f"{root}/b", b"old and longer")
     filesystem.rename(f"{root}/a", f"{root}/b")
@@ -330,7 +330,7 @@ def test_a_rename_replaces_a_file_of_that_name(filesystem, root):
         filesystem.rename(f"{root}/a", f"{root}/c")
 
 
-def test_a_rename_to_another_name_of_the_same_file_keeps_both(filesystem, root):
+def test_rename_onto_a_hard_link_of_the_same_file_keeps_both_names(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     filesystem.link(f"{root}/a", f"{root}/b")
     filesystem.rename(f"{root}/a", f"{root}/b")
@@ -350,7 +350,7 @@ def test_rename_never_replaces_a_directory_with_a_file_or_a_file_with_a_director
     assert filesystem.list_names(f"{root}/d") == []
 
 
-def test_a_rename_into_a_missing_directory_changes_nothing(filesystem, root):
+def test_rename_into_a_missing_directory_changes_nothing(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     filesystem.make_directories(f"{root}/d")
 
@@ -360,7 +360,7 @@ def test_a_rename_into_a_missing_directory_changes_nothing(filesystem, root):
     assert sorted(filesystem.list_names(root)) == ["a", "d"]
 
 
-def test_a_directory_is_never_moved_into_itself(filesystem, root):
+def test_rename_of_a_directory_into_itself_fails(filesystem, root):
     filesystem.make_directories(f"{root}/d/e")
 
     with pytest.raises(OSError, match="Invalid argument"):
@@ -368,7 +368,7 @@ def test_a_directory_is_never_moved_into_itself(filesystem, root):
     assert filesystem.list_names(root) == ["d"]
 
 
-def test_a_renamed_directory_replaces_an_empty_one(filesystem, root):
+def test_rename_replaces_an_empty_directory(filesystem, root):
     filesystem.make_directories(f"{root}/new")
     write(filesystem, f"{root}/new/a", b"x")
     filesystem.make_directories(f"{root}/old")
@@ -378,7 +378,7 @@ def test_a_renamed_directory_replaces_an_empty_one(filesystem, root):
     assert filesystem.read_file(f"{root}/old/a") == b"x"
 
 
-def test_a_rename_to_the_same_name_changes_nothing(filesystem, root):
+def test_rename_to_the_same_name_changes_nothing(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     filesystem.rename(f"{root}/a", f"{root}/a")
 
@@ -386,7 +386,7 @@ def test_a_rename_to_the_same_name_changes_nothing(filesystem, root):
     assert filesystem.read_file(f"{root}/a") == b"x"
 
 
-def test_a_renamed_directory_takes_everything_below_it_along(filesystem, root):
+def test_rename_of_a_directory_moves_its_contents(filesystem, root):
     filesystem.make_directories(f"{root}/from/d/e")
     write(filesystem, f"{root}/from/d/a", b"x")
     filesystem.make_directories(f"{root}/to")
@@ -410,7 +410,7 @@ def test_rename_never_replaces_a_non_empty_directory(filesystem, root):
     assert sorted(filesystem.list_names(root)) == ["new", "old"]
 
 
-def test_a_link_is_a_second_name_of_the_same_bytes(filesystem, root):
+def test_link_survives_removal_of_the_original(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     filesystem.link(f"{root}/a", f"{root}/b")
     filesystem.remove(f"{root}/a")
@@ -419,7 +419,7 @@ def test_a_link_is_a_second_name_of_the_same_bytes(filesystem, root):
     assert filesystem.list_names(root) == ["b"]
 
 
-def test_a_link_never_takes_a_name_that_is_in_use(filesystem, root):
+def test_link_never_replaces_an_existing_name(filesystem, root):
     write(filesystem, f"{root}/a", b"mine")
     write(filesystem, f"{root}/b", b"theirs")
     filesystem.make_directories(f"{root}/d")
@@ -466,8 +466,8 @@ def test_only_one_of_many_threads_links_a_name(filesystem, root, take):
         sys.setswitchinterval(before)
 
 
-def test_a_file_is_read_while_another_thread_makes_it_longer(filesystem, root):
-    """A reader on the event loop beside a round on its thread."""
+def test_read_works_while_another_thread_extends_the_file(filesystem, root):
+    """The event loop reads a segment while the commit thread appends to it."""
     file = filesystem.open(f"{root}/a", create=True)
     file.write_at((b"x" * 4096,), 0)
 
@@ -489,7 +489,7 @@ def test_a_file_is_read_while_another_thread_makes_it_longer(filesystem, root):
     assert file.size() == 4096 + 20_000 * 8
 
 
-# --- all of it -----------------------------------------------------------------------------------------------------
+# --- random call sequences ----------------------------------------------------------------------------------------
 
 NAMES = ["a", "b", "d", "e", "d/a", "d/b", "d/e", "a/b", "d/e/a"]
 names = st.sampled_from(NAMES)
@@ -507,7 +507,7 @@ calls = st.lists(
 
 
 def carry_out(filesystem, root, call, *arguments):
-    """What the call gives: a value, or the kind of its error."""
+    """Make the call, and return its result or the kind of its error."""
     paths = [f"{root}/{argument}".rstrip("/") if isinstance(argument, str) else argument for argument in arguments]
     path = paths[0]
     try:
@@ -541,10 +541,10 @@ def test_all_implementations_behave_the_same(calls):
             assert given == [expected] * len(given), call
 
 
-# --- the operating system's own ways -----------------------------------------------------------------------------
+# --- OsFilesystem -------------------------------------------------------------------------------------------------
 
 
-def test_a_write_that_the_kernel_cuts_short_is_finished(tmp_path, monkeypatch):
+def test_short_write_is_continued(tmp_path, monkeypatch):
     real_pwrite, real_pwritev = os.pwrite, os.pwritev
     monkeypatch.setattr(os, "pwritev", lambda fd, buffers, at: real_pwritev(fd, [bytes(buffers[0])[:3]], at))
     monkeypatch.setattr(os, "pwrite", lambda fd, content, at: real_pwrite(fd, content[:4], at))
@@ -555,7 +555,7 @@ def test_a_write_that_the_kernel_cuts_short_is_finished(tmp_path, monkeypatch):
     assert file.read_at(100, 2) == b"hello wide world"
 
 
-def test_a_read_that_the_kernel_cuts_short_is_finished(tmp_path, monkeypatch):
+def test_short_read_is_continued(tmp_path, monkeypatch):
     real_pread = os.pread
     file = OsFilesystem().open(str(tmp_path / "a"), create=True)
     file.write_at((b"hello world",), 0)
@@ -575,10 +575,10 @@ def test_unreferenced_file_is_closed(tmp_path):
     assert open_descriptors(tmp_path) == before
 
 
-# --- the one that counts -----------------------------------------------------------------------------------------
+# --- CountingFilesystem -------------------------------------------------------------------------------------------
 
 
-def test_the_counting_file_system_counts_operations_and_bytes():
+def test_counting_filesystem_records_operations_and_bytes():
     filesystem = CountingFilesystem(MemoryFilesystem())
     filesystem.make_directories("/d")
     file = filesystem.open("/d/a", create=True)
@@ -596,7 +596,7 @@ def test_the_counting_file_system_counts_operations_and_bytes():
     assert filesystem.bytes_read == 8
 
 
-def test_the_counting_file_system_lets_a_test_step_in_first():
+def test_counting_filesystem_runs_its_hook_before_the_operation():
     filesystem = CountingFilesystem(MemoryFilesystem())
     filesystem.make_directories("/d")
 

@@ -1,4 +1,4 @@
-"""Apache Kafka's own code reads our batches, we read its, and both decide alike on producers' batches and markers."""
+"""Apache Kafka's Java code and exactlog read each other's batches, and validate batches and markers alike."""
 
 import json
 import random
@@ -34,7 +34,7 @@ MARKERS = [
 
 @pytest.fixture(scope="module")
 def ask_kafka():
-    """Apache Kafka's code in a process of its own: ``ask_kafka(what, elements)`` returns its answer to each of them."""
+    """Run Kafka's code in a subprocess. ``ask_kafka(what, elements)`` returns its result for each element."""
     with skip_without_peer():
         jars = kafka_jars()
     program = Path(__file__).with_name("KafkaRecords.java")
@@ -71,7 +71,7 @@ def test_kafka_reads_our_batches_of_every_codec(ask_kafka):
     assert read == [expected] * len(Compression)
 
 
-def test_kafka_reads_our_batches_one_after_the_other(ask_kafka):
+def test_kafka_reads_our_concatenated_batches(ask_kafka):
     batches = build_batch(RECORDS[:2], base_offset=3) + build_batch(RECORDS[2:], base_offset=7)
 
     (read,) = ask_kafka("read", [batches.hex()])
@@ -87,7 +87,7 @@ def test_kafka_reads_our_markers(ask_kafka):
     assert read == [[[marker.control_type.name, marker.coordinator_epoch]] for marker in MARKERS]
 
 
-def test_we_read_kafkas_batches_of_every_codec(ask_kafka):
+def test_kafkas_batches_of_every_codec_are_decoded(ask_kafka):
     asked = [
         {
             "codec": codec.name.lower(),
@@ -113,7 +113,7 @@ def test_we_read_kafkas_batches_of_every_codec(ask_kafka):
     assert batches[0] == build_batch(RECORDS, producer_id=9, producer_epoch=2, base_sequence=40, is_transactional=True)
 
 
-def test_we_write_kafkas_markers_to_the_byte(ask_kafka):
+def test_markers_are_byte_identical_to_kafkas(ask_kafka):
     asked = [
         {
             "base_offset": 77,
@@ -140,7 +140,7 @@ def test_we_write_kafkas_markers_to_the_byte(ask_kafka):
 
 
 def script(choice):
-    """What two producers might send: mostly the next batch, often a resend, at times a marker, or anything."""
+    """Generate input from two producers: mostly the next batch, often a resend, sometimes a marker or an error."""
     sent, due, epochs = [], {}, {}
     for number in range(choice.randint(5, 40)):
         producer_id = choice.randint(1, 2)
@@ -204,7 +204,7 @@ def described(entry: ProducerEntry):
 
 
 def decide_and_replay(sent):
-    """Our decisions, the transactions that were aborted, and our state after all."""
+    """Return exactlog's decisions, the aborted transactions and the final producer state."""
     states, decisions, aborted, next_offset = ProducerStates(), [], [], 0
     for element in sent:
         producer = {"producer_id": element["producer_id"], "producer_epoch": element["producer_epoch"]}
@@ -233,7 +233,8 @@ def decide_and_replay(sent):
                 is_transactional=element["is_transactional"],
             )
         )
-        # Kafka 4.4 does not have KAFKA-15591 yet: to it no log is empty for ever. It verifies elsewhere.
+        # Kafka 4.4 lacks KAFKA-15591, so it has no rule for a log that was always empty. It verifies transactions in
+        # other code.
         decision = states.decide(header, log_is_empty_forever=False, is_verified=True)
         if decision == Fresh():
             header = replace(header, base_offset=next_offset, leader_epoch=0)
@@ -245,7 +246,7 @@ def decide_and_replay(sent):
     return decisions, rows, producers
 
 
-def test_kafka_decides_as_we_do_and_remembers_the_same(ask_kafka):
+def test_producer_validation_and_state_match_kafkas(ask_kafka):
     scripts = [script(random.Random(seed)) for seed in range(300)]
 
     answers = ask_kafka("append", scripts)

@@ -1,6 +1,6 @@
-"""Batches of kafka-python and aiokafka are ours, and ours are theirs: same records, same header, every codec.
+"""kafka-python, aiokafka and exactlog read each other's batches, with the same records and header, in every codec.
 
-Both clients have builders and readers of their own for the record format; aiokafka has them twice, in C and in Python.
+Both clients implement the record format themselves. aiokafka has two implementations, in C and in Python.
 """
 
 import warnings
@@ -31,7 +31,7 @@ with warnings.catch_warnings():
 
 
 class Client(NamedTuple):
-    """The record code of one client."""
+    """The batch builder and reader of one client."""
 
     builder: Callable[..., Any]
     reader: Callable[..., Any]
@@ -70,7 +70,7 @@ def build_theirs(client, records, codec, *, is_transactional=False, producer_id=
 
 
 def read_theirs(client, batch):
-    """The records as they read them, in our words."""
+    """Decode a batch with the client's reader, and convert the result to `Record` objects."""
     reader = client.reader(bytes(batch))
     assert reader.validate_crc()
     return [
@@ -87,7 +87,7 @@ def as_read(records, *, base_offset=0):
 
 @EACH_CLIENT
 @EACH_CODEC
-def test_their_batch_is_valid_and_has_the_records_they_put_in(client, codec):
+def test_client_batch_is_valid_and_decodes_to_its_records(client, codec):
     batch = build_theirs(client, RECORDS, codec, is_transactional=True, producer_id=9, producer_epoch=2, sequence=40)
 
     verdict = validate_produced(memoryview(batch), batch_bytes_max=10_000_000, is_compacted=False)
@@ -103,7 +103,7 @@ def test_their_batch_is_valid_and_has_the_records_they_put_in(client, codec):
 
 @EACH_CLIENT
 @EACH_CODEC
-def test_they_read_our_batch_with_the_offsets_that_we_assigned(client, codec):
+def test_client_reads_our_batch_with_the_assigned_offsets(client, codec):
     batch = build_batch(RECORDS, compression=codec, producer_id=9, producer_epoch=2, base_sequence=40)
     assign_offset(batch, decode_header(batch), base_offset=1 << 33, leader_epoch=5)
 
@@ -111,7 +111,7 @@ def test_they_read_our_batch_with_the_offsets_that_we_assigned(client, codec):
 
 
 @EACH_CLIENT
-def test_they_read_the_same_header(client):
+def test_client_reads_the_same_header_fields(client):
     batch = build_batch(
         RECORDS[:2], base_offset=7, producer_id=9, producer_epoch=2, base_sequence=40, is_transactional=True
     )
@@ -125,17 +125,17 @@ def test_they_read_the_same_header(client):
 
 
 @EACH_CLIENT
-def test_without_compression_we_build_the_very_bytes_that_they_build(client):
+def test_uncompressed_batch_is_byte_identical_to_the_clients(client):
     ours = build_batch(RECORDS, producer_id=9, producer_epoch=2, base_sequence=40)
     theirs = bytearray(build_theirs(client, RECORDS, Compression.NONE, producer_id=9, producer_epoch=2, sequence=40))
 
-    # The leader epoch is the broker's to write: some leave 0 there, Kafka's own producer and we -1.
+    # The broker sets the leader epoch. Some clients send 0, while Kafka's Java producer and exactlog send -1.
     theirs[12:16] = b"\xff" * 4
     assert ours == theirs
 
 
 @EACH_CLIENT
-def test_they_read_a_transaction_marker(client):
+def test_client_reads_a_transaction_marker(client):
     batch = build_marker_batch(
         TransactionMarker(is_commit=False, coordinator_epoch=3), producer_id=9, producer_epoch=2, timestamp_ms=FIRST_MS
     )
@@ -151,7 +151,7 @@ def test_they_read_a_transaction_marker(client):
 
 
 @EACH_CLIENT
-def test_they_read_append_time_as_the_time_of_all_records(client):
+def test_client_applies_log_append_time_to_all_records(client):
     batch = build_batch(RECORDS)
     set_log_append_time(batch, 0, timestamp_ms=FIRST_MS + 5)
 
@@ -176,12 +176,12 @@ def test_they_read_append_time_as_the_time_of_all_records(client):
         max_size=5,
     )
 )
-def test_any_records_pass_both_ways(client, codec, records):
+def test_any_records_round_trip_in_both_directions(client, codec, records):
     assert list(decode_records(build_theirs(client, records, codec))) == as_read(records)
     assert read_theirs(client, build_batch(records, compression=codec)) == as_read(records)
 
 
-def test_they_find_our_batches_one_after_the_other():
+def test_client_reads_our_concatenated_batches():
     batches = build_batch(RECORDS, base_offset=3) + build_batch(RECORDS[:1], base_offset=7)
 
     found = list(MemoryRecords(bytes(batches)))
@@ -192,7 +192,7 @@ def test_they_find_our_batches_one_after_the_other():
 
 @pytest.mark.parametrize("magic", [0, 1])
 @pytest.mark.parametrize("builder", [LegacyRecordBatchBuilder, _LegacyRecordBatchBuilderPy])
-def test_a_message_of_a_client_before_kafka_0_11_is_refused_by_its_magic(magic, builder):
+def test_legacy_message_format_is_rejected_by_its_magic(magic, builder):
     legacy = builder(magic=magic, compression_type=0, batch_size=10_000)
     legacy.append(0, FIRST_MS, b"key", b"value")
     message = bytes(legacy.build())

@@ -1,7 +1,7 @@
-"""Apache Kafka's own descriptions of its messages, out of a client jar, in the shape of our declarations.
+"""Reads Apache Kafka's message descriptors from a client jar, for comparison with exactlog's declarations.
 
-A descriptor is JSON with comments. Here it becomes, for one version of a message, two lists: the fields that version
-has, and the ones it lacks. The same lists are made of our declarations.
+A descriptor is JSON with comments. For one version of a message, it yields two lists: the fields that the version has
+and those that it lacks. The same lists are built from exactlog's declarations.
 """
 
 import json
@@ -56,15 +56,15 @@ class Descriptor:
         self.stable = Versions(self.versions.lowest, self.versions.highest - unstable)
 
     def present(self, version: int) -> list[Present]:
-        """The fields of that version, in the order of the wire; those of a structure behind it."""
+        """Return the version's fields in wire order. Nested fields follow their structure."""
         return list(self._present(self._json["fields"], version, ""))
 
     def absent(self, version: int, declared: Versions) -> set[Absent]:
-        """The fields that version lacks and some other declared version has, inside structures that it has."""
+        """Return the fields that only other declared versions have, within the structures that this version has."""
         return set(self._absent(self._json["fields"], version, declared, ""))
 
     def paths(self) -> set[str]:
-        """All fields of any version."""
+        """Return the paths of the fields of all versions."""
         return set(self._paths(self._json["fields"], ""))
 
     def _present(self, fields: list[Any], version: int, path: str) -> Iterator[Present]:
@@ -114,17 +114,17 @@ class Jar:
         self._zip.close()
 
     def descriptor(self, name: str, *, renamed: Mapping[str, str] = MappingProxyType({})) -> Descriptor:
-        """The description of the message of that name."""
+        """Return the descriptor of the named message."""
         return Descriptor(self._zip.read(f"common/message/{name}.json").decode(), renamed=renamed)
 
 
 def kafkas_fields(structure: type[Structure]) -> list[FieldSchema]:
-    """The fields we declare, without those that are not Kafka's: these have tags that Kafka does not reach."""
+    """Return the declared fields, except exactlog's extensions, whose tags are above Kafka's range."""
     return [field for field in fields_of(structure) if field.tag is None or field.tag < FIRST_TAG_OF_OUR_OWN]
 
 
 def declared_present(structure: type[Structure], version: int, path: str = "") -> Iterator[Present]:
-    """The fields that our declaration has in that version, but for our own."""
+    """Yield the declared Kafka fields that the version has."""
     for field in kafkas_fields(structure):
         if version in field.versions:
             inside = path + field.name
@@ -136,7 +136,7 @@ def declared_present(structure: type[Structure], version: int, path: str = "") -
 
 
 def declared_absent(structure: type[Structure], version: int, declared: Versions, path: str = "") -> Iterator[Absent]:
-    """The fields that our declaration lacks in that version, but for our own."""
+    """Yield the declared Kafka fields that the version lacks."""
     for field in kafkas_fields(structure):
         inside = path + field.name
         if version not in field.versions:
@@ -146,7 +146,7 @@ def declared_absent(structure: type[Structure], version: int, declared: Versions
 
 
 def snake_case(name: str) -> str:
-    """`NumPartitions` and `IsrNodes` as `num_partitions` and `isr_nodes`."""
+    """Convert a name such as `NumPartitions` to `num_partitions`."""
     parted = re.sub(r"(.)([A-Z][a-z]+)", r"\1_\2", name)
     return re.sub(r"([a-z0-9])([A-Z])", r"\1_\2", parted).lower()
 

@@ -1,6 +1,7 @@
-"""Our messages as kio's, which has a class for every version of every message, its fields in the order of the wire.
+"""Converts exactlog's messages to kio's. kio has one class per message version, with its fields in wire order.
 
-kio gives some numbers a Python type: durations, points in time, error codes. Only what these can hold can be compared.
+kio represents durations, timestamps and error codes by Python types, so only values that these types can hold are
+compared.
 """
 
 import dataclasses
@@ -23,9 +24,9 @@ from tests.conformance.wire.descriptors import kafkas_fields
 
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _ERROR_CODES = st.sampled_from([code.value for code in ErrorCode])
-# From 1970 to 2100, and -1, which is no time.
+# From 1970 to 2100. The value -1 means no timestamp.
 _TIMES = st.integers(0, 4_102_444_800_000)
-# Durations go through floating-point seconds: a year and less survives that.
+# kio converts durations through floating-point seconds, which is exact up to about a year.
 _DURATIONS = st.integers(-(10**10), 10**10)
 _NUMBERS = {
     "error_code": _ERROR_CODES,
@@ -40,12 +41,12 @@ _FORMER_NAMES = {"generation_id_or_member_epoch": "generation_id"}
 
 
 def numbers_kio_can_hold(name: str) -> SearchStrategy | None:
-    """What to draw for the number of that name; nothing for one that may be any."""
+    """Return the strategy for a numeric field, or None if any number is allowed."""
     return _NUMBERS.get(name)
 
 
 def kio_class(message: type[Message], version: int) -> type | None:
-    """kio's class for that version of a message, if it has one."""
+    """Return kio's class for a message version, or None if kio has none."""
     kind = EntityType.request if message.__name__.endswith("Request") else EntityType.response
     try:
         path = schema_name_map[message.__module__.rpartition(".")[2]][version][kind]
@@ -56,13 +57,13 @@ def kio_class(message: type[Message], version: int) -> type | None:
 
 
 def without_our_own(message: Structure) -> Any:
-    """The same message without the fields that are not Kafka's."""
+    """Return the message without exactlog's extension fields."""
     kept = {field.name: _without_our_own(getattr(message, field.name)) for field in kafkas_fields(type(message))}
     return type(message)(**kept)
 
 
 def to_kio(message: Structure, version: int, kio_type: type) -> Any:
-    """The same message as an instance of kio's class."""
+    """Convert the message to an instance of kio's class."""
     ours = [field for field in kafkas_fields(type(message)) if version in field.versions]
     theirs = dataclasses.fields(kio_type)
     for field, their in zip(ours, theirs, strict=True):
@@ -126,7 +127,7 @@ def _value_in_kio(value: Any, field: dataclasses.Field, wire_type: Any, version:
 
 
 def _class_inside(annotation: Any) -> type:
-    """`X` of `X`, `X | None`, `tuple[X, ...]` and `tuple[X, ...] | None`."""
+    """Unwrap the dataclass from an annotation that may be optional, a tuple, or both."""
     if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
         return annotation
     inner = [argument for argument in annotation.__args__ if argument not in (type(None), ...)]

@@ -1,6 +1,7 @@
-"""Our declarations say what Apache Kafka's own descriptors say: field by field, in every version.
+"""exactlog's message declarations match Apache Kafka's descriptors, field by field and in every version.
 
-Version 3.9.2 is where our versions begin, 4.4.0 where they end; a version that both know must agree with both.
+The supported versions range from the oldest of Kafka 3.9.2 to the newest of 4.4.0. A version that both releases have
+must match both.
 """
 
 from collections.abc import Iterator
@@ -18,9 +19,9 @@ from tests.unit.core.codec.message_strategies import MESSAGES
 pytestmark = pytest.mark.peer
 
 OLDEST, NEWEST = "3.9.2", "4.4.0"
-# Kafka 3.9 still served record formats that we do not.
+# Kafka 3.9 still served record formats that exactlog does not support.
 FLOORS_OF_OUR_OWN = {ApiKey.PRODUCE: 3, ApiKey.FETCH: 4}
-# What had another name in 3.9: the message, and its fields.
+# Messages and fields that had other names in Kafka 3.9.
 FORMER_NAMES = {
     "ListConfigResourcesRequest": "ListClientMetricsResourcesRequest",
     "ListConfigResourcesResponse": "ListClientMetricsResourcesResponse",
@@ -62,7 +63,7 @@ def test_every_version_has_kafkas_fields(jars, kafka, message):
 
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
-def test_the_range_of_versions_is_kafkas(jars, api):
+def test_version_range_matches_kafkas(jars, api):
     oldest = described(jars, OLDEST, f"{api.name}Request")
     newest = described(jars, NEWEST, f"{api.name}Request")
 

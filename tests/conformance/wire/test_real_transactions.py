@@ -1,4 +1,4 @@
-"""Transactions of the wire client and of the command line, against our own broker and against Apache Kafka."""
+"""Transactions through the wire client and the command line, against exactlog and against Apache Kafka."""
 
 import asyncio
 import contextlib
@@ -59,7 +59,7 @@ def bootstrap(request):
 
 @pytest.fixture(params=[1, 2])
 def level(request, monkeypatch):
-    """The client works at that level of `transaction.version`; both brokers serve both."""
+    """Limit the client to this level of `transaction.version`. Both brokers support both levels."""
     usual = transactional_producer.transaction_version_of
     monkeypatch.setattr(
         transactional_producer, "transaction_version_of", lambda versions: min(request.param, usual(versions))
@@ -69,7 +69,7 @@ def level(request, monkeypatch):
 
 @pytest.fixture
 def name():
-    """Of a topic, a group and a transactional id."""
+    """A unique name for the test's topic, group and transactional id."""
     return f"txn-{uuid.uuid4().hex[:12]}"
 
 
@@ -81,7 +81,7 @@ async def topic_on(bootstrap, name):
 
 
 async def committed_values(client, name, *, count):
-    """What a reader of committed records gets, once there is so much; markers take a while on Apache Kafka."""
+    """Wait for `count` committed values and return them sorted. Apache Kafka writes markers with a delay."""
     places = [TopicPartition(name, partition) for partition in range(PARTITIONS)]
     values = []
     reading = client.consume(dict.fromkeys(places, 0), isolation=IsolationLevel.READ_COMMITTED)
@@ -91,7 +91,7 @@ async def committed_values(client, name, *, count):
     return sorted(values)
 
 
-async def test_records_count_together_or_not_at_all(bootstrap, level, name):
+async def test_records_commit_or_abort_atomically(bootstrap, level, name):
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name) as producer:
         for round_number in range(3):
             async with producer.transaction():
@@ -106,7 +106,7 @@ async def test_records_count_together_or_not_at_all(bootstrap, level, name):
     assert values == sorted([b"0", b"1", b"2", b"end"] * PARTITIONS)
 
 
-async def test_offsets_move_with_a_commit_and_not_with_an_abort(bootstrap, level, name):
+async def test_offsets_advance_on_commit_and_not_on_abort(bootstrap, level, name):
     place = TopicPartition(name, 0)
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name) as producer:
         async with producer.transaction():
@@ -115,16 +115,16 @@ async def test_offsets_move_with_a_commit_and_not_with_an_abort(bootstrap, level
         await producer.begin()
         await producer.send_offsets(name, {place: 99})
         await producer.abort()
-        async with producer.transaction():  # waits for the markers of the one before
+        async with producer.transaction():  # waits for the previous transaction's markers
             await producer.send_offsets(name, {TopicPartition(name, 1): 5})
         async with asyncio.timeout(PATIENCE_S):
-            # Only the broker knows when it has come that far.
+            # Poll, because the broker does not announce when the offsets become visible.
             while len(committed := await client.list_committed_offsets(name)) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
     assert {found.partition: offset.offset for found, offset in committed.items()} == {0: 1, 1: 5}
 
 
-async def test_who_takes_the_id_fences_who_had_it(bootstrap, level, name):
+async def test_new_producer_fences_the_old_one(bootstrap, level, name):
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name) as old:
         await old.begin()
         await old.produce(name, [NewRecord(b"ghost")], partition=0)
@@ -138,7 +138,7 @@ async def test_who_takes_the_id_fences_who_had_it(bootstrap, level, name):
         assert await committed_values(client, name, count=1) == [b"real"]
 
 
-async def test_a_client_of_another_make_fences_and_is_fenced(bootstrap, level, name):
+async def test_confluent_producer_fences_the_wire_client(bootstrap, level, name):
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name) as ours:
         await ours.begin()
         await ours.produce(name, [NewRecord(b"ours")], partition=0)
@@ -152,7 +152,7 @@ async def test_a_client_of_another_make_fences_and_is_fenced(bootstrap, level, n
         assert await committed_values(client, name, count=1) == [b"theirs"]
 
 
-async def test_processes_share_a_transaction_and_late_ones_are_fenced(bootstrap, level, name):
+async def test_shared_transaction_commits_all_writers_and_fences_late_ones(bootstrap, level, name):
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name) as driver:
         for number in range(2):
             shared = await driver.begin_shared()
@@ -175,7 +175,7 @@ async def test_processes_share_a_transaction_and_late_ones_are_fenced(bootstrap,
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-async def test_a_transaction_is_begun_written_and_ended_by_three_clients(bootstrap, level, name, is_commit):
+async def test_transaction_can_be_begun_written_and_ended_by_different_clients(bootstrap, level, name, is_commit):
     place, group = TopicPartition(name, 0), f"{name}-group"
     async with topic_on(bootstrap, name) as client:
         async with connect(f"kafka://{bootstrap}", SETTINGS) as beginner:
@@ -201,7 +201,7 @@ async def test_a_transaction_is_begun_written_and_ended_by_three_clients(bootstr
     )
 
 
-async def test_to_resume_a_transaction_takes_nothing_over(bootstrap, level, name):
+async def test_resumed_transaction_stays_fenced_after_a_takeover(bootstrap, level, name):
     async with topic_on(bootstrap, name) as client:
         shared = await client.transactional_producer(name).begin_shared()
         await client.join_transaction(shared).send_batch(TopicPartition(name, 0), two_records(shared, 0))
@@ -223,14 +223,14 @@ def two_records(shared, sequence):
 
 
 async def begin_and_end_empty(driver):
-    """A shared transaction in which nobody wrote can be aborted, and another one begun."""
+    """Begin and abort a shared transaction without writing, then begin another."""
     await driver.begin_shared()
     await driver.abort()
     await driver.begin_shared()
     return driver
 
 
-async def test_a_transaction_is_seen_from_outside(bootstrap, level, name):
+async def test_open_transaction_is_visible_to_describe_and_list_requests(bootstrap, level, name):
     place = TopicPartition(name, 1)
     async with topic_on(bootstrap, name) as client, client.transactional_producer(name, timeout_ms=54_321) as producer:
         await producer.begin()
@@ -274,12 +274,12 @@ def value_of(ran):
 
 
 def wait_for_committed(bootstrap, name, count):
-    """So many records can be read by a reader of committed records."""
+    """Wait until a read_committed consumer has read `count` records, and return their values."""
     ran = run(bootstrap, "consume", name, "-f", "-n", count, "--isolation", "read_committed")
     return [json.loads(line)["value"] for line in ran.stdout.splitlines()]
 
 
-def test_lines_are_produced_in_transactions(bootstrap, name):
+def test_produce_command_writes_lines_in_transactions(bootstrap, name):
     assert run(bootstrap, "topic", "create", name).returncode == 0
     batches = run(bootstrap, "produce", name, "--txn", name, "--batch", 2, stdin="a\nb\nc\n")
     aborted = run(bootstrap, "produce", name, "--txn", name, "--abort-after", 1, stdin="x\ny\n")
@@ -291,7 +291,7 @@ def test_lines_are_produced_in_transactions(bootstrap, name):
     assert wait_for_committed(bootstrap, name, 4) == ["a", "b", "c", "d"]
 
 
-def test_an_interrupted_producer_aborts_what_is_open(bootstrap, name):
+def test_interrupted_produce_command_aborts_its_transaction(bootstrap, name):
     assert run(bootstrap, "topic", "create", name).returncode == 0
     command = [*EXACTLOG, "-b", bootstrap, "produce", name, "--txn", name]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as producer:
@@ -321,7 +321,7 @@ def wait_until(is_so):
 
 @contextlib.contextmanager
 def open_transaction(bootstrap, name):
-    """A transaction of a confluent producer with one record; the producer."""
+    """Yield a confluent-kafka producer that has an open transaction with one record."""
     producer = ConfluentProducer({"bootstrap.servers": bootstrap, "transactional.id": name})
     producer.init_transactions(PATIENCE_S)
     producer.begin_transaction()
@@ -330,7 +330,7 @@ def open_transaction(bootstrap, name):
     yield producer
 
 
-def test_an_open_transaction_is_shown_with_who_waits_and_is_aborted_by_its_id(bootstrap, name):
+def test_txn_commands_show_blocked_groups_and_abort_by_transactional_id(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     run(bootstrap, "produce", name, stdin="a\n")
     waiting = ("consume", name, "-g", name, "--isolation", "read_committed")
@@ -362,7 +362,7 @@ def test_an_open_transaction_is_shown_with_who_waits_and_is_aborted_by_its_id(bo
     assert wait_for_committed(bootstrap, name, 2) == ["a", "b"]
 
 
-def test_an_open_transaction_can_be_aborted_in_one_partition_by_force(bootstrap, name):
+def test_txn_abort_with_force_aborts_in_one_partition(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     with open_transaction(bootstrap, name) as producer:
         run(bootstrap, "produce", name, stdin="b\n")
@@ -375,7 +375,7 @@ def test_an_open_transaction_can_be_aborted_in_one_partition_by_force(bootstrap,
         producer.abort_transaction(PATIENCE_S)
 
 
-def test_watching_tells_every_change_until_it_is_interrupted(bootstrap, name):
+def test_txn_watch_prints_state_changes_until_interrupted(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     command = [*EXACTLOG, "-b", bootstrap, "txn", "watch", name, "--interval", "20ms", "-o", "jsonl"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watcher:
@@ -391,11 +391,11 @@ def test_watching_tells_every_change_until_it_is_interrupted(bootstrap, name):
     assert (watcher.returncode, err.strip()) == (130, "")
 
 
-# --- transactions that hang: Apache Kafka alone can be made to have one ----------------------------------------
+# --- hanging transactions, which only Apache Kafka can be made to have --------------------------------------------
 
 
 async def set_verification(client, *, is_on):
-    """Whether Apache Kafka asks the coordinator before it takes records of a transaction (KIP-890)."""
+    """Set whether Apache Kafka verifies a transaction with the coordinator before it appends records (KIP-890)."""
     config = AlterableConfig(name=VERIFICATION, config_operation=0, value=str(is_on).lower())
     resource = AlterConfigsResource(resource_type=_BROKER_CONFIG, resource_name=_WHOLE_CLUSTER, configs=(config,))
     connection = await client._cluster.any_connection()
@@ -406,7 +406,7 @@ async def set_verification(client, *, is_on):
 
 
 async def make_hanging(bootstrap, name):
-    """Records of a transaction that was never begun, as a lost AddPartitionsToTxn once left them."""
+    """Write records of a transaction that was never begun, as a lost AddPartitionsToTxn did before KIP-890."""
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         identity = await client.init_producer_id()
         batch = build_batch(
@@ -434,13 +434,13 @@ async def make_hanging(bootstrap, name):
                     answer = await connection.request(request, ProduceResponse, version=10)
                     if answer.responses[0].partition_responses[0].error_code == 0:
                         return identity
-                    await asyncio.sleep(0.05)  # the setting is on its way
+                    await asyncio.sleep(0.05)  # the setting has not taken effect yet
         finally:
             await set_verification(client, is_on=True)
 
 
 @pytest.mark.peer
-def test_a_hanging_transaction_is_found_and_aborted(apache_kafka, name):
+def test_hanging_transaction_is_found_and_aborted(apache_kafka, name):
     bootstrap = apache_kafka.bootstrap_servers
     run(bootstrap, "topic", "create", name)
     run(bootstrap, "produce", name, stdin="a\n")
@@ -461,7 +461,7 @@ def test_a_hanging_transaction_is_found_and_aborted(apache_kafka, name):
 
 
 @pytest.mark.peer
-async def test_what_hangs_is_told_from_what_is_open(apache_kafka, name):
+async def test_find_hanging_ignores_an_ordinary_open_transaction(apache_kafka, name):
     async with (
         topic_on(apache_kafka.bootstrap_servers, name) as client,
         client.transactional_producer(name) as producer,

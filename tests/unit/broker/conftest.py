@@ -1,4 +1,4 @@
-"""A whole node in memory, on the test's own event loop, so that a test can reach into it."""
+"""An in-memory node on the test's event loop, so that tests can access its internals."""
 
 import pytest_asyncio
 
@@ -16,5 +16,5 @@ async def node():
 
 @pytest_asyncio.fixture
 async def registry(node):
-    """Its topics."""
+    """The node's topic registry."""
     return node._parts.topics

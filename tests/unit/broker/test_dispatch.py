@@ -1,4 +1,4 @@
-"""A handler that fails fails its own connection; a partition that opens slowly is told so."""
+"""Request dispatch with failing handlers, slowly opening partitions and disconnected clients."""
 
 import asyncio
 import logging
@@ -34,7 +34,7 @@ async def fail_later(request, context):
 
 
 @pytest.mark.parametrize("handler", [fail_at_once, fail_later])
-def test_a_handler_that_fails_closes_its_connection_alone(monkeypatch, caplog, handler):
+def test_failing_handler_closes_only_its_connection(monkeypatch, caplog, handler):
     broken = {**API_TABLE, ApiKey.METADATA: replace(API_TABLE[ApiKey.METADATA], handler=handler)}
     monkeypatch.setattr(dispatch, "API_TABLE", broken)
 
@@ -51,7 +51,7 @@ def test_a_handler_that_fails_closes_its_connection_alone(monkeypatch, caplog, h
     assert "a bug" in caplog.text
 
 
-def test_a_request_that_never_ends_keeps_no_broker_from_stopping(monkeypatch, caplog):
+def test_stuck_request_does_not_block_shutdown(monkeypatch, caplog):
     async def wait_for_nothing(request, context):
         await asyncio.Event().wait()
 
@@ -69,7 +69,7 @@ def test_a_request_that_never_ends_keeps_no_broker_from_stopping(monkeypatch, ca
     assert "> wait_for_nothing:" in caplog.text
 
 
-def test_a_partition_that_takes_long_to_open_is_answered_for_and_never_hidden(monkeypatch):
+def test_slowly_opening_partition_is_listed_and_returns_leader_not_available(monkeypatch):
     monkeypatch.setattr(partition_lookup, "OPENING_WAIT_S", 0.01)
     with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -95,7 +95,7 @@ def test_a_partition_that_takes_long_to_open_is_answered_for_and_never_hidden(mo
         assert raw.produce(topic, batch_of(b"v")).base_offset == 0
 
 
-def test_nothing_waits_for_a_client_that_has_gone(broker_in_memory):
+def test_disconnect_cancels_a_waiting_fetch(broker_in_memory):
     with RawClient(broker_in_memory.port) as raw:
         topic = raw.create_topic()
         raw.produce(topic, batch_of(b"v"))
@@ -108,5 +108,5 @@ def test_nothing_waits_for_a_client_that_has_gone(broker_in_memory):
 
 
 def turn(broker):
-    """Lets the broker's event loop turn once."""
+    """Let the broker's event loop run one iteration."""
     return broker.metrics() is not None

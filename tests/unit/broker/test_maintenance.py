@@ -1,4 +1,4 @@
-"""However many partitions retention takes something from, no round is one of many: the loop gets its turn between."""
+"""Retention limits the partitions per group commit, so that it does not block the event loop."""
 
 import asyncio
 import uuid
@@ -25,7 +25,7 @@ MODES = {
 
 
 class Counted:
-    """A node whose partitions are all open, with an old record each, and the sizes of its rounds."""
+    """A node with open partitions that hold one old record each. It records the size of every group commit."""
 
     def __init__(self, node):
         self.parts = node._parts
@@ -74,7 +74,7 @@ async def counted(request, tmp_path, monkeypatch):
     await node.stop()
 
 
-async def test_retention_is_at_few_partitions_at_once(counted):
+async def test_retention_limits_the_partitions_per_group_commit(counted):
     await counted.fill(**{"retention.ms": "1"})
 
     await counted.retain()
@@ -84,7 +84,7 @@ async def test_retention_is_at_few_partitions_at_once(counted):
     assert sum(counted.sizes) >= PARTITIONS
 
 
-async def test_files_of_what_was_removed_go_in_few_partitions_at_once(counted):
+async def test_segment_deletion_limits_the_partitions_per_group_commit(counted):
     await counted.fill(**{"retention.ms": "1", "file.delete.delay.ms": "0"})
     await counted.retain()
     counted.sizes.clear()
@@ -101,7 +101,7 @@ async def test_files_of_what_was_removed_go_in_few_partitions_at_once(counted):
     assert 0 < takes_versions <= AT_ONCE_MAX
 
 
-async def test_where_nothing_leaves_nothing_is_written(counted):
+async def test_retention_writes_nothing_if_nothing_expires(counted):
     await counted.fill(**{"retention.ms": "-1", "retention.bytes": "1000000"})
 
     await counted.retain()

@@ -1,4 +1,4 @@
-"""Producer ids are given once, in blocks that the catalog has set aside."""
+"""Producer ids are unique, and come from blocks reserved in the catalog."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +14,7 @@ from exactlog.storage.catalog.catalog import CatalogError
 
 
 class FakeCatalog:
-    """Sets blocks of ten aside."""
+    """Reserves blocks of ten ids."""
 
     def __init__(self):
         self.blocks = 0
@@ -38,21 +38,21 @@ def producer_ids(catalog):
         yield ProducerIds(catalog, executor, prefetch_threshold=0)
 
 
-async def test_ids_are_given_in_order_and_a_block_is_taken_only_when_it_is_needed(producer_ids, catalog):
+async def test_ids_are_sequential_and_blocks_are_reserved_on_demand(producer_ids, catalog):
     assert [await producer_ids.take() for _ in range(10)] == list(range(10))
     assert catalog.blocks == 1
     assert await producer_ids.take() == 10
     assert catalog.blocks == 2
 
 
-async def test_many_who_ask_at_once_get_ids_of_their_own_and_no_block_is_wasted(producer_ids, catalog):
+async def test_concurrent_callers_get_distinct_ids_without_wasting_a_block(producer_ids, catalog):
     taken = await asyncio.gather(*(producer_ids.take() for _ in range(35)))
 
     assert sorted(taken) == list(range(35))
     assert catalog.blocks == 4
 
 
-async def test_a_catalog_that_fails_fails_those_who_asked_and_the_next_ones_get_ids(producer_ids, catalog):
+async def test_catalog_failure_fails_waiting_callers_but_not_later_ones(producer_ids, catalog):
     catalog.is_broken = True
     outcomes = await asyncio.gather(*(producer_ids.take() for _ in range(3)), return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [CatalogError] * 3
@@ -61,7 +61,7 @@ async def test_a_catalog_that_fails_fails_those_who_asked_and_the_next_ones_get_
     assert await producer_ids.take() == 0
 
 
-async def test_who_cannot_wait_finds_an_id_since_the_next_block_is_fetched_before_this_one_ends(catalog):
+async def test_next_block_is_prefetched_before_the_current_one_runs_out(catalog):
     with ThreadPoolExecutor(1) as executor:
         producer_ids = ProducerIds(catalog, executor, prefetch_threshold=3)
         await producer_ids.fill()
@@ -76,7 +76,7 @@ async def test_who_cannot_wait_finds_an_id_since_the_next_block_is_fetched_befor
         assert [producer_ids.take_now() for _ in range(5)] == [8, 9, 10, 11, 12]
 
 
-async def test_who_cannot_wait_is_told_that_there_is_no_id_and_finds_one_later(catalog, producer_ids):
+async def test_take_now_returns_none_until_a_block_is_reserved(catalog, producer_ids):
     catalog.is_broken = True
     assert producer_ids.take_now() is None
     with pytest.raises(CatalogError):
@@ -88,7 +88,7 @@ async def test_who_cannot_wait_is_told_that_there_is_no_id_and_finds_one_later(c
     assert producer_ids.take_now() == 0
 
 
-async def test_without_ids_a_producer_is_told_to_try_again(producer_ids, catalog):
+async def test_init_producer_id_returns_a_retriable_error_without_ids(producer_ids, catalog):
     catalog.is_broken = True
     context = SimpleNamespace(broker=SimpleNamespace(producer_ids=producer_ids), allows=lambda *_: True)
 

@@ -1,4 +1,4 @@
-"""A refusal tells its error wherever an answer has a place for one, in every API and version."""
+"""The response to a rejected request carries the error in every error field, in every API and version."""
 
 import uuid
 
@@ -23,7 +23,7 @@ REFUSED = ErrorCode.KAFKA_STORAGE_ERROR
 
 
 def filled(structure, version, number=1):
-    """A structure in which everything is said: arrays have two entries, with different keys."""
+    """Return a structure with every field set. Each array has two entries with different keys."""
     return structure(
         **{
             field.name: value(field.type, version, number)
@@ -50,7 +50,7 @@ def value(wire_type, version, number):
 
 
 def errors_in(structure):
-    """Every error code in an answer, as (where, code)."""
+    """Return every error code in a response as (path, code)."""
     found = []
     for field in fields_of(type(structure)):
         inside = getattr(structure, field.name)
@@ -63,21 +63,21 @@ def errors_in(structure):
 
 
 def refused(request, version, error_code=REFUSED):
-    """What a client reads of the refusal of a request."""
+    """Return the error response to a request, as a client decodes it."""
     answer = refuse(request, Refusal(error_code, "because", version))
     read, _ = decoder(type(answer), version)(encode_bytes(answer, version), 0)
     return read
 
 
 def is_there(structure, where, version):
-    """Whether an answer of a version has the place of an error."""
+    """Return whether this version of the response has the error field at path `where`."""
     name, _, rest = where.partition(".")
     (field,) = (field for field in fields_of(structure) if field.name == name)
     return version in field.versions and (not rest or is_there(field.type.element.structure, rest, version))
 
 
 @pytest.mark.parametrize(("api", "version"), VERSIONS, ids=lambda of: getattr(of, "name", of))
-def test_every_error_code_of_an_answer_is_the_error(api, version):
+def test_every_error_field_of_the_response_carries_the_error(api, version):
     told = [
         (where, code)
         for where, code in errors_in(refused(filled(api.request, version), version))
@@ -86,7 +86,7 @@ def test_every_error_code_of_an_answer_is_the_error(api, version):
     at_top = ("error_code", ErrorCode.NONE)
 
     if api.key == ApiKey.DESCRIBE_LOG_DIRS and version < 3:
-        assert told == []  # it told errors of directories only, which no request names
+        assert told == []  # these versions have errors only per directory, and requests name no directory
     elif api.key == ApiKey.FETCH and version >= 7:
         assert told.pop(0) == at_top
         assert {code for _, code in told} == {REFUSED}
@@ -95,7 +95,7 @@ def test_every_error_code_of_an_answer_is_the_error(api, version):
 
 
 @pytest.mark.parametrize("version", [3, 8, 12, 13])
-def test_each_partition_of_a_produce_is_told_by_its_own_names(version):
+def test_produce_error_response_names_each_topic_and_partition(version):
     named = {"topic_id": uuid.UUID(int=7)} if version >= 13 else {"name": "orders"}
     parts = tuple(PartitionProduceData(index=index, records=None) for index in (0, 3))
     request = ProduceRequest(acks=-1, topic_data=(TopicProduceData(**named, partition_data=parts),))
@@ -110,7 +110,7 @@ def test_each_partition_of_a_produce_is_told_by_its_own_names(version):
     assert topic.partition_responses[0].error_message == ("because" if version >= 8 else None)
 
 
-def test_what_a_request_asks_of_a_partition_is_not_told_back():
+def test_fetch_error_response_does_not_echo_request_offsets():
     part = FetchPartition(partition=2, fetch_offset=7, high_watermark=5, log_start_offset=3)
     request = FetchRequest(topics=(FetchTopic(topic_id=uuid.UUID(int=7), partitions=(part,)),))
 
@@ -121,7 +121,7 @@ def test_what_a_request_asks_of_a_partition_is_not_told_back():
     assert (told.high_watermark, told.log_start_offset) == (-1, -1)
 
 
-def test_a_fetch_that_names_no_partition_and_an_error_of_its_session_are_told_at_the_top():
+def test_fetch_uses_the_top_level_error_for_session_errors_and_empty_requests():
     part = FetchPartition(partition=2)
     request = FetchRequest(topics=(FetchTopic(topic="orders", partitions=(part,)),))
 
@@ -130,7 +130,7 @@ def test_a_fetch_that_names_no_partition_and_an_error_of_its_session_are_told_at
     assert refused(request, 12, ErrorCode.INVALID_FETCH_SESSION_EPOCH).error_code == 71
 
 
-def test_entries_that_are_plain_names_are_told_by_them():
+def test_find_coordinator_error_response_names_each_key():
     answer = refused(FindCoordinatorRequest(key_type=0, coordinator_keys=("a", "b")), 4)
 
     assert [(found.key, found.error_code, found.node_id) for found in answer.coordinators] == [
@@ -139,7 +139,7 @@ def test_entries_that_are_plain_names_are_told_by_them():
     ]
 
 
-def test_each_member_that_leaves_is_told():
+def test_leave_group_error_response_names_each_member():
     request = LeaveGroupRequest(group_id="g", members=(MemberIdentity(member_id="m", group_instance_id="i"),))
 
     (member,) = refused(request, 5).members
@@ -147,5 +147,5 @@ def test_each_member_that_leaves_is_told():
     assert (member.member_id, member.group_instance_id, member.error_code) == ("m", "i", REFUSED)
 
 
-def test_a_request_for_everything_names_nothing():
+def test_metadata_error_response_for_all_topics_lists_none():
     assert refused(MetadataRequest(topics=None), 12).topics == ()

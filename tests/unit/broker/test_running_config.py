@@ -1,4 +1,4 @@
-"""What the broker runs with can be changed, one change after the other, and outlives it."""
+"""Dynamic broker configuration changes are serialised and survive a restart."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -33,11 +33,11 @@ def running(catalog, executor):
 
 
 def setting(**values):
-    """A change that sets keys, spelled with underscores, beside what is set."""
+    """Return a change that adds these keys to the current settings. Underscores in keys become dots."""
     return lambda before: {**before, **{key.replace("_", "."): value for key, value in values.items()}}
 
 
-async def test_the_broker_alone_comes_before_all_brokers_and_those_before_the_start(running, catalog, executor):
+async def test_node_setting_overrides_cluster_setting_which_overrides_startup(running, catalog, executor):
     assert running.current.retention_ms == 1
 
     await running.alter(BrokerScope.CLUSTER, setting(retention_ms="2", segment_bytes="200"))
@@ -49,7 +49,7 @@ async def test_the_broker_alone_comes_before_all_brokers_and_those_before_the_st
     assert running.current.retention_ms == 2
 
 
-async def test_changes_at_once_are_made_one_after_the_other(running):
+async def test_concurrent_changes_are_serialised(running):
     changes = [setting(retention_ms="2"), setting(segment_bytes="200"), setting(retention_bytes="20")]
 
     await asyncio.gather(*(running.alter(BrokerScope.NODE, change) for change in changes))
@@ -57,7 +57,7 @@ async def test_changes_at_once_are_made_one_after_the_other(running):
     assert running.layers.node == {"retention.ms": "2", "segment.bytes": "200", "retention.bytes": "20"}
 
 
-async def test_who_wants_to_know_has_been_told_when_a_change_is_done(running):
+async def test_listeners_are_notified_before_alter_returns(running):
     told = []
 
     async def tell(config):
@@ -70,7 +70,7 @@ async def test_who_wants_to_know_has_been_told_when_a_change_is_done(running):
     assert told == [2]
 
 
-async def test_a_value_that_cannot_be_is_refused_and_changes_nothing(running):
+async def test_invalid_value_is_rejected_and_changes_nothing(running):
     before = running.layers
 
     for work in (running.check, running.alter):
@@ -80,13 +80,13 @@ async def test_a_value_that_cannot_be_is_refused_and_changes_nothing(running):
     assert running.layers is before
 
 
-async def test_a_change_that_is_only_checked_is_not_made(running):
+async def test_check_does_not_apply_the_change(running):
     running.check(BrokerScope.NODE, setting(retention_ms="2"))
 
     assert running.current.retention_ms == 1
 
 
-async def test_what_the_catalog_refuses_is_not_in_force(running, catalog, monkeypatch):
+async def test_change_is_not_applied_if_the_catalog_write_fails(running, catalog, monkeypatch):
     def refuse(*args):
         raise CatalogError("database or disk is full")
 
@@ -98,7 +98,7 @@ async def test_what_the_catalog_refuses_is_not_in_force(running, catalog, monkey
     assert running.current.retention_ms == 1
 
 
-def test_a_catalog_with_settings_that_cannot_be_is_damage(catalog, executor):
+def test_invalid_stored_setting_raises_damage_error(catalog, executor):
     catalog.set_broker_config(BrokerScope.NODE, {"retention.ms": "soon"})
 
     with pytest.raises(DamageError, match=r"retention\.ms"):

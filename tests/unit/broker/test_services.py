@@ -1,4 +1,4 @@
-"""What the broker's parts have in common."""
+"""Services shared by the broker's components."""
 
 import base64
 from uuid import UUID
@@ -10,7 +10,7 @@ from exactlog.broker.services import BrokerServices
 from exactlog.core.model.authorization import AllowAll
 
 
-def test_the_printed_form_of_a_topic_id_never_begins_with_a_dash(monkeypatch):
+def test_base64_topic_id_never_starts_with_a_dash(monkeypatch):
     ids = iter([UUID(bytes=bytes([0b11111000 | low]) + bytes(15)) for low in range(4)] + [UUID(int=7)])
     monkeypatch.setattr(services, "uuid4", lambda: next(ids))
 
@@ -21,7 +21,7 @@ def test_the_printed_form_of_a_topic_id_never_begins_with_a_dash(monkeypatch):
 
 
 class Deny(AllowAll):
-    """A rule, though by its class it looks like none."""
+    """An authorizer that denies everything, although it subclasses `AllowAll`."""
 
     def is_allowed(self, requester, operation, resource_type, name):
         return False
@@ -30,7 +30,7 @@ class Deny(AllowAll):
 @pytest.mark.parametrize(
     ("rules", "expected"), [({}, True), ({"authorizer": AllowAll()}, True), ({"authorizer": Deny()}, False)]
 )
-def test_nobody_is_asked_where_there_are_no_rules(rules, expected):
+def test_authorization_is_skipped_only_for_allow_all_itself(rules, expected):
     parts = dict.fromkeys(set(BrokerServices.__struct_fields__) - {"allows_everything", "authorizer", "new_topic_id"})
 
     assert BrokerServices(**parts, **rules).allows_everything is expected

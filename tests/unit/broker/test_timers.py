@@ -1,4 +1,4 @@
-"""Timers go off once, in order, by the broker's clock."""
+"""Timers fire once and in order, by the broker's clock."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ class Gone(list):
         return lambda: self.append(key)
 
 
-async def test_they_go_off_in_the_order_they_are_due(clock):
+async def test_timers_fire_in_deadline_order(clock):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
     for key, delay_ms in (("late", 30), ("early", 10), ("middle", 20)):
         timers.set(key, delay_ms, gone.note(key))
@@ -32,7 +32,7 @@ async def test_they_go_off_in_the_order_they_are_due(clock):
     assert gone == ["early", "middle", "late"]
 
 
-async def test_a_key_has_one_due_time_the_last_one_set(clock):
+async def test_setting_a_key_again_replaces_its_timer(clock):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
     timers.set("key", 10, gone.note("first"))
     timers.set("key", 50, gone.note("second"))
@@ -47,7 +47,7 @@ async def test_a_key_has_one_due_time_the_last_one_set(clock):
     assert gone == ["second"]
 
 
-async def test_what_was_taken_back_does_not_go_off(clock):
+async def test_cancelled_timer_does_not_fire(clock):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
     timers.set("key", 10, gone.note("key"))
     timers.cancel("key")
@@ -58,7 +58,7 @@ async def test_what_was_taken_back_does_not_go_off(clock):
     assert gone == []
 
 
-async def test_one_that_goes_off_may_set_itself_again(clock):
+async def test_timer_can_reschedule_itself(clock):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
 
     def again():
@@ -72,14 +72,14 @@ async def test_one_that_goes_off_may_set_itself_again(clock):
     assert len(gone) == 3
 
 
-async def test_keys_that_are_set_again_and_again_do_not_pile_up(clock):
+async def test_repeatedly_reset_key_does_not_grow_the_heap(clock):
     timers = Timers(asyncio.get_running_loop(), clock)
     for _ in range(10_000):
         timers.set("key", 1_000, lambda: None)
     assert len(timers._heap) < 200
 
 
-async def test_the_loop_wakes_them_when_they_are_due():
+async def test_event_loop_fires_timers_when_they_are_due():
     class LoopClock:
         def now_ms(self):
             raise AssertionError("timers run on monotonic time")
@@ -95,7 +95,7 @@ async def test_the_loop_wakes_them_when_they_are_due():
     timers.stop()
 
 
-async def test_nothing_goes_off_after_the_stop(clock):
+async def test_no_timer_fires_after_stop(clock):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
     timers.set("key", 10, gone.note("key"))
     timers.stop()
@@ -106,7 +106,7 @@ async def test_nothing_goes_off_after_the_stop(clock):
     assert gone == []
 
 
-async def test_one_that_fails_does_not_keep_the_others_from_going_off(clock, caplog):
+async def test_failing_timer_does_not_stop_the_others(clock, caplog):
     timers, gone = Timers(asyncio.get_running_loop(), clock), Gone()
 
     def fail():

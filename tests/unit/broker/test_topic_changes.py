@@ -1,4 +1,4 @@
-"""Topics grow and are set anew while they are used, whatever the disk says and wherever a crash comes."""
+"""Adding partitions and altering topic configuration, with concurrent use, disk errors and crashes."""
 
 import asyncio
 import errno
@@ -27,7 +27,7 @@ async def create(registry, name="t", partitions=1):
 
 
 def restart(node, registry):
-    """The topics as the next start finds them."""
+    """Return the topic registry that a restart would load."""
     registry = TopicRegistry(
         catalog=registry._catalog, store=registry._store, topic_defaults=CONFIG, clock=node.clock, metrics=Registry()
     )
@@ -43,10 +43,10 @@ def directories_of(node, name="t"):
     return [each for each in node.filesystem.list_names("/exactlog") if each.startswith(f"topic={name}-")]
 
 
-# --- growing ------------------------------------------------------------------------------------------------------
+# --- adding partitions --------------------------------------------------------------------------------------------
 
 
-async def test_a_topic_grows_and_its_partitions_open(node, registry):
+async def test_added_partitions_open_and_survive_a_restart(node, registry):
     topic = await create(registry)
     await registry.open("t", 0)
     first = registry.partition("t", 0)
@@ -61,7 +61,7 @@ async def test_a_topic_grows_and_its_partitions_open(node, registry):
     assert restart(node, registry).by_name("t").partition_count == 3
 
 
-async def test_a_topic_never_shrinks_and_grows_once_to_a_size(registry):
+async def test_grow_rejects_a_count_that_is_not_higher(registry):
     topic = await create(registry, partitions=2)
 
     outcomes = await asyncio.gather(*(registry.grow(topic, count) for count in (3, 3, 2, 4)), return_exceptions=True)
@@ -71,7 +71,7 @@ async def test_a_topic_never_shrinks_and_grows_once_to_a_size(registry):
     assert registry.by_name("t").partition_count == 4
 
 
-async def test_a_topic_that_was_deleted_does_not_grow(registry):
+async def test_deleted_topic_cannot_grow(registry):
     topic = await create(registry)
     await registry.delete(topic)
 
@@ -80,7 +80,7 @@ async def test_a_topic_that_was_deleted_does_not_grow(registry):
     assert refused.value.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-async def test_a_topic_that_was_looked_up_before_it_grew_is_deleted_whole(node, registry):
+async def test_delete_with_a_stale_topic_removes_the_added_partitions(node, registry):
     topic = await create(registry)
     await registry.grow(topic, 3)
 
@@ -89,7 +89,7 @@ async def test_a_topic_that_was_looked_up_before_it_grew_is_deleted_whole(node, 
     assert directories_of(node) == []
 
 
-async def test_a_disk_that_refuses_leaves_the_topic_as_it_was(node, registry, monkeypatch):
+async def test_disk_error_during_grow_leaves_the_topic_unchanged(node, registry, monkeypatch):
     topic = await create(registry)
     create_on_disk = registry._store.create
 
@@ -114,7 +114,7 @@ async def test_a_disk_that_refuses_leaves_the_topic_as_it_was(node, registry, mo
 
 
 @pytest.mark.parametrize("method", ["plan_partitions", "apply_partition_plan", "drop_plan"])
-async def test_a_catalog_that_refuses_leaves_the_topic_as_it_was(node, registry, monkeypatch, method):
+async def test_catalog_error_during_grow_leaves_the_topic_unchanged(node, registry, monkeypatch, method):
     topic = await create(registry)
 
     def refuse(*args):
@@ -136,7 +136,7 @@ async def test_a_catalog_that_refuses_leaves_the_topic_as_it_was(node, registry,
 
 
 @pytest.mark.parametrize("made", [0, 1, 2])
-async def test_what_a_crash_left_of_growing_is_undone_at_the_next_start(node, registry, made):
+async def test_crash_during_grow_is_rolled_back_at_startup(node, registry, made):
     topic = await create(registry)
     registry._catalog.plan_partitions(topic.topic_id, 3)
     for index in range(1, 1 + made):
@@ -151,7 +151,7 @@ async def test_what_a_crash_left_of_growing_is_undone_at_the_next_start(node, re
     restarted.close()
 
 
-async def test_a_topic_deleted_after_its_growth_could_not_be_undone_leaves_nothing(node, registry):
+async def test_delete_removes_the_leftovers_of_a_failed_grow(node, registry):
     topic = await create(registry)
     registry._catalog.plan_partitions(topic.topic_id, 3)
     registry._store.create(TopicPartition("t", 1), topic.topic_id, config=CONFIG, created_ms=0)
@@ -165,7 +165,7 @@ async def test_a_topic_deleted_after_its_growth_could_not_be_undone_leaves_nothi
 # --- settings -----------------------------------------------------------------------------------------------------
 
 
-async def test_settings_act_and_are_kept(node, registry):
+async def test_altered_config_takes_effect_and_survives_a_restart(node, registry):
     topic = await create(registry)
     await registry.open("t", 0)
 
@@ -176,7 +176,7 @@ async def test_settings_act_and_are_kept(node, registry):
     assert restart(node, registry).by_name("t").overrides == SHORT
 
 
-async def test_a_change_is_made_from_what_is_set_at_that_moment(registry):
+async def test_concurrent_config_changes_build_on_each_other(registry):
     topic = await create(registry)
 
     def add(key):
@@ -187,7 +187,7 @@ async def test_a_change_is_made_from_what_is_set_at_that_moment(registry):
     assert registry.by_name("t").overrides == {"retention.ms": "7", "retention.bytes": "7"}
 
 
-async def test_a_change_that_is_refused_or_cannot_be_kept_changes_nothing(registry, monkeypatch):
+async def test_catalog_error_during_alter_config_changes_nothing(registry, monkeypatch):
     topic = await create(registry)
 
     def refuse(*args):
@@ -201,7 +201,7 @@ async def test_a_change_that_is_refused_or_cannot_be_kept_changes_nothing(regist
     assert registry.by_name("t") is topic
 
 
-async def test_a_partition_that_opens_while_its_topic_is_set_anew_works_as_was_set(registry, monkeypatch):
+async def test_partition_that_opens_during_alter_config_gets_the_new_config(registry, monkeypatch):
     topic = await create(registry)
     may_open, open_on_disk = threading.Event(), registry._store.open
 
@@ -220,7 +220,7 @@ async def test_a_partition_that_opens_while_its_topic_is_set_anew_works_as_was_s
     assert registry.partition("t", 0).settings.segment_bytes == 100
 
 
-async def test_a_partition_that_opens_while_its_topic_grows_is_open_afterwards(registry, monkeypatch):
+async def test_partition_that_opens_during_grow_stays_open(registry, monkeypatch):
     topic = await create(registry)
     may_open, open_on_disk = threading.Event(), registry._store.open
 
@@ -238,7 +238,7 @@ async def test_a_partition_that_opens_while_its_topic_grows_is_open_afterwards(r
     assert isinstance(registry.partition("t", 0), PartitionLog)
 
 
-async def test_topics_follow_the_brokers_defaults_unless_they_are_set_themselves(registry):
+async def test_topics_follow_broker_defaults_unless_overridden(registry):
     own, follower = await create(registry, "own"), await create(registry, "follower")
     await registry.alter_config(own, configure(SHORT))
     await registry.open("follower", 0)
@@ -254,7 +254,7 @@ async def test_topics_follow_the_brokers_defaults_unless_they_are_set_themselves
 # --- internal topics ----------------------------------------------------------------------------------------------
 
 
-async def test_retention_is_not_for_topics_whose_coordinator_decides(registry):
+async def test_retention_does_not_apply_to_internal_topics(registry):
     config = validate_topic_config({"cleanup.policy": "delete", "retention.ms": "1", "retention.bytes": "1"})
     for name in ("t", CONSUMER_OFFSETS):
         topic = await create(registry, name)
@@ -265,7 +265,7 @@ async def test_retention_is_not_for_topics_whose_coordinator_decides(registry):
     assert [topic.is_internal for topic in registry.topics()] == [True, False]
 
 
-async def test_who_wants_to_know_is_told_of_deleted_topics(registry):
+async def test_listeners_are_notified_of_deleted_topics(registry):
     deleted = []
     registry.when_deleted(deleted.append)
     topic = await create(registry)

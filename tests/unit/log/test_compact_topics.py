@@ -30,7 +30,7 @@ NAME = "topic=keyed-part=0"
 
 @pytest.fixture
 def data_dir(tmp_path):
-    """A compacted topic of two partitions, and one that is not; what groups and transactions have is there too."""
+    """A data directory with a compacted topic of two partitions, an uncompacted topic and the internal topics."""
     root = tmp_path / "data"
     with Broker(root) as broker, RawClient(broker.port) as raw:
         keyed = raw.create_topic("keyed", partitions=2, cleanup_policy="compact", segment_bytes=300)

@@ -27,7 +27,7 @@ PLACE = PLACES[:1]
 
 
 def opened(root, **settings):
-    """The partition, opened by the next start: its state."""
+    """Open the partition as a restart would, and return its state."""
     epoch = TableReader(OsFilesystem(), f"{root}/{NAME}").snapshot().leader_epoch + 1
     with DataDirectory(OsFilesystem(), root=str(root), config=COMPACT, leader_epoch=epoch, **settings) as disk:
         return state_of(disk.open(PLACE[0]))
@@ -53,7 +53,7 @@ def test_readers_verification_and_recovery_agree_on_a_compacted_log(tmp_path, se
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_second_run_publishes_nothing_and_leaves_every_segment(tmp_path, seed):
+def test_second_run_publishes_nothing_and_keeps_every_segment(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE)
     first = compact_at(tmp_path, NAME)
     names = [segment.name for segment in TableReader(OsFilesystem(), f"{tmp_path}/{NAME}").snapshot().segments]
@@ -63,7 +63,7 @@ def test_a_second_run_publishes_nothing_and_leaves_every_segment(tmp_path, seed)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_full_replay_of_all_versions_gives_what_the_checkpoint_gives(tmp_path, seed):
+def test_full_replay_matches_recovery_from_the_checkpoint(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE, removes=False)
     compact_at(tmp_path, NAME)
     by_checkpoint = opened(tmp_path)
@@ -73,7 +73,7 @@ def test_a_full_replay_of_all_versions_gives_what_the_checkpoint_gives(tmp_path,
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_earlier_version_has_the_records_that_it_had(tmp_path, seed):
+def test_earlier_versions_keep_their_records(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE, removes=False)
     newest = TableReader(OsFilesystem(), f"{tmp_path}/{NAME}").snapshot().version
     versions = range(0, newest + 1, 5)
@@ -86,7 +86,7 @@ def test_an_earlier_version_has_the_records_that_it_had(tmp_path, seed):
 
 
 def first_times(root, version):
-    """From where on a version has records of a time or younger ones, for some times."""
+    """Return, for a sample of timestamps, the first offset of the version at or after each timestamp."""
     table = TableReader(OsFilesystem(), f"{root}/{NAME}")
     end = table.bounds(version).end_offset
     times = sorted({record.timestamp_ms for record in everything(root, NAME, as_of_version=version)})[::7]
@@ -108,7 +108,7 @@ def test_later_runs_remove_tombstones_and_orphaned_markers(tmp_path, seed):
 
 
 def limit_of(table):
-    """The first offset of a segment with an undecided one."""
+    """Return the base offset of the first segment that has an unstable offset."""
     snapshot = table.snapshot()
     return next(
         (segment.base for segment in snapshot.segments if segment.next_offset > snapshot.last_stable_offset),
@@ -150,7 +150,7 @@ def test_corrupt_aborted_index_is_detected_and_rebuilt(tmp_path):
     assert findings_of(tmp_path, NAME) == []
 
 
-def test_emptied_batches_are_read_only_where_nothing_else_is_left(tmp_path):
+def test_emptied_batches_are_returned_only_if_the_range_has_no_others(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path), config=COMPACT) as disk:
         writer = TransactionalWriter(disk, disk.make(PLACE[0]))
         for producer_id in (1, 2):
@@ -174,7 +174,7 @@ def test_emptied_batches_are_read_only_where_nothing_else_is_left(tmp_path):
         assert offsets(4, 7)[-1] == 6, "in the next segment"
 
 
-def test_a_rewritten_segment_that_is_damaged_is_found(tmp_path):
+def test_verification_detects_a_corrupt_rewritten_segment(tmp_path):
     write_log(tmp_path, seed=1, places=PLACE)
     compact_at(tmp_path, NAME)
     log = min((tmp_path / NAME).glob("*.g1.log"))

@@ -24,7 +24,7 @@ def path(tmp_path):
 
 
 def in_a_fork(attempt):
-    """What becomes of it in a fork of this process: the name of its error. A fork that hangs is killed."""
+    """Run `attempt` in a forked child, and return the name of its exception or "". A child that hangs is killed."""
     receiver, sender = os.pipe()
     child = os.fork()
     if child == 0:
@@ -59,13 +59,13 @@ def test_forked_child_cannot_use_a_writable_handle_or_take_the_lock(path):
 
 @pytest.fixture
 def only_ours_is_collected():
-    """What tests before this one have left, clients with threads among it, is nothing that a fork can clear away."""
+    """Freeze existing objects, because a child cannot safely collect earlier tests' clients and their threads."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.mark.usefixtures("only_ours_is_collected")
-def test_a_fork_that_closes_its_copy_does_not_unlock_its_parents(path):
+def test_closing_a_handle_in_the_child_keeps_the_parents_lock(path):
     handles = [open_partition(path)]
 
     def let_go():
@@ -108,7 +108,7 @@ def test_read_only_handle_works_in_a_child_that_forked_while_another_thread_was_
         def read_all():
             assert [record.value for record in reader.read()] == [b"a", b"b"]
 
-        with reader._reading:  # what a thread holds in the middle of a read
+        with reader._reading:  # the lock that a thread holds during a read
             assert in_a_fork(read_all) == ""
             assert in_a_fork(lambda: next(started)) == "PartitionClosedError"
         assert next(started).value == b"b"

@@ -26,7 +26,7 @@ JOURNALED = {"is_journaled": True, "checkpoint_interval": 1_000}
 
 
 def left_behind(filesystem=None, *, root=ROOT):
-    """What a killed broker leaves: two versions, and a committed round that has none."""
+    """Return the files of a killed broker: two versions, and one group commit that has no version yet."""
     disk = DataDirectory(filesystem, root=root, **JOURNALED)
     partition = disk.make()
     for value in (b"first", b"second"):
@@ -46,7 +46,7 @@ def values(partition):
 
 @pytest.fixture
 def filesystem():
-    """The same after a power cut: the first version has lost its name, and the bytes are gone."""
+    """The same files after a power cut that lost version 1's commit file and the segment."""
     filesystem = left_behind()
     filesystem.remove(f"{DELTA_LOG}/{1:020d}.json")
     filesystem.remove(f"{DIRECTORY}/{0:020d}.log")
@@ -79,7 +79,7 @@ def test_commit_journal_is_kept_for_the_next_broker(filesystem):
         assert values(partition)[-1] == b"sixth"
 
 
-def test_records_that_are_removed_without_a_broker_stay_removed_when_it_starts(filesystem):
+def test_records_deleted_by_the_library_stay_deleted_when_a_broker_starts(filesystem):
     with open_partition(DIRECTORY, filesystem=filesystem) as partition:
         partition.append([b"fourth"])
         partition.delete_records_before(2)
@@ -126,7 +126,6 @@ def test_commit_journal_is_replayed_when_there_is_a_catalog(tmp_path):
 
 
 def test_corrupt_commit_journal_does_not_leave_the_directory_locked(tmp_path):
-    """The lock is let go of."""
     left_behind(OsFilesystem(), root=str(tmp_path))
     put_catalog(tmp_path)
     journal = tmp_path / "journal" / print_journal_name(1)

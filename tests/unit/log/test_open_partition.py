@@ -47,7 +47,7 @@ IN_MEMORY = "/data/topic=orders-part=0"
 
 
 class Interrupted(BaseException):
-    """As an interrupt at the keyboard is: nobody who handles errors handles it."""
+    """Like `KeyboardInterrupt`, it is not caught by `except Exception`."""
 
 
 @pytest.fixture(autouse=True)
@@ -162,7 +162,7 @@ def test_missing_partition_is_created_unless_read_only(path):
         assert list(made.read()) == []
 
 
-def test_an_empty_directory_becomes_a_partition_and_one_of_other_files_does_not(path):
+def test_empty_directory_becomes_a_partition_but_one_with_other_files_does_not(path):
     path.mkdir(parents=True)
     (path.with_name("topic=other-part=0")).mkdir()
     (path.with_name("topic=other-part=0") / "holiday.jpg").write_bytes(b"dear")
@@ -174,7 +174,7 @@ def test_an_empty_directory_becomes_a_partition_and_one_of_other_files_does_not(
         assert made.append([b"a"]) == Committed(1, 0, 0)
 
 
-def test_a_partition_that_cannot_be_opened_keeps_no_lock_even_while_its_error_is_kept(path):
+def test_failed_open_releases_the_lock_even_while_its_exception_is_alive(path):
     path.mkdir(parents=True)
     (path / "holiday.jpg").write_bytes(b"dear")
     another = path.with_name("topic=another-part=0")
@@ -191,7 +191,7 @@ def test_a_partition_that_cannot_be_opened_keeps_no_lock_even_while_its_error_is
     assert kept.value is not kept_too.value
 
 
-# --- beside a broker ---------------------------------------------------------------------------------------------
+# --- with a broker ------------------------------------------------------------------------------------------------
 
 
 def test_read_only_handle_follows_a_running_broker(tmp_path):
@@ -211,7 +211,7 @@ def test_read_only_handle_follows_a_running_broker(tmp_path):
 def test_library_and_broker_read_each_others_appends(tmp_path):
     directory = tmp_path / "topic=orders-part=0"
     with Broker(data_dir=tmp_path) as broker, RawClient(broker.port) as client:
-        topic = client.create_topic("orders", segment_ms=2**62)  # its batches come from different years
+        topic = client.create_topic("orders", segment_ms=2**62)  # the batches' timestamps are years apart
         client.produce(topic, batch_of(b"through the broker"))
 
     with open_partition(directory) as table:
@@ -246,7 +246,7 @@ def test_new_partition_outside_the_catalog_is_rejected_and_not_created(tmp_path)
         assert known.current_version() == 0
 
 
-def test_the_configuration_of_the_topic_holds_without_the_broker_too(tmp_path):
+def test_topic_config_applies_without_the_broker(tmp_path):
     with Broker(data_dir=tmp_path) as broker, RawClient(broker.port) as client:
         client.create_topic("orders", segment_bytes=1_000, max_message_bytes=600)
 
@@ -261,7 +261,7 @@ def test_the_configuration_of_the_topic_holds_without_the_broker_too(tmp_path):
 # --- readers -----------------------------------------------------------------------------------------------------
 
 
-def test_a_reader_changes_nothing_and_follows_the_writer(path):
+def test_reader_changes_nothing_and_follows_the_writer(path):
     with open_partition(path) as writer:
         writer.append([b"a"])
         before = files_below(path.parent)
@@ -282,7 +282,7 @@ def test_a_reader_changes_nothing_and_follows_the_writer(path):
             assert (reader.current_version(), values(reader)) == (2, [b"a", b"b", b"c"])
             writer.delete_records_before(2)
             assert values(reader) == [b"c"]
-            for number in range(30):  # over checkpoints
+            for number in range(30):  # crosses several checkpoints
                 writer.append([b"%d" % number])
                 assert reader.current_version() == writer.current_version() == number + 4
             assert reader.load_state() == writer.load_state()
@@ -336,7 +336,7 @@ def test_reads_by_version_and_time_work_and_deleted_data_raises(path):
 
 
 @pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])
-def test_both_isolations_read_the_same_where_there_are_no_transactions(path, isolation):
+def test_both_isolation_levels_read_the_same_without_transactions(path, isolation):
     with open_partition(path) as table:
         table.append([b"a"])
         assert values(table, isolation=isolation) == [b"a"]
@@ -383,7 +383,7 @@ def test_invalid_read_bounds_are_rejected_before_reading(path, bounds):
 # --- appends -----------------------------------------------------------------------------------------------------
 
 
-def test_records_are_values_pairs_or_whole_records(path):
+def test_append_accepts_values_pairs_and_records(path):
     with open_partition(path) as table:
         table.append(["text", b"bytes", ("key", None), NewRecord(b"v", b"k", (("h", b"x"),), timestamp_ms=5)])
         found = list(table.read(0))
@@ -429,7 +429,7 @@ def test_non_list_of_records_is_rejected(path, records):
         assert table.append([b"good"]) == Committed(1, 0, 0)
 
 
-def test_records_may_come_from_a_generator_and_its_error_appends_nothing(path):
+def test_append_accepts_a_generator_and_writes_nothing_if_it_raises(path):
     def numbers(count):
         for number in range(count):
             yield b"%d" % number
@@ -444,7 +444,7 @@ def test_records_may_come_from_a_generator_and_its_error_appends_nothing(path):
 
 
 @pytest.mark.parametrize("compression", Compression)
-def test_compression_changes_nothing_that_is_read_or_remembered(path, compression):
+def test_compression_does_not_affect_reads_or_deduplication(path, compression):
     records = [(b"key", b"value" * 100)] * 5
     with open_partition(path) as table:
         first = table.append(records, compression=compression, txn_id="t")
@@ -478,7 +478,7 @@ def test_invalid_append_conditions_are_rejected(path, terms):
         assert table.current_version() == 0
 
 
-def test_ids_and_sequences_are_remembered_whatever_timestamps_a_retry_would_get(path, monkeypatch):
+def test_retry_is_deduplicated_although_default_timestamps_differ(path, monkeypatch):
     clock = ManualClock()
     monkeypatch.setattr(directory_owner, "SystemClock", lambda: clock)
     with open_partition(path) as table:
@@ -491,7 +491,7 @@ def test_ids_and_sequences_are_remembered_whatever_timestamps_a_retry_would_get(
 
 
 @pytest.mark.parametrize("txn_id", ["\0", '\u2028"\\\n', "😀", " ", "x" * 256, "_delta_log/../.."], ids=repr)
-def test_any_text_is_an_id_and_is_the_same_after_reopening(path, txn_id):
+def test_any_text_works_as_a_txn_id_across_reopens(path, txn_id):
     for _ in range(2):
         with open_partition(path) as table:
             assert table.append([b"a"], txn_id=txn_id) == Committed(1, 0, 0)
@@ -508,7 +508,7 @@ def test_duplicates_are_detected_before_expectations_are_checked(path):
         assert table.append([b"d"], origin_id=9, expected_origin_seq=4) == Conflicted(4, 5)
 
 
-def test_a_transaction_is_seen_as_a_whole_once_it_is_committed(path):
+def test_transaction_becomes_visible_atomically_on_commit(path):
     with open_partition(path) as table, open_partition(path) as other:
         transaction = table.append_transactional([b"a"])
         transaction.append([("key", b"b")])
@@ -524,7 +524,7 @@ def test_a_transaction_is_seen_as_a_whole_once_it_is_committed(path):
         assert again.commit(txn_id="t") == Committed(2, 1, 2), "a retry"
 
 
-def test_threads_that_share_a_handle_each_get_a_version_of_their_own(path):
+def test_threads_sharing_a_handle_get_distinct_versions(path):
     outcomes = []
 
     def work(name):
@@ -545,10 +545,10 @@ def test_threads_that_share_a_handle_each_get_a_version_of_their_own(path):
     assert all(found[n] == found[n + 1] for n in range(0, 80, 2))
 
 
-# --- a disk that fails -------------------------------------------------------------------------------------------
+# --- disk failures ------------------------------------------------------------------------------------------------
 
 
-def test_a_full_disk_is_unavailable_and_works_again_when_there_is_room():
+def test_full_disk_returns_unavailable_until_space_is_freed():
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as table:
         table.append([b"a"])
@@ -567,7 +567,7 @@ def test_a_full_disk_is_unavailable_and_works_again_when_there_is_room():
         assert values(again) == [b"b"]
 
 
-def test_a_disk_too_full_for_a_partition_is_an_error_and_leaves_room_for_a_second_try():
+def test_create_on_a_full_disk_raises_and_can_be_retried():
     files = FailingFilesystem(capacity_bytes=0)
     with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
         open_partition(IN_MEMORY, filesystem=files)

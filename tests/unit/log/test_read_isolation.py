@@ -29,7 +29,7 @@ def values(table, **options):
     return [record.value for record in table.read(**options)]
 
 
-def test_beside_a_broker_a_transaction_is_seen_once_it_is_committed(writer, path):
+def test_broker_transaction_is_visible_once_committed(writer, path):
     writer.plain(b"a")
     writer.write(1, b"b")
     with open_partition(path, read_only=True) as table:
@@ -40,7 +40,7 @@ def test_beside_a_broker_a_transaction_is_seen_once_it_is_committed(writer, path
         assert values(table) == [b"a", b"b"]
 
 
-def test_beside_a_broker_what_is_aborted_is_never_seen(writer, path):
+def test_aborted_broker_transaction_is_hidden(writer, path):
     writer.write(1, b"a")
     writer.write(2, b"b")
     writer.abort(1)
@@ -68,7 +68,7 @@ def test_transaction_open_at_a_version_is_never_visible_as_of_that_version(broke
         assert values(table) == [b"a", b"b", b"c"]
 
 
-def test_markers_come_on_request_only(writer, path):
+def test_markers_are_returned_only_with_include_control(writer, path):
     writer.write(1, b"a")
     writer.abort(1)
     writer.write(1, b"b")

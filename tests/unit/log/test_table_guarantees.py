@@ -57,7 +57,7 @@ def checkpoints(path):
 # --- the delta log -------------------------------------------------------------------------------------------------
 
 
-def test_a_commit_is_created(orders, path):
+def test_each_append_creates_a_commit_file(orders, path):
     assert orders.current_version() == 0
     assert orders.append([b"a"]) == Committed(1, 0, 0)
     assert orders.append([b"b"]) == Committed(2, 1, 1)
@@ -65,7 +65,7 @@ def test_a_commit_is_created(orders, path):
     assert documents(path) == [commit_name(version) for version in range(3)]
 
 
-def test_a_conflict_is_detected(orders, path):
+def test_stale_expected_version_conflicts_and_writes_nothing(orders, path):
     orders.append([b"a"], expected_version=0)
     before = documents(path)
 
@@ -73,7 +73,7 @@ def test_a_conflict_is_detected(orders, path):
     assert (documents(path), values(orders)) == (before, [b"a"])
 
 
-def test_a_checkpoint_and_a_reload_give_the_same_state(orders, path):
+def test_reopening_from_a_checkpoint_gives_the_same_state(orders, path):
     for number in range(11):
         orders.append([b"%d" % number], origin_id=7, txn_id=f"t{number}")
     before = orders.load_state()
@@ -86,7 +86,7 @@ def test_a_checkpoint_and_a_reload_give_the_same_state(orders, path):
         assert values(again) == [b"%d" % number for number in range(11)]
 
 
-def test_what_a_checkpoint_covers_is_not_read_from_the_commits_and_what_follows_it_is(orders, path):
+def test_only_commits_after_the_checkpoint_are_required(orders, path):
     for number in range(12):
         orders.append([b"%d" % number])
     before = orders.load_state()
@@ -101,7 +101,7 @@ def test_what_a_checkpoint_covers_is_not_read_from_the_commits_and_what_follows_
         broken.current_version()
 
 
-def test_with_an_interval_of_one_every_commit_has_a_checkpoint():
+def test_checkpoint_interval_of_one_checkpoints_every_commit():
     with DataDirectory(checkpoint_interval=1) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(1))
@@ -112,8 +112,8 @@ def test_with_an_interval_of_one_every_commit_has_a_checkpoint():
         assert (table.current_version(), table.load_state().next_offset) == (1, 1)
 
 
-def test_maybe_checkpoint_writes_one_when_one_is_due_and_only_then(orders, path):
-    for number in range(20):  # at 20 the one at 10 is too young for another, unless somebody asks
+def test_maybe_checkpoint_writes_only_a_due_checkpoint(orders, path):
+    for number in range(20):  # the minimum interval suppresses the automatic checkpoint at 20
         orders.append([b"%d" % number])
     assert checkpoints(path) == [checkpoint_name(10)]
 
@@ -130,7 +130,6 @@ def test_maybe_checkpoint_writes_one_when_one_is_due_and_only_then(orders, path)
 
 @pytest.mark.parametrize("kind", ["rubbish", "zeros", "a whole batch", "half a batch"])
 def test_recovery_truncates_extra_bytes_and_offsets_continue(orders, path, kind):
-    """Teste de recovery truncando bytes extras e verificando offsets; its own test: orphan bytes are cut on reopen."""
     orders.append([b"a", b"b"])
     orders.close()
     (segment,) = path.glob("*.log")
@@ -184,8 +183,7 @@ def test_aborted_bytes_are_not_visible(orders, path):
 # --- concurrent writers --------------------------------------------------------------------------------------------
 
 
-def test_two_producers_that_expect_versions_lose_nothing(path):
-    """Concorrência: simular dois produtores com OCC."""
+def test_two_writers_with_optimistic_concurrency_lose_nothing(path):
     won = {b"ada": [], b"grace": []}
 
     def produce(name):
@@ -233,8 +231,7 @@ orders.append([b"lost"])
         ("storage.publish.after_link", True),
     ],
 )
-def test_killed_between_data_and_commit_recovery_truncates(path, point, is_there):
-    """Matar processo entre escrita de dados e commit → recovery garante truncamento."""
+def test_kill_between_data_write_and_commit_is_truncated_by_recovery(path, point, is_there):
     process = subprocess.run([sys.executable, "-c", KILLED, str(path), point], check=False)
     assert process.returncode == -signal.SIGKILL
     expected = [b"acknowledged"] + [b"lost"] * is_there
@@ -249,8 +246,7 @@ def test_killed_between_data_and_commit_recovery_truncates(path, point, is_there
         assert values(orders) == [*expected, b"next"]
 
 
-def test_without_the_newest_checkpoint_the_commits_rebuild_the_state(orders, path):
-    """Remover checkpoint mais recente → replay de commits reconstroi estado."""
+def test_commits_rebuild_the_state_without_the_newest_checkpoint(orders, path):
     for number in range(25):
         orders.append([b"%d" % number], txn_id=f"t{number}")
     before = orders.load_state()
@@ -266,7 +262,7 @@ def test_without_the_newest_checkpoint_the_commits_rebuild_the_state(orders, pat
 # --- edge cases ----------------------------------------------------------------------------------------------------
 
 
-def test_an_empty_commit_is_an_error(orders):
+def test_empty_append_is_rejected(orders):
     with pytest.raises(InvalidArgumentError):
         orders.append([])
     with pytest.raises(InvalidArgumentError):
@@ -274,7 +270,7 @@ def test_an_empty_commit_is_an_error(orders):
     assert orders.current_version() == 0
 
 
-def test_a_payload_that_is_changed_after_the_append_keeps_its_old_bytes(orders):
+def test_payload_mutated_after_append_keeps_its_original_bytes(orders):
     payload = bytearray(b"old")
     transaction = orders.append_transactional([NewRecord(payload)])
     payload[:] = b"new"
@@ -342,14 +338,14 @@ def test_commit_without_its_bytes_raises_and_is_not_read_as_empty(orders, path):
         values(reader)
 
 
-def test_version_zero_is_a_version(orders):
+def test_read_as_of_version_zero_is_empty(orders):
     orders.append([b"a"])
 
     assert values(orders, as_of_version=0) == []
     assert values(orders, as_of_version=1) == [b"a"]
 
 
-def test_an_empty_read_is_empty(orders):
+def test_read_from_the_end_offset_is_empty(orders):
     orders.append([b"a"])
 
     assert list(orders.read(1)) == []
@@ -364,7 +360,7 @@ def test_binary_values_round_trip(orders):
     assert values(orders)[0] == payload
 
 
-def test_a_retry_with_its_id_gets_the_first_result(orders, path):
+def test_retry_with_the_same_txn_id_returns_the_first_result(orders, path):
     """Ignoring the id would duplicate the records (delta-rs #268, #2580, delta #7345)."""
     first = orders.append([b"a"], txn_id="app/1")
     orders.close()
@@ -373,8 +369,8 @@ def test_a_retry_with_its_id_gets_the_first_result(orders, path):
         assert values(again) == [b"a"]
 
 
-def test_two_overwrites_from_one_snapshot_conflict_and_two_blind_appends_do_not(orders):
-    """delta-rs #3622; connectors #489."""
+def test_conditional_appends_from_one_snapshot_conflict_but_blind_ones_do_not(orders):
+    """See delta-rs #3622 and delta connectors #489."""
     seen = orders.current_version()
     assert [type(orders.append([b"x"], expected_version=seen)) for _ in range(2)] == [Committed, Conflicted]
     assert [type(orders.append([b"x"])) for _ in range(2)] == [Committed, Committed]

@@ -1,4 +1,4 @@
-"""A served toy handler and peers of it on real sockets."""
+"""A server with a toy handler, and its clients, on real sockets."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from exactlog.network import Connection, NetworkLimits, Reply, TcpServer
 
 
 class ManualClock:
-    """A clock that only a test moves."""
+    """A clock that advances only when a test changes it."""
 
     def __init__(self) -> None:
         self.time_ms = 1_000
@@ -28,7 +28,7 @@ def echo(connection: Connection, frame: bytearray, reply: Reply) -> None:
 
 
 class ToyHandler:
-    """Remembers what it was told and leaves the answering to a function."""
+    """Records the server's callbacks, and delegates responses to a function."""
 
     def __init__(self, on_frame: Callable[[Connection, bytearray, Reply], None] = echo) -> None:
         self.on_frame = on_frame
@@ -43,7 +43,7 @@ class ToyHandler:
         self._look()
 
     def frames_handled(self, connection: Connection) -> None:
-        """Nothing waits for the end of a read here."""
+        """Do nothing, because this handler defers no work to the end of a read."""
 
     def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
         self.frames.append(bytes(frame))
@@ -56,7 +56,7 @@ class ToyHandler:
         self._look()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for something that follows from an opened or closed connection or a received frame."""
+        """Wait for a condition. It is rechecked when a connection opens or closes, or a frame arrives."""
         if not condition():
             watcher = asyncio.get_running_loop().create_future()
             self._watchers.append((condition, watcher))
@@ -69,7 +69,7 @@ class ToyHandler:
 
 
 def answer_later(connection: Connection, frame: bytearray, reply: Reply) -> None:
-    """The test answers, through `ToyHandler.replies`."""
+    """Send nothing. The test responds through `ToyHandler.replies`."""
 
 
 def framed(*frames: bytes) -> bytes:
@@ -77,7 +77,7 @@ def framed(*frames: bytes) -> bytes:
 
 
 class ToyPeer:
-    """A client that sends bytes and reads answers."""
+    """A client that sends bytes and reads responses."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -87,7 +87,7 @@ class ToyPeer:
         self.writer.write(framed(*frames))
 
     def send_raw(self, raw: bytes) -> None:
-        """Send, unless the server has hung up already."""
+        """Send the bytes, unless the server has already closed the connection."""
         if not self.writer.transport.is_closing():
             self.writer.write(raw)
 
@@ -100,7 +100,7 @@ class ToyPeer:
         return await self.receive()
 
     async def until_closed(self) -> bytes:
-        """Whatever still comes before the server closes, politely or not."""
+        """Return the bytes that arrive before the server closes or resets the connection."""
         try:
             return await self.reader.read()
         except OSError:
@@ -112,13 +112,13 @@ class ToyPeer:
             await self.writer.wait_closed()
 
     def half_close(self) -> None:
-        """Say that nothing more comes, unless the server has hung up already."""
+        """Shut down the sending side, unless the server has already closed the connection."""
         if not self.writer.transport.is_closing():
             with contextlib.suppress(OSError):
                 self.writer.write_eof()
 
     def reset(self) -> None:
-        """Vanish without a goodbye."""
+        """Abort the connection."""
         self.writer.transport.abort()
 
 
@@ -148,12 +148,12 @@ class Served:
         return peer
 
     async def settle(self, peer: ToyPeer) -> None:
-        """Let the server handle what other peers have sent: a few round trips of `peer`, whose frames are echoed."""
+        """Make a few echo round trips on `peer`, so that the server handles what other peers have sent."""
         for _ in range(3):
             assert await peer.ask(b"settle") == b"settle"
 
     def another_server(self) -> TcpServer:
-        """A second server, not started, with the same handler."""
+        """Return a second, unstarted server with the same handler."""
         return TcpServer(self.handler, NetworkLimits(), Registry(), self.clock)
 
     def metric(self, name: str) -> float:
@@ -170,7 +170,7 @@ class Served:
 async def serving(
     on_frame: Callable[[Connection, bytearray, Reply], None] = echo, **limits: int
 ) -> AsyncIterator[Served]:
-    """A server on a free port; at the end everything is closed."""
+    """Run a server on a free port, and close it and its peers on exit."""
     served = Served(ToyHandler(on_frame), NetworkLimits(**limits))
     served.address = await served.server.start("127.0.0.1", 0)
     try:

@@ -55,7 +55,7 @@ class PlayedTransport:
 
 
 class PlayedOwner:
-    """A server whose event loop is `run_turns`."""
+    """A fake server in which `run_turns` replaces the event loop."""
 
     def __init__(self, handler, **limits) -> None:
         self.handler = handler
@@ -93,7 +93,7 @@ class PlayedOwner:
             self.turns.pop(0).take_turn()
 
     def receive(self, chunk: bytes) -> bytes:
-        """Deliver as much of the chunk as the connection reads; gives the rest."""
+        """Deliver as much of the chunk as the connection reads, and return the rest."""
         while chunk and self.transport.is_reading and not self.transport.closed_by:
             buffer = self.connection.get_buffer(-1)
             count = min(len(buffer), len(chunk))
@@ -230,7 +230,7 @@ def test_connection_with_unread_responses_is_idle_unless_the_peer_is_reading():
 
 
 class Story:
-    """A connection under load: frames whose handling is drawn, and the events that can happen next."""
+    """A connection under load. Hypothesis draws how each frame is handled and which event happens next."""
 
     ACTIONS = ("now", "now_large", "later", "skip", "hold", "park", "pause_server")
     PARKED_BYTES = 70

@@ -1,4 +1,4 @@
-"""Cutting bytes into frames, without a socket."""
+"""Splitting a byte stream into frames, without a socket."""
 
 from itertools import pairwise
 
@@ -17,7 +17,7 @@ def receiver(shared: bytearray | None = None, *, frame_bytes_max: int = 1_000_00
 
 
 def feed(target: FrameReceiver, received: bytes) -> list[bytearray]:
-    """What an event loop does with bytes that have arrived, as often as the buffer's size asks for."""
+    """Feed bytes as an event loop does, one buffer at a time, and return the completed frames."""
     frames = []
     while received:
         buffer = target.get_buffer()
@@ -45,7 +45,7 @@ def test_any_chunking_of_any_frames_gives_the_same_frames(frames, cuts):
 
 
 @given(st.data())
-def test_connections_that_share_a_buffer_do_not_touch_each_others_frames(data):
+def test_connections_that_share_a_buffer_keep_their_frames_separate(data):
     shared = bytearray(SHARED_BYTES)
     targets = [receiver(shared) for _ in range(3)]
     sent = [data.draw(st.lists(st.binary(min_size=1, max_size=100), max_size=6)) for _ in targets]
@@ -65,7 +65,7 @@ def test_frames_can_be_detached_and_parsed_later():
     target.advance(len(stream))
     assert target.next_frame() == b"one"
     target.detach()
-    buffer[:] = bytes(len(buffer))  # another connection receives
+    buffer[:] = bytes(len(buffer))  # another connection reuses the buffer
     assert [target.next_frame(), target.next_frame(), target.next_frame()] == [b"two", b"three", None]
 
 
@@ -75,7 +75,7 @@ def test_declared_size_alone_allocates_little_memory():
     assert len(target.get_buffer()) <= 16 * 1024
 
 
-def test_memory_follows_the_bytes_that_arrive():
+def test_buffer_grows_in_proportion_to_the_received_bytes():
     size = 3_000_000
     target = receiver(frame_bytes_max=size)
     frame = bytes(range(256)) * (size // 256 + 1)
@@ -89,7 +89,7 @@ def test_memory_follows_the_bytes_that_arrive():
     assert frames == [frame[:size]]
 
 
-def test_a_frame_at_the_limit_is_taken():
+def test_frame_at_the_size_limit_is_accepted():
     assert feed(receiver(frame_bytes_max=5), framed(b"12345")) == [b"12345"]
 
 
@@ -111,7 +111,7 @@ def test_out_of_range_frame_size_is_rejected(size):
         (b"\x16\x03\x01\x02\x00", "a TLS hello"),
     ],
 )
-def test_a_foreign_protocol_is_named_and_never_within_the_default_limit(first_bytes, name):
+def test_foreign_protocol_is_named_and_exceeds_the_default_size_limit(first_bytes, name):
     assert name_foreign_protocol(first_bytes) == name
     with pytest.raises(FrameSizeError, match=name):
         feed(receiver(frame_bytes_max=100 * 1024 * 1024), first_bytes)

@@ -9,11 +9,11 @@ LENGTHS = st.integers(min_value=0, max_value=50) | st.integers(JOIN_BYTES_MAX - 
 
 
 @given(st.lists(st.builds(bytes, LENGTHS)))
-def test_joining_keeps_every_byte_in_its_place(parts):
+def test_joining_preserves_all_bytes_in_order(parts):
     assert b"".join(join_small_parts(parts)) == b"".join(parts)
 
 
-def test_large_parts_are_not_copied_and_small_neighbours_become_one():
+def test_large_parts_are_not_copied_and_adjacent_small_parts_are_joined():
     large = bytearray(JOIN_BYTES_MAX)
     chunks = join_small_parts([b"a", memoryview(b"b"), large, b"c", b"d"])
     assert chunks[0] == b"ab"

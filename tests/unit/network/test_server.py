@@ -18,10 +18,10 @@ from tests.unit.network.harness import answer_later, framed, serving
 MIB = 1024 * 1024
 
 
-# --- frames and answers ---------------------------------------------------------------------------------------
+# --- frames and responses -----------------------------------------------------------------------------------------
 
 
-async def test_a_frame_split_at_any_byte_is_one_frame():
+async def test_frame_split_at_any_byte_is_reassembled():
     async with serving() as served:
         stream = framed(b"first frame", b"second")
         for split in range(1, len(stream)):
@@ -88,7 +88,7 @@ async def test_handler_can_respond_on_another_connection():
         assert await consumer.receive() == b"woken"
 
 
-async def test_a_handler_may_keep_its_frames():
+async def test_handler_can_keep_its_frames():
     kept = []
 
     def on_frame(connection, frame, reply):
@@ -199,7 +199,7 @@ async def test_pause_reading_pauses_all_connections():
         await busy.ask(b"hello")
         await busy.ask(b"the last straw")
         busy.send(b"more")
-        quiet.send(b"from the quiet one")  # its first frame is taken, for it was not known to send
+        quiet.send(b"from the quiet one")  # delivered, because a connection is paused only once it sends
         assert await quiet.receive() == b"from the quiet one"
         quiet.send(b"second")
         late = await served.connect()
@@ -212,7 +212,7 @@ async def test_pause_reading_pauses_all_connections():
         assert await late.ask(b"later") == b"later"
 
 
-# --- limits and ends ------------------------------------------------------------------------------------------
+# --- limits and closing -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("size", [0, -1, 1_001, 2**31 - 1])
@@ -232,7 +232,7 @@ async def test_invalid_size_closes_the_connection_after_earlier_responses(size, 
     ("hello", "name"),
     [(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "an HTTP request"), (b"\x16\x03\x01\x02\x00\x01", "a TLS hello")],
 )
-async def test_a_foreign_protocol_is_named_at_debug_level_only(hello, name, caplog):
+async def test_foreign_protocol_is_logged_at_debug_level_only(hello, name, caplog):
     caplog.set_level(logging.DEBUG, logger="exactlog.network")
     async with serving() as served:
         peer = await served.connect()
@@ -297,7 +297,7 @@ async def test_idle_sweep_runs_on_a_timer():
         assert await peer.until_closed() == b""
 
 
-async def test_a_closing_connection_whose_peer_takes_nothing_is_dropped_after_a_while():
+async def test_closing_connection_is_dropped_after_the_linger_time():
     async with serving(answer_later, close_linger_ms=500) as served:
         peer = await served.connect(receive_buffer_bytes=64 * 1024)
         peer.send(b"fetch")
@@ -315,7 +315,7 @@ async def test_a_closing_connection_whose_peer_takes_nothing_is_dropped_after_a_
         assert served.metric('connection_close_total{reason="enough"}') == 1
 
 
-async def test_a_handler_that_fails_closes_its_connection_alone(caplog):
+async def test_failing_handler_closes_only_its_connection(caplog):
     def on_frame(connection, frame, reply):
         if frame == b"bad":
             raise ValueError("the story of the failure")
@@ -357,7 +357,7 @@ async def test_handler_error_on_open_or_close_affects_no_other_connection(caplog
     assert caplog.text.count("handler failed") == 2
 
 
-async def test_a_peer_that_leaves_or_vanishes_is_forgotten():
+async def test_closed_or_reset_connection_is_removed():
     async with serving(answer_later) as served:
         leaver, vanisher = await served.connect(), await served.connect()
         for peer in (leaver, vanisher):
@@ -381,7 +381,7 @@ async def test_frames_sent_before_a_disconnect_are_handled():
         assert served.handler.frames == [b"acks=0", b"acks=0"]
 
 
-async def test_a_connection_has_a_peer_an_id_and_room_for_a_session():
+async def test_connection_has_a_peer_address_an_id_and_a_session():
     async with serving() as served:
         first, second = await served.connect(), await served.connect()
         await first.ask(b"x")
@@ -431,14 +431,14 @@ async def test_stop_finishes_requests_in_flight_and_accepts_no_new_ones():
         assert len(served.handler.closed) == 2
 
 
-async def test_stop_ends_connections_that_their_peers_have_reset_a_moment_ago(caplog):
+async def test_stop_handles_connections_that_were_just_reset(caplog):
     async with serving() as served:
         sockets = [socket.create_connection(served.address) for _ in range(3)]
         await served.handler.until(lambda: len(served.handler.opened) == 3)
         for peer in sockets:
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             peer.close()
-        await served.server.stop(drain_ms=60_000)  # before the loop has heard of it
+        await served.server.stop(drain_ms=60_000)  # before the event loop sees the resets
         assert served.server.connection_count == 0
     assert caplog.text == ""
 
@@ -484,7 +484,7 @@ async def test_abort_drops_every_socket_without_responding(caplog):
     assert caplog.text == ""
 
 
-async def test_a_port_that_is_taken_is_a_clear_error_and_free_again_after_stop():
+async def test_port_in_use_raises_listen_error_and_is_free_after_stop():
     async with serving() as served:
         port = served.address[1]
         peer = await served.connect()
@@ -501,7 +501,7 @@ async def test_a_port_that_is_taken_is_a_clear_error_and_free_again_after_stop()
         await successor.stop(drain_ms=0)
 
 
-async def test_a_name_is_listened_on_by_its_ipv4_address():
+async def test_host_name_resolves_to_its_ipv4_address():
     async with serving() as served:
         server = served.another_server()
         host, port = await server.start("localhost", 0)

@@ -24,11 +24,11 @@ def file(tmp_path):
     return write
 
 
-def test_without_any_source_the_defaults_hold():
+def test_defaults_apply_without_any_source():
     assert load_config() == BrokerConfig(data_dir=Path("exactlog-data"))
 
 
-def test_a_file_gives_keys_plain_or_quoted(file):
+def test_file_keys_may_be_bare_or_quoted(file):
     config = load_config(
         file(
             """
@@ -58,7 +58,7 @@ def test_flag_overrides_environment_which_overrides_file(file):
 
 
 @pytest.mark.parametrize("key", BROKER_CONFIG_KEYS, ids=lambda key: key.name)
-def test_every_key_can_be_set_by_a_variable(key):
+def test_every_key_can_be_set_by_an_environment_variable(key):
     variable = "EXACTLOG_" + key.name.replace(".", "_").upper()
     environment = {variable: format_config_value(key.default)}
 
@@ -118,7 +118,7 @@ def test_unknown_key_error_names_its_source_and_the_nearest_key(file):
         assert nearest in hint
 
 
-def test_an_unknown_key_with_none_near_it_points_to_the_list():
+def test_unknown_key_without_a_close_match_points_to_the_documentation():
     assert "docs/configuration.md" in message_of(overrides=[("zzz", "1")])[1]
     assert "Unset" in message_of(environment={"EXACTLOG_Z": "1"})[1]
 
@@ -139,7 +139,7 @@ def test_conflicting_values_error_names_both_sources(file):
     assert hint
 
 
-def test_one_setting_by_both_its_names_must_have_one_value(file):
+def test_key_set_by_both_its_names_must_have_one_value(file):
     path = file("[broker]\nmax_timeout_ms = 60000\n")
 
     assert load_config(path, overrides=[("transaction.max.timeout.ms", "60000")]).transaction_max_timeout_ms == 60000
@@ -147,16 +147,16 @@ def test_one_setting_by_both_its_names_must_have_one_value(file):
     assert mentions(message, "transaction.max.timeout.ms", 60000, path, 1000, "command line")
 
 
-def test_a_flag_given_twice_must_have_one_value():
+def test_repeated_flag_must_have_one_value():
     assert mentions(message_of(overrides=[("port", "1"), ("port", "2")])[0], "port", " 1 ", " 2 ")
     assert load_config(overrides=[("port", "1"), ("port", "1")]).port == 1
 
 
-def test_a_missing_file_is_named(tmp_path):
+def test_missing_file_error_names_the_path(tmp_path):
     assert mentions(message_of(tmp_path / "no.toml")[0], tmp_path / "no.toml", os.strerror(errno.ENOENT))
 
 
-def test_a_file_that_is_not_toml_is_named_with_the_line(file):
+def test_invalid_toml_error_names_the_line(file):
     message, hint = message_of(file("[broker]\nconnections.max = 1\nconnections.max.idle.ms = 2\n"))
 
     assert "TOML" in message

@@ -1,4 +1,4 @@
-"""A partition that cannot be opened, or has stopped, keeps its part of the commit journal, and not the whole of it."""
+"""The commit journal keeps the records of an unopenable or stopped partition, and drops those of the others."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def broker(tmp_path):
 
 
 def journal_of(broker):
-    """The names of the files, and of the partitions that they speak of; looked at when one is old enough to go."""
+    """Return the names of the commit journal files, and the partitions that they have records for."""
     directory = broker.data_dir / "journal"
     names = sorted(path.name for path in directory.iterdir())
     partitions = set()
@@ -33,7 +33,7 @@ def journal_of(broker):
         try:
             content = (directory / name).read_bytes()
             rounds = list(find_rounds(content, decode_file_header(content, number=parse_journal_name(name))))
-        except (FileNotFoundError, DecodeError):  # it has gone meanwhile, or is being made
+        except (FileNotFoundError, DecodeError):  # the file was just deleted, or is being created
             return journal_of(broker)
         for found in rounds:
             partitions |= {partition.directory for partition in found.round.partitions}
@@ -50,7 +50,10 @@ def wait_for_the_rest_to_go(broker):
 
 
 def closed_topic(broker):
-    """Two topics: one with a damaged version and records that have none; the broker has been started again."""
+    """Create two topics and restart the broker. One topic has a corrupt version and records without a version.
+
+    Return both topics and a function that repairs the corrupt version.
+    """
     with RawClient(broker.port) as client:
         closed, other = client.create_topic("closed"), client.create_topic("other")
         client.produce(closed, batch_of(b"a"))

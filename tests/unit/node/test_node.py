@@ -19,7 +19,7 @@ async def start_and_stop(config):
     await node.stop()
 
 
-async def test_a_data_directory_keeps_the_node_id_it_was_created_with(tmp_path):
+async def test_data_directory_rejects_another_node_id(tmp_path):
     await start_and_stop(BrokerConfig(data_dir=tmp_path, port=0, node_id=4))
 
     with pytest.raises(ConfigError, match=r"node 4.*node\.id is 5") as caught:

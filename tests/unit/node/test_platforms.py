@@ -28,7 +28,7 @@ F_FULLFSYNC = 51
 
 @pytest.fixture
 def macos(monkeypatch, tmp_path):
-    """No fdatasync, pwritev, syncfs or /proc. Records the sync calls, which fail with `error` if that is set."""
+    """Simulate macOS: no fdatasync, pwritev, syncfs or /proc. Sync calls are recorded, and fail if `error` is set."""
     system = SimpleNamespace(calls=[], error=0)
     real_fcntl = fcntl.fcntl
 

@@ -1,4 +1,4 @@
-"""What a broker counts of its storage: commits, conflicts, rounds, syncs, versions, checkpoints and recoveries."""
+"""Storage metrics: commits, conflicts, group commits, syncs, versions, checkpoints and recoveries."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.support.watching import wait_published, wait_until
 pytestmark = pytest.mark.both_engines
 
 SYNCS_OF_A_VERSION = {"files": 1, "journal": 2}
-"""Of its segment; or of the journal, by its round and by its publication."""
+"""The files engine syncs the segment. The other syncs the commit journal at the commit and at the publication."""
 
 
 @pytest.fixture(params=SYNCS_OF_A_VERSION)
@@ -26,7 +26,7 @@ def broker(tmp_path, engine):
 
 
 def produce_versions(broker, client, topic, count):
-    """Each batch is a version of its own, whether rounds publish what they commit or not."""
+    """Produce batches and wait for each to be published, so that each is one version with either engine."""
     for _ in range(count):
         client.produce(topic, batch_of(b"v"))
         wait_published(broker)
@@ -60,7 +60,7 @@ def test_checkpoint_age_counts_from_the_first_later_commit(broker):
         topic = client.create_topic()
         produce_versions(broker, client, topic, 10)
         broker.clock.advance_ms(7_000)
-        wait_until(lambda: age() == 0)  # as new as the table, once it is written
+        wait_until(lambda: age() == 0)  # the age is 0 once the checkpoint is written
         produce_versions(broker, client, topic, 1)
 
         wait_until(lambda: age() >= 7)

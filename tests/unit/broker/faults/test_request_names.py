@@ -1,4 +1,4 @@
-"""What a request is about is found whatever its API calls it."""
+"""`names_of` finds the topics, partitions, groups and transactional ids of a request, in any API."""
 
 import uuid
 
@@ -97,5 +97,5 @@ CASES = {
 
 
 @pytest.mark.parametrize(("request_", "expected"), CASES.values(), ids=CASES)
-def test_what_a_request_names(request_, expected):
+def test_names_of_returns_the_resources_of_a_request(request_, expected):
     assert names_of(request_) == expected

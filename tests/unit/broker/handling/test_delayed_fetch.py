@@ -1,4 +1,4 @@
-"""A fetch that waits goes off once, harms nobody when it fails, and is gone with its client."""
+"""A delayed fetch completes once, fails only its own connection, and is cancelled when its client disconnects."""
 
 import asyncio
 import logging
@@ -16,10 +16,10 @@ NEVER_MS = 3_600_000
 
 
 class FakePartition:
-    """Of ten bytes at each offset."""
+    """A partition with ten bytes per offset."""
 
     def __init__(self):
-        self.committed = self  # what a fetch watches and counts by
+        self.committed = self  # the fetch watches and measures `committed`
         self.size_bytes = 0
         self.last_stable_offset = 0
         self.failure = None
@@ -76,7 +76,7 @@ async def timers(clock):
 
 @pytest.fixture
 def context_of(timers):
-    """Makes a request that came over a connection and is never to be answered for real."""
+    """Return a factory for request contexts on a connection. No real response is sent."""
 
     def context_of(connection):
         return RequestContext(SimpleNamespace(timers=timers), 1, 12, None, 1, connection, None, None)
@@ -91,7 +91,7 @@ def connection():
 
 @pytest.fixture
 def start(connection, context_of):
-    """Begins to wait for 100 bytes of some partitions; gives the times it went off."""
+    """Return a function that starts a fetch for 100 bytes and returns a list with one entry per completion."""
 
     def start(*partitions, wait_ms=NEVER_MS, then=None, is_committed_only=False, offset=0, bytes_wanted=100):
         went_off = []
@@ -108,7 +108,7 @@ def start(connection, context_of):
     return start
 
 
-async def test_it_goes_off_once_its_partitions_have_grown_by_enough_together(start):
+async def test_fetch_completes_once_its_partitions_have_enough_bytes_in_total(start):
     one, two = FakePartition(), FakePartition()
     one.size_bytes = 5_000
     went_off = start(one, two)
@@ -122,7 +122,7 @@ async def test_it_goes_off_once_its_partitions_have_grown_by_enough_together(sta
     assert one.watchers == two.watchers == []
 
 
-async def test_it_goes_off_when_a_partition_fails(start):
+async def test_fetch_completes_when_a_partition_fails(start):
     one, two = FakePartition(), FakePartition()
     went_off = start(one, two)
 
@@ -132,7 +132,7 @@ async def test_it_goes_off_when_a_partition_fails(start):
     assert went_off == [0]
 
 
-async def test_it_goes_off_when_its_time_is_over_by_the_brokers_clock(start, clock, timers):
+async def test_fetch_times_out_by_the_broker_clock(start, clock, timers):
     partition = FakePartition()
     went_off = start(partition, wait_ms=NEVER_MS)
 
@@ -146,7 +146,7 @@ async def test_it_goes_off_when_its_time_is_over_by_the_brokers_clock(start, clo
     assert partition.watchers == []
 
 
-async def test_it_is_gone_with_its_connection(start, connection):
+async def test_fetch_is_cancelled_with_its_connection(start, connection):
     partition = FakePartition()
     went_off = start(partition)
 
@@ -158,7 +158,7 @@ async def test_it_is_gone_with_its_connection(start, connection):
     assert went_off == []
 
 
-async def test_it_leaves_nothing_at_its_connection_when_it_has_gone_off(start, connection):
+async def test_completed_fetch_leaves_no_state_on_its_connection(start, connection):
     partition = FakePartition()
     for _ in range(3):
         start(partition)
@@ -168,7 +168,7 @@ async def test_it_leaves_nothing_at_its_connection_when_it_has_gone_off(start, c
     assert connection.session == {}
 
 
-async def test_it_does_not_read_for_a_connection_that_is_closing(start, connection):
+async def test_fetch_does_not_read_for_a_closing_connection(start, connection):
     partition = FakePartition()
     went_off = start(partition)
 
@@ -178,9 +178,7 @@ async def test_it_does_not_read_for_a_connection_that_is_closing(start, connecti
     assert went_off == []
 
 
-async def test_one_that_fails_closes_its_own_connection_and_wakes_the_others_all_the_same(
-    start, connection, context_of, caplog
-):
+async def test_failing_fetch_closes_its_connection_and_other_fetches_complete(start, connection, context_of, caplog):
     partition = FakePartition()
 
     def fail():
@@ -205,7 +203,7 @@ async def test_one_that_fails_closes_its_own_connection_and_wakes_the_others_all
     assert "a bug" in caplog.text
 
 
-async def test_a_client_that_was_gone_before_the_wait_began_is_not_waited_for(connection, start):
+async def test_fetch_does_not_wait_on_an_already_closed_connection(connection, start):
     connection.is_closing = True
     partition = FakePartition()
 
@@ -215,16 +213,16 @@ async def test_a_client_that_was_gone_before_the_wait_began_is_not_waited_for(co
     assert connection.session is None
 
 
-# --- of what is stable ----------------------------------------------------------------------------------------------
+# --- read_committed -----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def start_stable(start):
-    """Begins to wait for what is stable behind an offset, 100 bytes of it."""
+    """Return a function that starts a read_committed fetch for 100 stable bytes after an offset."""
     return lambda *partitions, **fields: start(*partitions, is_committed_only=True, **fields)
 
 
-async def test_what_is_committed_and_not_stable_does_not_wake_a_reader_of_what_is(start_stable):
+async def test_read_committed_fetch_waits_for_stable_bytes(start_stable):
     partition = FakePartition()
     went_off = start_stable(partition)
 
@@ -237,7 +235,7 @@ async def test_what_is_committed_and_not_stable_does_not_wake_a_reader_of_what_i
     assert went_off == [5_000]
 
 
-async def test_what_becomes_stable_counts_over_all_partitions(start_stable):
+async def test_stable_bytes_are_summed_over_all_partitions(start_stable):
     one, two = FakePartition(), FakePartition()
     went_off = start_stable(one, two)
 
@@ -250,7 +248,7 @@ async def test_what_becomes_stable_counts_over_all_partitions(start_stable):
 
 
 @pytest.mark.parametrize("bytes_wanted", [1, 10])
-async def test_what_becomes_stable_below_its_offset_does_not_count(start_stable, bytes_wanted):
+async def test_stable_bytes_below_the_fetch_offset_do_not_count(start_stable, bytes_wanted):
     partition = FakePartition()
     went_off = start_stable(partition, offset=7, bytes_wanted=bytes_wanted)
 
@@ -262,7 +260,7 @@ async def test_what_becomes_stable_below_its_offset_does_not_count(start_stable,
 
 
 @pytest.mark.parametrize("damage", [DamageError("for a test"), OSError("for a test")])
-async def test_one_that_cannot_count_goes_off_so_that_its_answer_tells_why(start_stable, damage):
+async def test_fetch_completes_if_counting_bytes_fails(start_stable, damage):
     partition = FakePartition()
     partition.damage = damage
     went_off = start_stable(partition)

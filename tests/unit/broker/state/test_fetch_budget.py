@@ -1,4 +1,4 @@
-"""What readers do not take cannot pile up; and every reader moves on."""
+"""The fetch budget bounds unread response bytes, and still lets every consumer make progress."""
 
 import pytest
 
@@ -10,11 +10,11 @@ from tests.support.raw_client import RawClient, base_offsets, batch_of
 @pytest.mark.parametrize(
     ("wanted", "in_flight", "allowed"), [(50, 0, 50), (500, 0, 100), (50, 80, 20), (50, 100, 0), (50, 1_000, 0)]
 )
-def test_no_more_is_read_than_the_budget_leaves(wanted, in_flight, allowed):
+def test_fetch_size_is_clipped_to_the_remaining_budget(wanted, in_flight, allowed):
     assert FetchBudget(100, bytes_in_flight=lambda: in_flight).clip(wanted) == allowed
 
 
-def test_a_spent_budget_still_lets_every_reader_have_a_batch_at_a_time():
+def test_exhausted_budget_still_allows_one_batch_per_fetch():
     with Broker(config={"in.memory": True, "fetch.bytes.in.flight.max": 1}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         for _ in range(3):

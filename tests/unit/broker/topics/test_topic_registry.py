@@ -1,4 +1,4 @@
-"""Topics come, are opened and go, whoever else does the same at the same moment."""
+"""Creating, opening and deleting topics, also concurrently."""
 
 import asyncio
 import errno
@@ -36,18 +36,18 @@ def opens(registry, monkeypatch):
     return opened
 
 
-async def test_a_partition_that_is_open_is_not_opened_again(registry, opens):
+async def test_open_partition_is_not_opened_again(registry, opens):
     await create(registry, "t")
 
     await registry.open("t", 0)
     first = registry.partition("t", 0)
-    await registry.open("t", 0)  # by one who looked while it was still closed
+    await registry.open("t", 0)  # as by a caller that saw it while it was still closed
 
     assert registry.partition("t", 0) is first
     assert len(opens) == 1
 
 
-async def test_a_partition_is_opened_once_however_many_ask_at_once(registry, opens):
+async def test_concurrent_requests_open_a_partition_once(registry, opens):
     await create(registry, "t", partitions=2)
 
     await asyncio.gather(*(registry.open("t", index % 2) for index in range(50)))
@@ -56,7 +56,7 @@ async def test_a_partition_is_opened_once_however_many_ask_at_once(registry, ope
     assert all(isinstance(registry.partition("t", index), PartitionLog) for index in (0, 1))
 
 
-async def test_what_is_not_there_is_told_apart_from_what_is_not_open(registry):
+async def test_unknown_partition_is_distinguished_from_an_unopened_one(registry):
     await create(registry, "t", partitions=2)
 
     answers = [registry.partition(name, index) for name, index in (("t", 0), ("t", 1), ("t", 2), ("t", -1), ("u", 0))]
@@ -64,7 +64,7 @@ async def test_what_is_not_there_is_told_apart_from_what_is_not_open(registry):
     assert [type(answer) for answer in answers] == [NotOpenYet] * 2 + [UnknownTopicOrPartition] * 3
 
 
-async def test_a_damaged_partition_stops_alone_and_says_why(registry, monkeypatch):
+async def test_corrupt_partition_stops_with_the_reason_and_others_open(registry, monkeypatch):
     await create(registry, "t", partitions=2)
     open_on_disk = registry._store.open
 
@@ -81,7 +81,7 @@ async def test_a_damaged_partition_stops_alone_and_says_why(registry, monkeypatc
     assert [partition.topic_partition.partition for partition in registry.open_partitions()] == [1]
 
 
-async def test_a_stopped_partition_is_not_opened_again_and_goes_with_its_topic(registry, opens, monkeypatch):
+async def test_stopped_partition_is_not_reopened_until_its_topic_is_recreated(registry, opens, monkeypatch):
     topic = await create(registry, "t", partitions=2)
     monkeypatch.setattr(registry, "_before_use", [damaged_at_first()])
     for _ in range(2):
@@ -108,7 +108,7 @@ def damaged_at_first():
     return prepare
 
 
-async def test_a_topic_deleted_while_a_partition_opens_is_gone(registry, monkeypatch):
+async def test_topic_deleted_while_a_partition_opens_is_removed(registry, monkeypatch):
     topic = await create(registry, "t")
     may_open, open_on_disk = threading.Event(), registry._store.open
 
@@ -128,7 +128,7 @@ async def test_a_topic_deleted_while_a_partition_opens_is_gone(registry, monkeyp
     assert registry.topics() == []
 
 
-async def test_of_topics_created_at_once_under_colliding_names_one_comes_to_be(registry):
+async def test_concurrent_creates_with_colliding_names_create_one_topic(registry):
     outcomes = await asyncio.gather(*(create(registry, name) for name in ("a.b", "a_b", "a.b")), return_exceptions=True)
 
     refused = [outcome.error_code for outcome in outcomes if isinstance(outcome, KafkaError)]
@@ -136,7 +136,7 @@ async def test_of_topics_created_at_once_under_colliding_names_one_comes_to_be(r
     assert [topic.name for topic in registry.topics()] == ["a.b"]
 
 
-async def test_a_name_is_free_again_once_its_topic_is_deleted(registry):
+async def test_name_can_be_reused_after_the_topic_is_deleted(registry):
     first = await create(registry, "a.b")
     await registry.delete(first)
 
@@ -146,7 +146,7 @@ async def test_a_name_is_free_again_once_its_topic_is_deleted(registry):
     assert registry.by_id(second.topic_id) is registry.by_name("a_b") is second
 
 
-async def test_a_topic_is_deleted_once(registry):
+async def test_concurrent_deletes_succeed_once(registry):
     topic = await create(registry, "t")
 
     outcomes = await asyncio.gather(registry.delete(topic), registry.delete(topic), return_exceptions=True)
@@ -155,7 +155,7 @@ async def test_a_topic_is_deleted_once(registry):
     assert outcomes[1].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-async def test_a_disk_that_refuses_leaves_no_half_topic(registry, monkeypatch):
+async def test_disk_error_during_create_leaves_no_partial_topic(registry, monkeypatch):
     create_on_disk = registry._store.create
 
     def fill_up(key, *args, **options):
@@ -176,7 +176,7 @@ async def test_a_disk_that_refuses_leaves_no_half_topic(registry, monkeypatch):
     assert isinstance(registry.partition("t", 1), PartitionLog)
 
 
-async def test_a_catalog_that_refuses_leaves_the_topics_as_they_were(registry, monkeypatch):
+async def test_catalog_error_leaves_the_topics_unchanged(registry, monkeypatch):
     topic = await create(registry, "t")
 
     def refuse(*args):
@@ -194,7 +194,7 @@ async def test_a_catalog_that_refuses_leaves_the_topics_as_they_were(registry, m
     assert [entry.name for entry in registry._catalog.topics()] == ["u"]
 
 
-async def test_a_topic_whose_files_cannot_be_removed_is_deleted_all_the_same(node, registry, monkeypatch):
+async def test_topic_is_deleted_even_if_its_files_cannot_be_removed(node, registry, monkeypatch):
     topic = await create(registry, "t")
 
     def refuse(*args):
@@ -214,7 +214,7 @@ async def test_a_topic_whose_files_cannot_be_removed_is_deleted_all_the_same(nod
     restarted.close()
 
 
-async def test_what_a_crash_left_half_created_or_half_deleted_is_removed_at_the_next_start(node, registry):
+async def test_half_created_and_half_deleted_topics_are_removed_at_startup(node, registry):
     await create(registry, "live")
     catalog, store = registry._catalog, registry._store
     for name, state in (("being-born", TopicState.CREATING), ("dying", TopicState.DELETING)):
@@ -228,7 +228,7 @@ async def test_what_a_crash_left_half_created_or_half_deleted_is_removed_at_the_
     restarted.close()
 
 
-async def test_a_catalog_with_a_configuration_that_cannot_be_is_damage(node, registry):
+async def test_invalid_stored_topic_config_raises_damage_error(node, registry):
     catalog = registry._catalog
     catalog.add_topic(CatalogTopic("t", uuid.uuid4(), 1, {"retention.ms": "soon"}, TopicState.LIVE, 0))
     restarted = TopicRegistry(

@@ -45,13 +45,13 @@ _BITS = {"b": 8, "h": 16, "i": 32, "q": 64}
 
 
 def name_of(case):
-    """The name of a test case: `FetchRequest-v12`."""
+    """Return the id of a test case, such as `FetchRequest-v12`."""
     message, version = case
     return f"{message.__name__}-v{version}"
 
 
 def any_number(name: str) -> None:
-    """No restriction."""
+    """Allow any number in any field."""
 
 
 def messages(message: type[Message], version: int, numbers: Numbers = any_number) -> SearchStrategy:

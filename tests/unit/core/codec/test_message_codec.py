@@ -1,4 +1,4 @@
-"""Encoding and decoding, on messages made for the purpose: every type and every rule, byte by byte."""
+"""Byte-level tests of every wire type and encoding rule, on purpose-built messages."""
 
 from typing import Annotated
 from uuid import UUID
@@ -55,7 +55,7 @@ def test_scalars_are_big_endian_in_every_version():
     assert decode(Scalars, 0, expected) == message
 
 
-def test_any_byte_but_zero_is_true():
+def test_any_nonzero_byte_decodes_as_true():
     assert decode(Scalars, 0, b"\x02" + bytes(45)).flag is True
 
 
@@ -70,7 +70,7 @@ class Texts(Message):
     value: Bytes | None = None
 
 
-def test_before_flexible_versions_lengths_are_fixed_and_null_is_minus_one():
+def test_non_flexible_length_is_fixed_width_and_null_is_minus_one():
     message = Texts(name="é", note=None, key=b"k", value=None)
     expected = b"\x00\x02\xc3\xa9" + b"\xff\xff" + b"\x00\x00\x00\x01k" + b"\xff\xff\xff\xff"
 
@@ -78,7 +78,7 @@ def test_before_flexible_versions_lengths_are_fixed_and_null_is_minus_one():
     assert decode(Texts, 1, expected) == message
 
 
-def test_in_flexible_versions_lengths_are_varints_of_one_more_and_null_is_zero():
+def test_flexible_length_is_a_varint_plus_one_and_null_is_zero():
     message = Texts(name="é", note=None, key=b"k" * 200, value=b"v")
     expected = b"\x03\xc3\xa9" + b"\x00" + b"\xc9\x01" + b"k" * 200 + b"\x02v" + b"\x00"
 
@@ -87,7 +87,7 @@ def test_in_flexible_versions_lengths_are_varints_of_one_more_and_null_is_zero()
 
 
 @pytest.mark.parametrize("buffer_type", [bytes, bytearray, memoryview])
-def test_a_varint_may_take_more_bytes_than_it_needs(buffer_type):
+def test_overlong_varint_is_accepted(buffer_type):
     encoded = b"\x83\x80\x00\xc3\xa9" + b"\x80\x00" + b"\x82\x80\x80\x00k" + b"\x81\x00" + b"\x81\x00\x85\x00\x81\x00x"
     expected = Texts(name="é", note=None, key=b"k", value=b"")
 
@@ -96,7 +96,7 @@ def test_a_varint_may_take_more_bytes_than_it_needs(buffer_type):
         decode(Texts, 2, b"\x80\x00" + bytes(10))
 
 
-def test_null_where_the_version_does_not_allow_it_is_an_error_both_ways():
+def test_null_in_a_non_nullable_field_fails_encoding_and_decoding():
     with pytest.raises(EncodeError, match="Texts v0: note is null"):
         encode(Texts(note=None), 0)
     with pytest.raises(DecodeError, match="Texts v0: note is null"):
@@ -105,12 +105,12 @@ def test_null_where_the_version_does_not_allow_it_is_an_error_both_ways():
         decode(Texts, 2, bytes(20))
 
 
-def test_a_negative_length_that_is_not_null_is_an_error():
+def test_negative_length_other_than_null_is_rejected():
     with pytest.raises(DecodeError, match=r"Texts v1: note .* -2"):
         decode(Texts, 1, b"\x00\x00\xff\xfe" + bytes(20))
 
 
-def test_a_length_beyond_the_end_is_an_error_that_says_how_far():
+def test_length_past_the_end_is_rejected_with_both_sizes():
     with pytest.raises(DecodeError, match=r"Texts v1: name .* 5, .* 4 bytes"):
         decode(Texts, 1, b"\x00\x05abcd")
 
@@ -123,7 +123,7 @@ def test_text_is_strict_utf8():
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_string_holds_32767_bytes_in_every_version(version):
+def test_string_limit_is_32767_bytes_in_every_version(version):
     longest = Texts(name="x" * 32_767)
     too_long = Texts(name="x" * 32_768)
 
@@ -132,7 +132,7 @@ def test_a_string_holds_32767_bytes_in_every_version(version):
         encode(too_long, version)
 
 
-def test_a_compact_string_that_claims_more_is_an_error():
+def test_compact_string_over_the_limit_is_rejected():
     with pytest.raises(DecodeError, match=r"Texts v2: name .* 32768"):
         decode(Texts, 2, b"\x81\x80\x02" + b"x" * 32_768 + bytes(10))
 
@@ -153,7 +153,7 @@ class Lists(Message):
     items: tuple[Item, ...] | None = ()
 
 
-def test_arrays_before_flexible_versions():
+def test_array_encoding_in_non_flexible_versions():
     message = Lists(numbers=(1, 2), names=None, ids=(SOME_UUID,), items=(Item(name="a", amount=5),))
     expected = (
         b"\x00\x00\x00\x02\x00\x00\x00\x01\x00\x00\x00\x02"
@@ -165,7 +165,7 @@ def test_arrays_before_flexible_versions():
     assert decode(Lists, 1, expected) == message
 
 
-def test_arrays_in_flexible_versions():
+def test_array_encoding_in_flexible_versions():
     message = Lists(numbers=tuple(range(130)), names=("x",), items=None)
     numbers = b"".join(number.to_bytes(4, "big") for number in range(130))
     expected = b"\x83\x01" + numbers + b"\x02\x02x" + b"\x01" + b"\x00" + b"\x00"
@@ -174,14 +174,14 @@ def test_arrays_in_flexible_versions():
     assert decode(Lists, 2, expected) == message
 
 
-def test_null_in_place_of_an_array_that_may_not_be_null_is_an_error():
+def test_null_in_a_non_nullable_array_is_rejected():
     with pytest.raises(DecodeError, match="Lists v2: numbers is null"):
         decode(Lists, 2, bytes(10))
     with pytest.raises(DecodeError, match="Lists v1: numbers is null"):
         decode(Lists, 1, b"\xff" * 10)
 
 
-def test_a_count_is_checked_against_the_bytes_its_elements_need():
+def test_array_count_is_checked_against_the_remaining_bytes():
     with pytest.raises(DecodeError, match=r"Lists v1: numbers .* 3, .* 11 bytes"):
         decode(Lists, 1, b"\x00\x00\x00\x03" + bytes(11))
 
@@ -194,14 +194,14 @@ class Optional(Message):
     item: Item | None = None
 
 
-def test_a_structure_that_may_be_null_has_a_byte_before_it():
+def test_nullable_structure_has_a_presence_byte():
     assert encode_bytes(Optional(), 1) == b"\xff\x00"
     assert encode_bytes(Optional(item=Item(name="a", amount=1)), 1) == b"\x01\x02a\x00\x00\x00\x01\x00\x00"
     assert decode(Optional, 1, b"\xff\x00") == Optional()
     assert decode(Optional, 1, b"\x01\x02a\x00\x00\x00\x01\x00\x00") == Optional(item=Item(name="a", amount=1))
 
 
-def test_any_other_byte_before_it_is_an_error():
+def test_invalid_presence_byte_is_rejected():
     with pytest.raises(DecodeError, match=r"Optional v1: item .* 2$"):
         decode(Optional, 1, b"\x02\x02a\x00\x00\x00\x01\x00\x00")
 
@@ -219,12 +219,12 @@ class Tagged(Message):
     place: Annotated[Item, Field("3+", tag=3)] = Item()
 
 
-def test_tagged_fields_are_sent_only_where_they_differ_from_the_default():
+def test_tagged_field_with_its_default_value_is_omitted():
     assert encode_bytes(Tagged(kept=5), 2) == b"\x05\x00"
     assert decode(Tagged, 2, b"\x05\x00") == Tagged(kept=5)
 
 
-def test_tagged_fields_are_sent_in_the_order_of_their_tags():
+def test_tagged_fields_are_written_in_tag_order():
     message = Tagged(second=7, first="x", far=(Item(name="y", amount=0),), plain_then_tagged=1)
     expected = (
         b"\x00\x04"  # kept, four tagged fields
@@ -238,7 +238,7 @@ def test_tagged_fields_are_sent_in_the_order_of_their_tags():
     assert decode(Tagged, 2, expected) == message
 
 
-def test_a_field_may_be_plain_first_and_tagged_later():
+def test_field_can_become_tagged_in_a_later_version():
     message = Tagged(plain_then_tagged=9)
 
     assert encode_bytes(message, 1) == b"\x00\x09\x00"
@@ -246,7 +246,7 @@ def test_a_field_may_be_plain_first_and_tagged_later():
     assert decode(Tagged, 1, b"\x00\x09\x00") == decode(Tagged, 2, b"\x00\x01\x02\x01\x09") == message
 
 
-def test_a_tagged_structure_has_tagged_fields_of_its_own():
+def test_tagged_structure_has_its_own_tag_section():
     message = Tagged(place=Item(name="a", amount=2))
 
     assert encode_bytes(message, 3) == b"\x00\x01\x03\x07\x02a\x00\x00\x00\x02\x00"
@@ -260,19 +260,19 @@ def test_unknown_tagged_fields_are_skipped_between_known_ones():
     assert decode(Optional, 1, b"\xff\x01\x09\x03abc") == Optional()
 
 
-def test_a_known_tagged_field_must_fill_its_size():
+def test_known_tagged_field_must_match_its_declared_size():
     with pytest.raises(DecodeError, match=r"Tagged v2: second .* 3 bytes"):
         decode(Tagged, 2, b"\x00\x01\x01\x03\x00\x07\x00")
 
 
-def test_a_tagged_field_that_is_cut_short_is_an_error():
+def test_truncated_tagged_field_is_rejected():
     with pytest.raises(DecodeError, match=r"Tagged v2: \(tagged field\) .* 100"):
         decode(Tagged, 2, b"\x00\x01\x01\x64\x00\x07")
     with pytest.raises(DecodeError, match="Optional v1 is truncated"):
         decode(Optional, 1, b"\xff\x01\x01\x64\x00\x07")
 
 
-def test_a_varint_of_more_than_32_bits_is_an_error():
+def test_varint_over_32_bits_is_rejected():
     with pytest.raises(DecodeError, match=r"Lists v2 .* 32 bits"):
         decode(Lists, 2, b"\xff" * 10)
 
@@ -289,13 +289,13 @@ class Changing(Message):
     item: Annotated[Item, Field("3+")] = Item()
 
 
-def test_a_version_has_only_its_own_fields():
+def test_version_encodes_only_its_own_fields():
     assert encode_bytes(Changing(old=1), 1) == b"\x00\x00\x00\x01"
     assert encode_bytes(Changing(new=2), 2) == b"\x00\x00\x00\x02\xff\xff"
     assert decode(Changing, 1, b"\x00\x00\x00\x01") == Changing(old=1)
 
 
-def test_an_ignorable_field_is_dropped_where_the_version_lacks_it():
+def test_ignorable_field_is_dropped_if_the_version_lacks_it():
     assert encode_bytes(Changing(new=5), 1) == b"\xff\xff\xff\xff"
 
 
@@ -308,22 +308,22 @@ def test_an_ignorable_field_is_dropped_where_the_version_lacks_it():
         (Changing(item=Item(name="x")), 2, "item"),
     ],
 )
-def test_any_other_field_cannot_be_dropped(message, version, field):
+def test_non_ignorable_field_fails_if_the_version_lacks_it(message, version, field):
     with pytest.raises(EncodeError, match=f"Changing v{version}: {field} "):
         encode(message, version)
 
 
-def test_that_holds_inside_structures_too():
+def test_nested_non_ignorable_field_fails_if_the_version_lacks_it():
     with pytest.raises(EncodeError, match=r"Lists v0: items\.amount "):
         encode(Lists(items=(Item(amount=3),)), 0)
 
 
-def test_a_number_out_of_range_is_an_error():
+def test_out_of_range_number_is_rejected():
     with pytest.raises(EncodeError, match=r"Scalars v0 .* range"):
         encode(Scalars(short=32_768), 0)
 
 
-def test_there_are_no_other_versions():
+def test_undeclared_version_is_rejected():
     with pytest.raises(EncodeError, match=r"Scalars has no version 2.* 0-1"):
         encode(Scalars(), 2)
     with pytest.raises(DecodeError, match=r"Scalars has no version -1.* 0-1"):
@@ -347,7 +347,7 @@ class Parts(Message):
 LARGE = b"x" * (RECORDS_COPIED_BYTES_MAX + 1)
 
 
-def test_large_records_are_passed_on_without_a_copy():
+def test_large_records_are_not_copied():
     first, second = memoryview(LARGE), bytearray(LARGE)
     message = Parts(parts=(Part(records=first), Part(records=second)), end=7)
 
@@ -358,14 +358,14 @@ def test_large_records_are_passed_on_without_a_copy():
     assert decode(Parts, 1, b"".join(parts)) == message
 
 
-def test_small_records_are_joined_with_what_is_around_them():
+def test_small_records_are_joined_with_adjacent_bytes():
     message = Parts(parts=(Part(records=b"abc"), Part(records=None), Part(records=memoryview(b""))), end=7)
 
     assert len(encode(message, 0)) == 1
     assert decode(Parts, 0, encode_bytes(message, 0)) == message
 
 
-def test_a_message_that_ends_with_large_records_has_no_empty_part_behind_them():
+def test_trailing_large_records_are_not_followed_by_an_empty_part():
     class Last(Message):
         api_key = 99
         versions = "0"
@@ -377,7 +377,7 @@ def test_a_message_that_ends_with_large_records_has_no_empty_part_behind_them():
 
 
 @pytest.mark.parametrize("buffer_type", [bytes, bytearray, memoryview])
-def test_decoded_records_are_a_window_on_the_buffer(buffer_type):
+def test_decoded_records_are_a_view_of_the_buffer(buffer_type):
     buffer = buffer_type(encode_bytes(Parts(parts=(Part(records=b"abc"),)), 0))
 
     records = decode(Parts, 0, buffer).parts[0].records
@@ -387,7 +387,7 @@ def test_decoded_records_are_a_window_on_the_buffer(buffer_type):
 
 
 @pytest.mark.parametrize("buffer_type", [bytes, bytearray, memoryview])
-def test_other_bytes_are_copies(buffer_type):
+def test_decoded_bytes_fields_are_copies(buffer_type):
     buffer = buffer_type(encode_bytes(Texts(key=b"k", value=b"v"), 2))
 
     message = decode(Texts, 2, buffer)
@@ -420,24 +420,24 @@ def test_tagged_fields_need_a_flexible_version():
             compile_function(Early, 0)
 
 
-def test_a_message_is_read_at_its_offset_and_what_is_behind_it_is_left():
+def test_decoder_starts_at_the_offset_and_ignores_trailing_bytes():
     encoded = encode_bytes(Texts(name="abc"), 2)
 
     assert decoder(Texts, 2)(b"before" + encoded + b"behind", 6) == (Texts(name="abc"), 6 + len(encoded))
 
 
-def test_an_offset_beyond_the_end_is_an_error():
+def test_offset_past_the_end_is_rejected():
     with pytest.raises(DecodeError, match="truncated"):
         decode(Texts, 2, b"abc", 10)
 
 
-def test_functions_are_compiled_once():
+def test_encoders_and_decoders_are_compiled_once():
     assert decoder(Texts, 1) is decoder(Texts, 1)
     assert encoder(Texts, 1) is encoder(Texts, 1)
     assert decoder(Texts, 1) is not decoder(Texts, 2)
 
 
-def test_fields_may_be_named_like_the_decoders_own_variables():
+def test_field_names_do_not_collide_with_generated_variables():
     class Awkward(Message):
         api_key = 99
         versions = "1"
@@ -459,7 +459,7 @@ def test_fields_may_be_named_like_the_decoders_own_variables():
     assert decode(Awkward, 1, encode_bytes(message, 1)) == message
 
 
-def test_a_message_without_fields_is_empty_or_one_byte():
+def test_message_without_fields_is_empty_or_one_byte():
     class Empty(Message):
         api_key = 99
         versions = "0-1"
@@ -484,14 +484,14 @@ class Room(Message):
     ratio: Annotated[Float64, Field("2+", tag=1)] = 0.5
 
 
-def test_fields_of_one_name_keep_their_own_defaults():
+def test_fields_with_the_same_name_keep_their_own_defaults():
     message = Room(shelves=(Shelf(), Shelf(item=Item(name="vase", amount=1))))
 
     assert encode_bytes(message, 2) == b"\x03" + b"\xff\x00" + b"\x01\x05vase\x00\x00\x00\x01\x00\x00" + b"\x00"
     assert decode(Room, 2, encode_bytes(message, 2)) == message
 
 
-def test_an_element_counts_for_a_byte_at_least_even_without_fields():
+def test_array_element_without_fields_counts_as_one_byte():
     message = Room(shelves=(Shelf(), Shelf()))
 
     assert encode_bytes(message, 0) == b"\x00\x00\x00\x02"

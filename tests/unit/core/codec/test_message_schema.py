@@ -1,4 +1,4 @@
-"""How declarations are read, and which are refused."""
+"""Parsing and validation of message declarations."""
 
 from typing import Annotated
 from uuid import UUID
@@ -57,25 +57,25 @@ class Letter(Message):
     ("text", "versions"),
     [("3", Versions(3, 3)), ("0-5", Versions(0, 5)), ("3+", Versions(3, 32_767)), ("none", NO_VERSIONS)],
 )
-def test_ranges_are_written_as_kafka_writes_them(text, versions):
+def test_version_ranges_use_kafkas_notation(text, versions):
     assert parse_versions(text) == versions
 
 
-def test_a_range_holds_both_its_ends():
+def test_version_range_includes_both_ends():
     assert [version in Versions(2, 4) for version in range(1, 6)] == [False, True, True, True, False]
     assert 0 not in NO_VERSIONS
 
 
-def test_ranges_overlap_in_the_versions_of_both():
+def test_within_returns_the_intersection():
     assert Versions(2, 9).within(Versions(4, 32_767)) == Versions(4, 9)
 
 
-def test_a_message_knows_its_versions():
+def test_message_exposes_its_version_range_and_flexibility():
     assert versions_of(Letter) == Versions(1, 5)
     assert [is_flexible(Letter, version) for version in (2, 3)] == [False, True]
 
 
-def test_fields_are_read_in_the_order_of_the_wire():
+def test_fields_are_listed_in_wire_order():
     sender, sent_to, via, numbers, label, content = fields_of(Letter)
 
     assert (sender.name, sender.type, sender.versions, sender.nullable) == ("sender", Sized("string"), ALL, ALL)
@@ -86,7 +86,7 @@ def test_fields_are_read_in_the_order_of_the_wire():
     assert (content.type, content.tag, content.tagged) == (Sized("records"), None, NO_VERSIONS)
 
 
-def test_a_message_that_holds_records_somewhere_says_so():
+def test_holds_records_finds_nested_records_fields():
     class Envelope(Structure):
         letters: tuple[Letter, ...] = ()
 
@@ -142,6 +142,6 @@ class TwoTypes(Structure):
         (TwoTypes, "TwoTypes.name .* wire type"),
     ],
 )
-def test_a_declaration_that_makes_no_sense_is_refused_by_name(structure, reason):
+def test_invalid_declaration_is_rejected_with_the_field_name(structure, reason):
     with pytest.raises(InvariantError, match=reason):
         fields_of(structure)

@@ -33,19 +33,19 @@ KNOWN_VARLONGS = [
 
 
 @pytest.mark.parametrize(("value", "encoded"), KNOWN_VARINTS)
-def test_a_varint_has_the_bytes_that_kafka_gives_it(value, encoded):
+def test_varint_bytes_match_kafkas(value, encoded):
     assert encode_varint(value).hex() == encoded
     assert decode_varint(bytes.fromhex(encoded)) == (value, len(encoded) // 2)
 
 
 @pytest.mark.parametrize(("value", "encoded"), KNOWN_VARLONGS)
-def test_a_varlong_has_the_bytes_that_kafka_gives_it(value, encoded):
+def test_varlong_bytes_match_kafkas(value, encoded):
     assert encode_varlong(value).hex() == encoded
     assert decode_varlong(bytes.fromhex(encoded)) == (value, len(encoded) // 2)
 
 
 @given(INT32, st.binary(max_size=3), st.binary(max_size=3))
-def test_a_varint_comes_back_from_the_middle_of_a_buffer(value, before, after):
+def test_varint_round_trips_in_the_middle_of_a_buffer(value, before, after):
     encoded = encode_varint(value)
 
     decoded = decode_varint(memoryview(before + encoded + after), len(before))
@@ -55,14 +55,14 @@ def test_a_varint_comes_back_from_the_middle_of_a_buffer(value, before, after):
 
 @given(INT64)
 @example(2**63 - 1)
-def test_a_varlong_comes_back(value):
+def test_varlong_round_trips(value):
     encoded = encode_varlong(value)
 
     assert decode_varlong(encoded) == (value, len(encoded))
 
 
 @given(INT32)
-def test_both_widths_write_a_small_number_alike(value):
+def test_varint_and_varlong_encode_a_32_bit_value_alike(value):
     assert encode_varint(value) == encode_varlong(value)
 
 
@@ -70,7 +70,7 @@ def test_both_widths_write_a_small_number_alike(value):
     ("encode", "value"),
     [(encode_varint, 2**31), (encode_varint, -(2**31) - 1), (encode_varlong, 2**63), (encode_varlong, -(2**63) - 1)],
 )
-def test_a_number_too_large_for_its_width_is_not_encoded(encode, value):
+def test_out_of_range_value_is_not_encoded(encode, value):
     with pytest.raises(ValueError, match="does not fit"):
         encode(value)
 
@@ -85,13 +85,13 @@ def test_a_number_too_large_for_its_width_is_not_encoded(encode, value):
         (decode_varlong, "ffffffffffffffffffff01"),
     ],
 )
-def test_a_number_longer_than_its_width_is_malformed(decode, encoded):
+def test_overlong_encoding_raises_decode_error(decode, encoded):
     with pytest.raises(DecodeError, match="longer than"):
         decode(bytes.fromhex(encoded))
 
 
 @pytest.mark.parametrize("decode", [decode_varint, decode_varlong])
 @pytest.mark.parametrize("encoded", ["", "80", "ff", "8080", "80808080"])
-def test_a_number_cut_short_runs_off_the_buffer(decode, encoded):
+def test_truncated_encoding_raises_index_error(decode, encoded):
     with pytest.raises(IndexError):
         decode(bytes.fromhex(encoded))

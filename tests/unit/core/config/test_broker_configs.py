@@ -29,7 +29,7 @@ OF_THE_STORE = {"data.dir", "in.memory"}
 
 
 @pytest.mark.parametrize("key", BROKER_CONFIG_KEYS, ids=lambda key: key.name)
-def test_every_key_has_an_attribute_with_its_default_and_a_default_that_is_valid(key):
+def test_every_key_has_an_attribute_and_a_valid_default(key):
     if key.name not in OF_THE_STORE:
         assert getattr(BrokerConfig(), key.attribute) == key.default
     assert parse_config_value(key, format_config_value(key.default)) == Parsed(key.default)
@@ -54,11 +54,11 @@ def test_bounds_apply_to_numbers_only():
             assert key.type in {ConfigType.INT, ConfigType.LONG}
 
 
-def test_nothing_set_gives_the_defaults_and_a_directory():
+def test_empty_config_gives_the_defaults_and_a_data_directory():
     assert validate_broker_config({}) == BrokerConfig(data_dir=Path("exactlog-data"))
 
 
-def test_in_memory_leaves_the_directory_out():
+def test_in_memory_overrides_the_data_directory():
     assert validate_broker_config({"in.memory": "true", "data.dir": "d"}) == BrokerConfig(data_dir=None)
 
 
@@ -94,7 +94,7 @@ def test_values_are_typed():
         ),
     ],
 )
-def test_what_cannot_be_is_refused_with_the_keys_at_fault(texts, reason, keys):
+def test_invalid_config_names_the_offending_keys(texts, reason, keys):
     invalid = validate_broker_config(texts)
 
     assert isinstance(invalid, InvalidConfig)
@@ -102,14 +102,14 @@ def test_what_cannot_be_is_refused_with_the_keys_at_fault(texts, reason, keys):
     assert invalid.keys == keys
 
 
-def test_a_key_is_found_by_each_of_its_names():
+def test_key_is_found_by_its_aliases():
     key = find_broker_config_key("transaction.max.timeout.ms")
 
     assert find_broker_config_key("max_timeout_ms") is key
     assert find_broker_config_key("log.segment.bytes") is find_broker_config_key("segment.bytes")
 
 
-def test_a_name_that_is_no_key_comes_back_with_the_nearest_one():
+def test_unknown_key_gets_the_nearest_name_as_a_hint():
     unknown = find_broker_config_key("flushmode")
     assert isinstance(unknown, UnknownConfig)
     assert unknown.name == "flushmode"
@@ -123,7 +123,7 @@ def test_topics_take_their_defaults_from_the_broker():
     assert BrokerConfig().topic_defaults == KAFKA_TOPIC_DEFAULTS
 
 
-def test_every_broker_key_a_topic_key_names_exists_and_has_the_same_type_and_default():
+def test_broker_keys_match_the_topic_keys_that_they_default():
     for topic_key in TOPIC_CONFIG_KEYS:
         if topic_key.broker_key is not None:
             broker_key = find_broker_config_key(topic_key.broker_key)
@@ -135,7 +135,7 @@ def test_every_broker_key_a_topic_key_names_exists_and_has_the_same_type_and_def
             )
 
 
-def test_a_description_tells_what_was_set_from_what_is_default():
+def test_description_distinguishes_set_values_from_defaults():
     layers = LayeredBrokerConfig(started_with=BrokerConfig(port=1, data_dir=Path("d")))
     entries = {entry.name: entry for entry in describe_broker_config(layers)}
 
@@ -145,7 +145,7 @@ def test_a_description_tells_what_was_set_from_what_is_default():
     assert (entries["data.dir"].value, entries["in.memory"].value) == ("d", "false")
 
 
-def test_what_can_be_changed_while_the_broker_runs_is_not_read_only():
+def test_only_dynamic_keys_are_described_as_writable():
     entries = describe_broker_config(LayeredBrokerConfig(started_with=BrokerConfig()))
 
     assert {entry.name for entry in entries if not entry.is_read_only} == {
@@ -158,13 +158,13 @@ def test_what_can_be_changed_while_the_broker_runs_is_not_read_only():
     }
 
 
-def test_every_broker_key_that_gives_topics_a_default_can_be_changed_while_the_broker_runs():
+def test_every_topic_default_is_a_dynamic_key():
     dynamic = {key.name for key in BROKER_CONFIG_KEYS if key.is_dynamic}
 
     assert {key.broker_key for key in TOPIC_CONFIG_KEYS if key.broker_key is not None} <= dynamic
 
 
-def test_the_broker_runs_with_what_was_set_last_and_most_narrowly():
+def test_narrowest_config_layer_wins():
     layers = LayeredBrokerConfig(
         started_with=BrokerConfig(retention_ms=1, segment_bytes=100, port=7),
         cluster={"retention.ms": "2", "segment.bytes": "200"},
@@ -174,7 +174,7 @@ def test_the_broker_runs_with_what_was_set_last_and_most_narrowly():
     assert layers.in_force() == BrokerConfig(retention_ms=3, segment_bytes=200, port=7)
 
 
-def test_a_layer_with_a_value_that_cannot_be_is_refused():
+def test_layer_with_an_invalid_value_is_rejected():
     layers = LayeredBrokerConfig(started_with=BrokerConfig(), node={"retention.ms": "soon"})
 
     assert layers.in_force() == InvalidConfig(
@@ -182,7 +182,7 @@ def test_a_layer_with_a_value_that_cannot_be_is_refused():
     )
 
 
-def test_the_whole_cluster_is_described_by_what_was_set_for_it_alone():
+def test_cluster_description_lists_only_cluster_settings():
     layers = LayeredBrokerConfig(
         started_with=BrokerConfig(retention_ms=1), cluster={"retention.ms": "2"}, node={"retention.ms": "3"}
     )
@@ -193,7 +193,7 @@ def test_the_whole_cluster_is_described_by_what_was_set_for_it_alone():
     assert len(entry.synonyms) == 1
 
 
-def test_a_broker_in_memory_is_described_as_such():
+def test_in_memory_broker_is_described_without_a_data_directory():
     described = describe_broker_config(LayeredBrokerConfig(started_with=BrokerConfig()))
     entries = {entry.name: entry.value for entry in described}
 
@@ -214,7 +214,7 @@ def test_a_broker_in_memory_is_described_as_such():
         ("h:-1", None),
     ],
 )
-def test_an_address_is_a_host_and_a_port(text, address):
+def test_address_parses_as_host_and_port(text, address):
     assert parse_host_port(text) == address
 
 

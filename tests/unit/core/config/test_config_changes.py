@@ -1,4 +1,4 @@
-"""What a configuration is after the changes a client asks for, and which changes cannot be."""
+"""Applying and validating AlterConfigs and IncrementalAlterConfigs changes."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ def refusal_of(work, *arguments):
     return refused.value.error_code, str(refused.value)
 
 
-def test_keys_are_set_and_dropped_and_the_rest_stays():
+def test_set_and_delete_leave_other_keys_unchanged():
     before = {"retention.ms": "1", "segment.bytes": "2"}
 
     after = changed(before, ("retention.ms", DELETE, None), ("retention.bytes", SET, "3"), ("flush.ms", DELETE, None))
@@ -51,11 +51,11 @@ def test_keys_are_set_and_dropped_and_the_rest_stays():
         ({}, SUBTRACT, "delete", ""),
     ],
 )
-def test_a_list_grows_and_shrinks_from_what_is_set_or_from_the_default(before, operation, given_members, after):
+def test_append_and_subtract_start_from_the_current_or_default_list(before, operation, given_members, after):
     assert changed(before, (POLICY, operation, given_members)) == {POLICY: after}
 
 
-def test_a_list_that_is_not_set_grows_from_what_the_broker_defaults_to():
+def test_append_to_an_unset_list_starts_from_the_broker_default():
     defaults = TopicConfig(cleanup_policy=("compact",))
 
     assert changed({}, (POLICY, APPEND, "delete"), defaults=defaults) == {POLICY: "compact,delete"}
@@ -63,7 +63,7 @@ def test_a_list_that_is_not_set_grows_from_what_the_broker_defaults_to():
 
 @pytest.mark.parametrize("operation", [APPEND, SUBTRACT])
 @pytest.mark.parametrize("name", ["retention.ms", "no.such.key"])
-def test_only_lists_grow_and_shrink(operation, name):
+def test_append_and_subtract_are_rejected_for_non_list_keys(operation, name):
     assert refusal_of(changed, {}, (name, operation, "1")) == (
         ErrorCode.INVALID_CONFIG,
         f"Can't {operation.name} to key {name} because its type is not LIST.",
@@ -79,13 +79,13 @@ def test_only_lists_grow_and_shrink(operation, name):
         ([("a", -1, "1")], "Unknown operation type -1"),
     ],
 )
-def test_what_can_be_of_no_key_is_refused(changes, message):
+def test_malformed_change_list_is_rejected(changes, message):
     refusal = refusal_of(check_changes, [ConfigChange(*change) for change in changes])
 
     assert refusal == (ErrorCode.INVALID_REQUEST, message)
 
 
-def test_replacing_is_setting():
+def test_replacing_builds_set_operations():
     assert replacing([("a", "1"), ("b", None)]) == (ConfigChange("a", SET, "1"), ConfigChange("b", SET, None))
 
 
@@ -96,25 +96,25 @@ def broker_changed(before, *changes, **options):
     return change_broker_config(before, [ConfigChange(*change) for change in changes], **options)
 
 
-def test_what_is_set_on_a_broker_is_kept_by_the_keys_own_name():
+def test_broker_alias_is_stored_under_the_canonical_name():
     after = broker_changed({"segment.bytes": "1"}, ("log.retention.ms", SET, "2"), ("log.segment.bytes", DELETE, None))
 
     assert after == {"retention.ms": "2"}
 
 
-def test_a_replacement_drops_what_it_does_not_name():
+def test_replacement_drops_keys_that_it_omits():
     assert broker_changed({"segment.bytes": "1"}, ("retention.ms", SET, "2"), is_replacing=True) == {
         "retention.ms": "2"
     }
 
 
-def test_a_key_set_by_both_of_its_names_is_named_twice():
+def test_key_set_by_both_its_names_is_a_duplicate():
     refusal = refusal_of(broker_changed, {}, ("retention.ms", SET, "1"), ("log.retention.ms", SET, "1"))
 
     assert refusal == (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
 
 
-def test_keys_that_take_a_restart_are_refused_and_all_of_them_named():
+def test_static_keys_are_rejected_and_all_are_named():
     refusal = refusal_of(
         broker_changed, {}, ("node.id", SET, "2"), ("retention.ms", SET, "1"), ("num.partitions", SET, "3")
     )
@@ -125,11 +125,11 @@ def test_keys_that_take_a_restart_are_refused_and_all_of_them_named():
     )
 
 
-def test_to_drop_what_was_never_set_is_nothing():
+def test_deleting_an_unset_key_changes_nothing():
     assert broker_changed({}, ("node.id", DELETE, None)) == {}
 
 
-def test_a_key_there_is_not_is_refused_with_the_nearest_one():
+def test_unknown_key_is_rejected_with_the_nearest_name():
     error_code, message = refusal_of(broker_changed, {}, ("retention.sm", SET, "1"))
     assert error_code is ErrorCode.INVALID_CONFIG
     assert "retention.sm" in message
@@ -140,7 +140,7 @@ MEMBERS = st.lists(st.sampled_from(["compact", "delete"]), unique=True).map(",".
 
 
 @given(MEMBERS, MEMBERS)
-def test_what_is_appended_and_subtracted_again_is_not_there(before, members):
+def test_subtract_removes_what_append_added(before, members):
     appended = changed({POLICY: before}, (POLICY, APPEND, members))
     subtracted = changed(appended, (POLICY, SUBTRACT, members))
 

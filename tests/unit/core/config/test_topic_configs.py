@@ -32,7 +32,7 @@ def test_no_overrides_give_kafkas_defaults():
 
 
 @pytest.mark.parametrize("key", TOPIC_CONFIG_KEYS, ids=lambda key: key.name)
-def test_every_key_has_an_attribute_with_its_default_and_a_default_that_is_valid(key):
+def test_every_key_has_an_attribute_and_a_valid_default(key):
     assert getattr(KAFKA_TOPIC_DEFAULTS, key.attribute) == key.default
     assert parse_config_value(key, format_config_value(key.default)) == Parsed(key.default)
 
@@ -54,14 +54,14 @@ def test_overrides_are_typed_and_kept_as_given():
     assert config.index_interval_bytes == KAFKA_TOPIC_DEFAULTS.index_interval_bytes
 
 
-def test_what_is_not_overridden_comes_from_the_broker():
+def test_unset_keys_use_the_broker_defaults():
     config = validate_topic_config({"segment.bytes": "1024"}, defaults=TopicConfig(segment_bytes=99, retention_ms=5))
 
     assert isinstance(config, TopicConfig)
     assert (config.segment_bytes, config.retention_ms) == (1024, 5)
 
 
-def test_an_unknown_name_is_refused_with_the_nearest_one():
+def test_unknown_key_is_rejected_with_the_nearest_name():
     reason = reason_of({"retention.millis": "1"})
     assert "Unknown topic config name: retention.millis" in reason
     assert "retention.ms" in reason
@@ -80,11 +80,11 @@ def test_an_unknown_name_is_refused_with_the_nearest_one():
         ("unclean.leader.election.enable", "yes", "Expected value to be either true or false"),
     ],
 )
-def test_a_value_out_of_kafkas_range_is_refused_in_kafkas_words(name, text, fault):
+def test_invalid_value_is_rejected_with_kafkas_message(name, text, fault):
     assert reason_of({name: text}) == f"Invalid value {text} for configuration {name}: {fault}"
 
 
-def test_a_least_compaction_lag_above_the_greatest_is_refused():
+def test_min_compaction_lag_above_the_max_is_rejected():
     assert reason_of({"min.compaction.lag.ms": "11", "max.compaction.lag.ms": "10"}) == (
         "conflict topic config setting min.compaction.lag.ms (11) > max.compaction.lag.ms (10)"
     )
@@ -94,7 +94,7 @@ def described(config, **kwargs):
     return {entry.name: entry for entry in describe_topic_config(config, **kwargs)}
 
 
-def test_a_described_default_says_that_it_is_one():
+def test_default_value_is_described_with_the_default_source():
     entry = described(KAFKA_TOPIC_DEFAULTS)["retention.ms"]
 
     assert (entry.value, entry.source, entry.type) == ("604800000", ConfigSource.DEFAULT_CONFIG, ConfigType.LONG)
@@ -103,7 +103,7 @@ def test_a_described_default_says_that_it_is_one():
     assert [synonym.source for synonym in entry.synonyms] == [ConfigSource.DEFAULT_CONFIG]
 
 
-def test_a_described_override_lists_what_it_hides_in_order_of_precedence():
+def test_override_lists_its_synonyms_in_order_of_precedence():
     defaults = TopicConfig(max_message_bytes=2000)
     config = validate_topic_config({"max.message.bytes": "1000"}, defaults=defaults)
     assert isinstance(config, TopicConfig)
@@ -119,7 +119,7 @@ def test_a_described_override_lists_what_it_hides_in_order_of_precedence():
     ]
 
 
-def test_a_default_the_broker_was_given_is_described_as_the_brokers():
+def test_broker_setting_is_described_with_the_static_source():
     broker = describe_broker_config(LayeredBrokerConfig(started_with=BrokerConfig(retention_ms=5)))
 
     entry = described(TopicConfig(retention_ms=5), broker=broker)["retention.ms"]
@@ -127,7 +127,7 @@ def test_a_default_the_broker_was_given_is_described_as_the_brokers():
     assert (entry.value, entry.source) == ("5", ConfigSource.STATIC_BROKER_CONFIG)
 
 
-def test_what_was_set_on_the_broker_while_it_runs_is_described_as_such():
+def test_dynamic_broker_setting_is_described_with_the_dynamic_source():
     layers = LayeredBrokerConfig(
         started_with=BrokerConfig(retention_ms=5), cluster={"retention.ms": "6"}, node={"retention.ms": "7"}
     )
@@ -143,7 +143,7 @@ def test_what_was_set_on_the_broker_while_it_runs_is_described_as_such():
     assert (entry.value, entry.source) == ("7", ConfigSource.DYNAMIC_BROKER_CONFIG)
 
 
-def test_a_key_that_does_not_act_says_so_in_its_description():
+def test_ignored_key_is_documented_as_having_no_effect():
     entries = described(KAFKA_TOPIC_DEFAULTS)
 
     assert "no effect" in entries["preallocate"].documentation
@@ -151,7 +151,7 @@ def test_a_key_that_does_not_act_says_so_in_its_description():
 
 
 @given(st.data())
-def test_what_a_description_shows_can_be_set_again(data):
+def test_described_values_can_be_set_again(data):
     keys = data.draw(st.lists(st.sampled_from(TOPIC_CONFIG_KEYS), unique=True))
     numbers = {key.name: str(data.draw(st.integers(14, 2**31 - 1))) for key in keys if type(key.default) is int}
     config = validate_topic_config(numbers | {"max.compaction.lag.ms": str(2**62)})

@@ -1,4 +1,4 @@
-"""Valid chains of delta commits for tests, and documents spelled by the standard library alone."""
+"""Builds valid chains of delta commits, and encodes commit files with the standard library alone."""
 
 import json
 from collections.abc import Mapping
@@ -36,7 +36,7 @@ METADATA = TableMetadata(
 
 
 class History:
-    """Writes versions that follow from each other, keeping its own plain account of where the table stands."""
+    """Builds consecutive versions, and tracks the table state independently of the code under test."""
 
     def __init__(self) -> None:
         self.commits: list[DecodedCommit] = []
@@ -64,7 +64,7 @@ class History:
         generation: int = 0,
         **keys: Any,
     ) -> Operation:
-        """The next add; in a segment of its own when asked, or when there is none."""
+        """Return the next add. It starts a new segment if `new_segment` is set or there is no segment."""
         if new_segment or not self.segments:
             name = print_segment_file_name(self.next_offset, generation=generation)
             self.segments.append({"name": name, "base": self.next_offset, "next_offset": self.next_offset, "size": 0})
@@ -87,7 +87,7 @@ class History:
         return operation
 
     def remove_oldest(self) -> Operation:
-        """The remove of the oldest segment; moves the log start behind it."""
+        """Return a remove of the oldest segment, and move the log start offset past it."""
         segment = self.segments.pop(0)
         self.log_start_offset = max(self.log_start_offset, segment["next_offset"])
         return Operation(
@@ -102,7 +102,7 @@ class History:
         )
 
     def build(self, *operations: Operation, **changes: Any) -> DeltaCommit:
-        """The next version, as asked: it need not be valid, and is not taken into the account."""
+        """Build the next version without recording it. `changes` may make it invalid."""
         version = self.version + 1
         keys = {
             "version": version,
@@ -121,7 +121,7 @@ class History:
         return DeltaCommit(**(keys | changes))
 
     def commit(self, *operations: Operation, **changes: Any) -> DecodedCommit:
-        """The next version, by way of its document."""
+        """Build, encode, decode and record the next version."""
         document = encode_commit(self.build(*operations, **changes)).document
         decoded = decode_commit(document, path_hint=f"_delta_log/{print_commit_name(self.version + 1)}")
         self.chain_crc = decoded.chain_crc
@@ -131,7 +131,7 @@ class History:
 
 
 def history_of(*, versions: int) -> History:
-    """A history with this many versions after its creation, one record each."""
+    """Return a history with version 0 and this many further versions of one record each."""
     history = History()
     history.commit()
     for _ in range(versions):
@@ -147,7 +147,7 @@ def replayed(commits: list[DecodedCommit], *, onto: TableState | None = None) ->
 
 
 def details_of(snapshot: TableSnapshot) -> Mapping[str, SegmentDetails]:
-    """Made-up but distinct index counts for each segment."""
+    """Return arbitrary but distinct index counts for each segment."""
     return {
         segment.name: SegmentDetails(
             max_timestamp=FIRST_MS + segment.base, index_entries=number, time_index_entries=number + 1
@@ -157,12 +157,12 @@ def details_of(snapshot: TableSnapshot) -> Mapping[str, SegmentDetails]:
 
 
 def spell(document: Mapping[str, Any]) -> bytes:
-    """A document as its format's page spells it, without any of the code under test."""
+    """Encode a JSON object as the format page specifies, without using the code under test."""
     return (json.dumps(document, ensure_ascii=False, separators=(",", ":")) + "\n").encode()
 
 
 def seal(document: Mapping[str, Any], *, unknown: Mapping[str, Any] | None = None) -> bytes:
-    """A document with the right `crc`, whatever else is wrong with it; unknown keys stand behind `crc`."""
+    """Encode a JSON object with a correct `crc`, even if it is otherwise invalid. Unknown keys follow `crc`."""
     keys = {key: value for key, value in document.items() if key != "crc"}
     unknown = unknown or {}
     crc = crc32c(spell(keys | unknown))
@@ -170,13 +170,13 @@ def seal(document: Mapping[str, Any], *, unknown: Mapping[str, Any] | None = Non
 
 
 def page_blocks(page: str, language: str) -> list[str]:
-    """The fenced blocks of one language on a format's page."""
+    """Return the fenced code blocks of one language on a format page."""
     text = (PAGES / page).read_text(encoding="utf-8")
     return [part.split("\n```", 1)[0] + "\n" for part in text.split(f"```{language}\n")[1:]]
 
 
 def page_keys(page: str, heading: str) -> list[str]:
-    """The keys that a table of a format's page lists, in its order, by the heading the table stands under."""
+    """Return the keys in the table under a heading of a format page, in order."""
     text = (PAGES / page).read_text(encoding="utf-8").split(f"\n{heading}\n", 1)[1]
     section = text.split("\n#", 1)[0]
     return [line.split("|")[1].strip().strip("`") for line in section.splitlines() if line.startswith("| `")]

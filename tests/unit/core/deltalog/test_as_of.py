@@ -25,7 +25,7 @@ from exactlog.core.deltalog.as_of import (
         (-1, VersionExpired(5)),
     ],
 )
-def test_a_version_outside_those_kept_is_an_answer_of_its_own(version, expected):
+def test_version_lookup_distinguishes_expired_found_and_unknown(version, expected):
     assert find_version(version, oldest=5, newest=9) == expected
 
 
@@ -41,7 +41,7 @@ def test_a_version_outside_those_kept_is_an_answer_of_its_own(version, expected)
         (10**15, VersionFound(5)),
     ],
 )
-def test_a_time_finds_the_greatest_version_that_is_not_later(timestamp_ms, expected):
+def test_time_lookup_finds_the_newest_version_at_or_before_the_time(timestamp_ms, expected):
     timestamps = [100, 200, 200, 200, 300, 300]
 
     found = find_version_at(timestamp_ms, oldest=0, newest=5, timestamp_of=timestamps.__getitem__)
@@ -49,14 +49,14 @@ def test_a_time_finds_the_greatest_version_that_is_not_later(timestamp_ms, expec
     assert found == expected
 
 
-def test_a_time_before_the_oldest_version_kept_names_that_one():
+def test_time_before_the_oldest_version_is_expired():
     timestamps = [100, 200, 300, 400]
 
     assert find_version_at(250, oldest=2, newest=3, timestamp_of=timestamps.__getitem__) == VersionExpired(2)
 
 
 @given(st.lists(st.integers(0, 50), min_size=1), st.integers(-1, 51), st.data())
-def test_the_search_finds_what_looking_at_every_version_finds_and_reads_few(timestamps, timestamp_ms, data):
+def test_time_lookup_matches_a_linear_scan_in_logarithmic_reads(timestamps, timestamp_ms, data):
     timestamps.sort()
     newest = len(timestamps) - 1
     oldest = data.draw(st.integers(0, newest))
@@ -75,7 +75,7 @@ def test_the_search_finds_what_looking_at_every_version_finds_and_reads_few(time
 
 
 @given(st.integers(0, 100), st.integers(-1, 60), st.data())
-def test_the_first_version_of_which_something_holds_is_found_by_asking_few(oldest, count, data):
+def test_find_first_version_needs_logarithmic_calls(oldest, count, data):
     newest = oldest + count
     first = data.draw(st.integers(oldest, max(oldest, newest + 1)))
     asked = []

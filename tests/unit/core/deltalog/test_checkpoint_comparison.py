@@ -49,36 +49,36 @@ def test_equal_tables_do_not_differ():
     assert find_table_difference(SNAPSHOT, replace(SNAPSHOT)) is None
 
 
-def test_the_field_that_differs_is_named_with_both_values():
+def test_table_difference_names_the_field_and_both_values():
     told = find_table_difference(replace(SNAPSHOT, leader_epoch=4), SNAPSHOT)
 
     assert "leader_epoch" in told
     assert told.endswith("4, not 1")
 
 
-def test_long_values_are_cut():
+def test_long_values_are_truncated():
     told = find_table_difference(replace(SNAPSHOT, chain_crc="f" * 1000), SNAPSHOT)
 
     assert len(told) < 400
 
 
-def test_the_producers_that_replay_gives_do_not_differ():
+def test_replayed_producers_do_not_differ():
     assert difference(PRODUCER, IN_TRANSACTION) is None
 
 
-def test_a_silent_producer_may_be_forgotten_but_not_one_in_a_transaction():
+def test_checkpoint_may_omit_a_producer_unless_its_transaction_is_open():
     assert difference(IN_TRANSACTION) is None
     assert re.search(r" 8, .* open transaction", difference(PRODUCER))
 
 
-def test_of_a_producer_that_was_forgotten_and_wrote_again_the_latest_is_known():
+def test_expired_and_returning_producer_may_have_only_its_newest_batches():
     again = replace(PRODUCER, batches=BATCHES[2:], coordinator_epoch=-1)
 
     assert difference(again, IN_TRANSACTION) is None
     assert difference(replace(again, batches=()), IN_TRANSACTION) is None
 
 
-def test_anything_else_that_is_told_of_a_producer_differs():
+def test_any_other_producer_change_is_a_difference():
     for wrong in (
         replace(PRODUCER, producer_epoch=3),
         replace(PRODUCER, last_timestamp=6),
@@ -90,11 +90,11 @@ def test_anything_else_that_is_told_of_a_producer_differs():
         assert "producer 7" in difference(wrong, IN_TRANSACTION)
 
 
-def test_a_producer_that_has_written_nothing_differs():
+def test_producer_without_records_is_a_difference():
     assert "producer 9," in difference(PRODUCER, IN_TRANSACTION, replace(PRODUCER, producer_id=9))
 
 
-def test_open_transactions_must_be_those_of_the_producers():
+def test_listed_open_transactions_must_match_the_producers():
     assert difference(PRODUCER, IN_TRANSACTION, open_transactions=[OPEN]) is None
     for wrong in (replace(OPEN, producer_id=7), replace(OPEN, producer_id=99)):
         assert "not open" in difference(PRODUCER, IN_TRANSACTION, open_transactions=[OPEN, wrong])

@@ -45,7 +45,7 @@ def a_checkpoint() -> Checkpoint:
 PATH = "topic=orders-part=0/_delta_log/00000000000000000002.checkpoint.json"
 
 
-def test_a_checkpoint_reads_back_as_it_was_written():
+def test_checkpoint_round_trips():
     checkpoint = a_checkpoint()
 
     document = encode_checkpoint(checkpoint)
@@ -54,7 +54,7 @@ def test_a_checkpoint_reads_back_as_it_was_written():
     assert document == seal(json.loads(document))
 
 
-def test_the_last_offset_is_inclusive_and_below_the_first_record_before_there_is_one():
+def test_last_offset_is_inclusive_and_minus_one_for_an_empty_table():
     history = History()
     history.commit()
 
@@ -74,7 +74,7 @@ def test_the_last_offset_is_inclusive_and_below_the_first_record_before_there_is
         ("### `producers[]`", ProducerEntry, []),
     ],
 )
-def test_the_page_lists_every_key_in_order(heading, struct, of_the_bytes):
+def test_format_page_lists_every_key_in_order(heading, struct, of_the_bytes):
     keys = [name for name in struct.__struct_encode_fields__ if name != "*unknown*"]
 
     assert page_keys("checkpoint_format.md", heading) == keys + of_the_bytes
@@ -90,11 +90,11 @@ def test_the_page_lists_every_key_in_order(heading, struct, of_the_bytes):
         (TableMetadata, page_keys("commit_format.md", "### `metadata`")),
     ],
 )
-def test_smaller_entries_have_the_keys_of_the_page(struct, keys):
+def test_nested_entries_have_the_documented_keys(struct, keys):
     assert [name for name in struct.__struct_encode_fields__ if name != "*unknown*"] == keys
 
 
-def test_the_example_of_the_page_is_the_table_after_the_example_commits():
+def test_page_example_is_the_table_after_the_example_commits():
     (block,) = page_blocks("checkpoint_format.md", "json")
     commits = [decode_commit(text.encode(), path_hint="page") for text in page_blocks("commit_format.md", "json")]
 
@@ -129,7 +129,7 @@ def test_unknown_keys_are_kept_at_every_level():
         ({"timestamp": "yesterday"}, "is not a timestamp"),
     ],
 )
-def test_a_checkpoint_that_contradicts_itself_is_damage(changes, reason):
+def test_inconsistent_checkpoint_raises_damage_error(changes, reason):
     document = encode_checkpoint(msgspec.structs.replace(a_checkpoint(), **changes))
 
     with pytest.raises(DamageError, match=reason) as damage:
@@ -149,7 +149,7 @@ def test_a_checkpoint_that_contradicts_itself_is_damage(changes, reason):
         ({"next_offset": 4}, "begin at 4"),
     ],
 )
-def test_segments_that_do_not_follow_each_other_are_damage(changes, reason):
+def test_non_contiguous_segments_raise_damage_error(changes, reason):
     checkpoint = a_checkpoint()
     first, second = checkpoint.segments
     document = encode_checkpoint(
@@ -160,7 +160,7 @@ def test_segments_that_do_not_follow_each_other_are_damage(changes, reason):
         decode_checkpoint(document, path_hint=PATH)
 
 
-def test_a_checkpoint_under_another_versions_name_is_damage():
+def test_checkpoint_whose_version_differs_from_its_file_name_is_rejected():
     document = encode_checkpoint(a_checkpoint())
 
     with pytest.raises(DamageError, match=r"version 2, .* 10$"):

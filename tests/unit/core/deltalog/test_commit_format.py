@@ -29,7 +29,7 @@ def a_commit(**changes) -> DeltaCommit:
 
 
 def page_functions() -> dict:
-    """The functions that the page gives to compute the checksums."""
+    """Return the checksum functions that the format page defines."""
     (program,) = page_blocks("commit_format.md", "python")
     functions: dict = {}
     exec(program, functions)
@@ -40,7 +40,7 @@ def as_dict(commit: DeltaCommit) -> dict:
     return json.loads(encode_commit(commit).document)
 
 
-def test_a_document_is_one_line_without_spaces():
+def test_commit_file_is_one_line_without_spaces():
     assert encode_commit(a_commit()).document == (
         b'{"version":1,"timestamp":"2025-11-07T18:15:02.883Z","txn_id":"broker-1:1762539302883:1",'
         b'"operations":[{"type":"add","origin_id":7001,"origin_seq":1,"offset_start":0,"offset_end":7,'
@@ -58,13 +58,13 @@ def test_a_document_is_one_line_without_spaces():
         ("### `metadata`", TableMetadata, []),
     ],
 )
-def test_the_page_lists_every_key_in_order(heading, struct, of_the_bytes):
+def test_format_page_lists_every_key_in_order(heading, struct, of_the_bytes):
     keys = [name for name in struct.__struct_encode_fields__ if name != "*unknown*"]
 
     assert page_keys("commit_format.md", heading) == keys + of_the_bytes
 
 
-def test_the_page_computes_both_checksums_of_its_examples_without_this_package():
+def test_format_page_code_computes_the_checksums_of_its_examples():
     functions = page_functions()
     version_0, version_1 = (json.loads(block) for block in page_blocks("commit_format.md", "json"))
 
@@ -74,7 +74,7 @@ def test_the_page_computes_both_checksums_of_its_examples_without_this_package()
     assert decode_commit(seal(version_1), path_hint=PATH).chain_crc == functions["chain_crc"](version_1)
 
 
-def test_the_examples_of_the_page_can_be_replayed_as_they_stand():
+def test_format_page_examples_can_be_replayed():
     state = TableState(table="orders-0")
 
     for version, block in enumerate(page_blocks("commit_format.md", "json")):
@@ -84,7 +84,7 @@ def test_the_examples_of_the_page_can_be_replayed_as_they_stand():
 
 
 @pytest.mark.parametrize("indent", [None, 0, 1, 4, "\t"])
-def test_a_document_with_other_spacing_is_as_good(indent):
+def test_whitespace_does_not_affect_decoding(indent):
     commit = a_commit()
     spaced = json.dumps(as_dict(commit), indent=indent, separators=(" , ", " : ")) + "\n"
 
@@ -93,14 +93,14 @@ def test_a_document_with_other_spacing_is_as_good(indent):
     )
 
 
-def test_a_document_with_its_known_keys_in_another_order_is_as_good():
+def test_order_of_known_keys_does_not_affect_decoding():
     commit = a_commit()
     shuffled = json.dumps(as_dict(commit), sort_keys=True) + "\n"
 
     assert decode_commit(shuffled.encode(), path_hint=PATH).commit == commit
 
 
-def test_a_text_is_counted_as_the_standard_library_spells_it():
+def test_strings_are_checksummed_as_the_json_module_encodes_them():
     text = "".join(map(chr, range(0x20, 0x100))) + '\0\x01\b\t\n\x0b\f\r\x1f\u2028\ufeff\U0001f600"\\/'
     document = as_dict(a_commit(txn_id=text))
 
@@ -108,7 +108,7 @@ def test_a_text_is_counted_as_the_standard_library_spells_it():
     assert seal(document) == encode_commit(a_commit(txn_id=text)).document
 
 
-def test_unknown_keys_of_every_object_survive_in_their_order_and_count():
+def test_unknown_keys_are_preserved_in_order_and_checksummed():
     history = History()
     document = json.loads(encode_commit(history.build(history.add())).document)
     document["operations"][0] |= {"zeta": [1, {"b": None, "a": 1.5}], "alpha": "x"}
@@ -124,7 +124,7 @@ def test_unknown_keys_of_every_object_survive_in_their_order_and_count():
     assert decoded.chain_crc == page_functions()["chain_crc"](json.loads(written))
 
 
-def test_a_setting_may_be_called_as_a_key_of_ours():
+def test_config_key_may_have_the_name_of_a_reserved_key():
     history = History()
     metadata = msgspec.structs.replace(history.build().metadata, config={"*unknown*": "a", "crc": "b"})
     commit = history.build(metadata=metadata)
@@ -135,7 +135,7 @@ def test_a_setting_may_be_called_as_a_key_of_ours():
     assert decode_commit(document, path_hint="00000000000000000000.json").commit == commit
 
 
-def test_where_the_bytes_lie_and_whether_a_checkpoint_is_due_are_not_in_the_chain():
+def test_byte_location_and_checkpoint_hint_are_not_in_the_chain_crc():
     commit = a_commit()
     operation = msgspec.structs.replace(commit.operations[0], segment="00000000000000000400.log", position=77)
 
@@ -161,7 +161,7 @@ def test_where_the_bytes_lie_and_whether_a_checkpoint_is_due_are_not_in_the_chai
         {"operations": ()},
     ],
 )
-def test_every_logical_field_is_in_the_chain(changes):
+def test_every_logical_commit_field_is_in_the_chain_crc(changes):
     assert encode_commit(a_commit(**changes)).chain_crc != encode_commit(a_commit()).chain_crc
 
 
@@ -179,7 +179,7 @@ def test_every_logical_field_is_in_the_chain(changes):
         {"unknown": {"x": 1}},
     ],
 )
-def test_every_logical_field_of_an_operation_is_in_the_chain(changes):
+def test_every_logical_operation_field_is_in_the_chain_crc(changes):
     commit = a_commit()
     operation = msgspec.structs.replace(commit.operations[0], **changes)
 
@@ -188,7 +188,7 @@ def test_every_logical_field_of_an_operation_is_in_the_chain(changes):
     assert encode_commit(other).chain_crc != encode_commit(commit).chain_crc
 
 
-def test_a_document_read_from_elsewhere_than_its_own_file_is_known_by_its_content_alone():
+def test_version_is_not_checked_against_a_path_that_is_not_a_commit_file():
     commit = a_commit()
     document = encode_commit(commit).document
 
@@ -196,7 +196,7 @@ def test_a_document_read_from_elsewhere_than_its_own_file_is_known_by_its_conten
         assert decode_commit(document, path_hint=path_hint) == DecodedCommit(commit, encode_commit(commit).chain_crc)
 
 
-def test_a_directory_in_a_newer_format_is_refused_by_name():
+def test_newer_format_version_is_rejected():
     metadata = msgspec.structs.replace(History().build().metadata, format_version=2)
     document = encode_commit(History().build(metadata=metadata)).document
 
@@ -206,10 +206,10 @@ def test_a_directory_in_a_newer_format_is_refused_by_name():
     assert "newer exactlog" in refused.value.hint
 
 
-def test_the_id_of_a_round_says_who_when_and_which():
+def test_group_commit_id_has_the_node_time_and_sequence():
     assert print_round_txn_id(node_id=1, now_ms=1730993702883, sequence=42) == "broker-1:1730993702883:42"
 
 
-def test_a_crc_has_eight_digits_however_small():
+def test_crc_is_padded_to_eight_digits():
     assert print_crc(0) == "00000000"
     assert print_crc(0xABCDEF) == "00abcdef"

@@ -1,4 +1,4 @@
-"""Files of the commit journal: rounds come back as they were written, whole or not at all."""
+"""The commit journal file format. Each record holds one group commit, and is read back whole or not at all."""
 
 import re
 from dataclasses import dataclass
@@ -33,14 +33,14 @@ INT64 = st.integers(0, 2**63 - 1)
 
 @dataclass
 class Round:
-    """A round and its content, part by part."""
+    """The descriptor of a group commit, and the parts of its content."""
 
     journaled: JournaledRound
     content: list[bytes]
 
 
 def round_of(*sizes: int, commits: int = 1, fill: bytes = b"x") -> Round:
-    """A round of one partition with runs of so many bytes, and so many delta commits."""
+    """Return a group commit of one partition, with byte runs of these sizes and this many delta commits."""
     runs = tuple(JournaledBytes("0.log", position, size, False) for position, size in enumerate(sizes))
     documents = [b'{"version":%d}\n' % version for version in range(commits)]
     listed = tuple(JournaledCommit(version, len(document)) for version, document in enumerate(documents))
@@ -89,11 +89,11 @@ headers = st.builds(
 )
 
 
-# --- a whole file ------------------------------------------------------------------------------------------------
+# --- complete files -----------------------------------------------------------------------------------------------
 
 
 @given(headers, st.lists(rounds, max_size=5))
-def test_rounds_come_back_as_they_were_written(header: FileHeader, written: list[Round]) -> None:
+def test_records_round_trip(header: FileHeader, written: list[Round]) -> None:
     content = file_of(*written, header=header)
 
     assert decode_file_header(content, number=header.number) == header
@@ -101,7 +101,7 @@ def test_rounds_come_back_as_they_were_written(header: FileHeader, written: list
 
 
 @given(st.lists(rounds, max_size=5))
-def test_every_record_begins_at_a_multiple_of_the_alignment(written: list[Round]) -> None:
+def test_every_record_is_aligned(written: list[Round]) -> None:
     content = file_of(*written)
     found = list(find_rounds(content, HEADER))
 
@@ -111,7 +111,7 @@ def test_every_record_begins_at_a_multiple_of_the_alignment(written: list[Round]
     assert not found or found[-1].end == len(content)
 
 
-def test_the_example_of_the_page_is_what_is_written() -> None:
+def test_format_page_example_matches_the_encoder() -> None:
     header, record = (
         bytes.fromhex(re.sub(r"\s", "", block)) for block in page_blocks("commit_journal_format.md", "text")
     )
@@ -124,7 +124,7 @@ def test_the_example_of_the_page_is_what_is_written() -> None:
     assert found_in(header + record) == expected_of(example)
 
 
-def test_each_partition_of_a_round_has_its_part_of_the_content() -> None:
+def test_content_is_split_by_partition() -> None:
     here = round_of(3, 0, commits=2)
     (partition,) = round_of(2, fill=b"y").journaled.partitions
     in_place = JournaledBytes("1.log", 0, 99, True, crc=7)
@@ -137,10 +137,10 @@ def test_each_partition_of_a_round_has_its_part_of_the_content() -> None:
     assert parts == [(here.journaled.partitions[0], b"".join(here.content)), (there, b"yy")]
 
 
-# --- a file that ends too early ----------------------------------------------------------------------------------
+# --- torn files ---------------------------------------------------------------------------------------------------
 
 
-def test_a_file_that_is_torn_at_any_byte_has_the_rounds_before_it() -> None:
+def test_file_torn_at_any_byte_keeps_the_earlier_records() -> None:
     written = [round_of(30), round_of(0, commits=0), round_of(5, 90, commits=2), round_of(3)]
     content = file_of(*written)
     ends = [each.position + 16 + _size_at(content, each.position) for each in find_rounds(content, HEADER)]
@@ -156,8 +156,8 @@ def _size_at(content: bytes, position: int) -> int:
 
 
 @given(st.lists(rounds, min_size=1, max_size=3), st.data())
-def test_a_last_record_of_which_any_part_is_lost_is_left_out(written: list[Round], data: st.DataObject) -> None:
-    """A disk writes sectors in any order; those that were not written are zeros."""
+def test_last_record_with_a_lost_part_is_dropped(written: list[Round], data: st.DataObject) -> None:
+    """A disk writes sectors in any order. Unwritten sectors read as zeros."""
     content, before = bytearray(file_of(*written)), len(file_of(*written[:-1]))
     whole = before + 16 + _size_at(content, before)
     start = data.draw(st.integers(before, whole - 1))
@@ -169,11 +169,11 @@ def test_a_last_record_of_which_any_part_is_lost_is_left_out(written: list[Round
     assert found_in(bytes(content)) == expected_of(*expected)
 
 
-# --- damage ------------------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
-def test_any_flipped_bit_in_the_last_record_drops_it() -> None:
-    """Nothing tells it from one that was torn."""
+def test_flipped_bit_in_the_last_record_drops_it() -> None:
+    """A corrupt last record cannot be distinguished from a torn one."""
     written = [round_of(30), round_of(7)]
     content = file_of(*written)
     start = len(file_of(written[0]))
@@ -184,7 +184,7 @@ def test_any_flipped_bit_in_the_last_record_drops_it() -> None:
         assert found_in(bytes(damaged)) == expected_of(written[0])
 
 
-def test_any_flipped_bit_in_a_record_with_whole_ones_behind_is_damage() -> None:
+def test_flipped_bit_before_an_intact_record_raises_damage_error() -> None:
     written = [round_of(30), round_of(7), round_of(50), round_of(1)]
     content = file_of(*written)
     second, third = (len(file_of(*written[:count])) for count in (1, 2))
@@ -196,7 +196,7 @@ def test_any_flipped_bit_in_a_record_with_whole_ones_behind_is_damage() -> None:
             found_in(bytes(damaged))
 
 
-def test_damage_is_found_however_many_records_it_has_taken() -> None:
+def test_corruption_that_spans_many_records_is_detected() -> None:
     written = [round_of(30) for _ in range(20)]
     content = bytearray(file_of(*written))
     start, end = len(file_of(*written[:2])), len(file_of(*written[:19]))
@@ -208,8 +208,7 @@ def test_damage_is_found_however_many_records_it_has_taken() -> None:
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3])
-def test_damage_is_found_behind_any_number_of_zeros(lost: int) -> None:
-    """Where records should be, and one behind them is whole."""
+def test_zeroed_records_before_an_intact_one_raise_damage_error(lost: int) -> None:
     written = [round_of(20_000), round_of(20_000), round_of(20_000), round_of(3)]
     places = [found.position for found in find_rounds(file_of(*written), HEADER)]
     content = bytearray(file_of(*written))
@@ -220,11 +219,11 @@ def test_damage_is_found_behind_any_number_of_zeros(lost: int) -> None:
 
 
 @given(st.lists(rounds, max_size=4), st.integers(0, 300).map(lambda count: count * ALIGNMENT))
-def test_zeros_behind_the_last_record_are_for_those_to_come(written: list[Round], zeros: int) -> None:
+def test_zeros_after_the_last_record_are_ignored(written: list[Round], zeros: int) -> None:
     assert found_in(file_of(*written) + bytes(zeros)) == expected_of(*written)
 
 
-def test_a_flipped_bit_in_the_padding_is_no_damage() -> None:
+def test_flipped_bit_in_the_padding_is_ignored() -> None:
     written = [round_of(30), round_of(7)]
     content = bytearray(file_of(*written))
     content[len(file_of(written[0])) - 1] ^= 1
@@ -232,7 +231,7 @@ def test_a_flipped_bit_in_the_padding_is_no_damage() -> None:
     assert found_in(bytes(content)) == expected_of(*written)
 
 
-def test_a_record_with_its_checksum_and_no_head_is_damage() -> None:
+def test_valid_checksum_with_an_invalid_descriptor_raises_damage_error() -> None:
     payload = b"\0\0\0\x01\xc1"
     crc = crc32c(payload, crc32c(HEADER.salt.to_bytes(4, "big") + HEADER.first_sequence.to_bytes(8, "big")))
     record = len(payload).to_bytes(4, "big") + crc.to_bytes(4, "big") + HEADER.first_sequence.to_bytes(8, "big")
@@ -241,16 +240,15 @@ def test_a_record_with_its_checksum_and_no_head_is_damage() -> None:
         found_in(encode_file_header(HEADER) + record + payload)
 
 
-def test_a_record_of_another_file_is_none() -> None:
-    """The same number and the same sequence, and another salt."""
+def test_record_with_another_files_salt_is_ignored() -> None:
     other = FileHeader(HEADER.number, HEADER.first_sequence, salt=HEADER.salt ^ 1)
     content = encode_file_header(HEADER) + file_of(round_of(30), header=other)[HEADER_BYTES:]
 
     assert found_in(content) == []
 
 
-def test_what_looks_like_a_record_among_the_bytes_of_a_client_is_none_when_theirs_is_torn() -> None:
-    """A client can send whole records, with the sequence that comes next, at every place; it does not know the salt."""
+def test_client_bytes_inside_a_torn_record_are_not_mistaken_for_a_record() -> None:
+    """A client can embed records with the next sequence at every alignment, but it does not know the salt."""
 
     def torn(*, salt: int) -> bytes:
         next_one = FileHeader(HEADER.number, HEADER.first_sequence + 1, salt)
@@ -269,12 +267,12 @@ def test_what_looks_like_a_record_among_the_bytes_of_a_client_is_none_when_their
 
 
 @pytest.mark.parametrize("size", range(HEADER_BYTES))
-def test_a_header_that_is_cut_short_is_none(size: int) -> None:
+def test_truncated_header_is_rejected(size: int) -> None:
     with pytest.raises(DecodeError, match=f"32 bytes, .* {size}$"):
         decode_file_header(encode_file_header(HEADER)[:size], number=7)
 
 
-def test_any_flipped_bit_in_a_header_is_found() -> None:
+def test_flipped_bit_in_the_header_is_detected() -> None:
     header = encode_file_header(HEADER)
     for bit in range(HEADER_BYTES * 8):
         damaged = bytearray(header)
@@ -283,12 +281,12 @@ def test_any_flipped_bit_in_a_header_is_found() -> None:
             decode_file_header(bytes(damaged), number=7)
 
 
-def test_the_header_of_another_file_is_refused() -> None:
+def test_header_with_another_file_number_is_rejected() -> None:
     with pytest.raises(DecodeError, match="file number 7"):
         decode_file_header(encode_file_header(HEADER), number=8)
 
 
-def test_a_later_format_version_is_refused_by_its_number() -> None:
+def test_newer_format_version_is_rejected() -> None:
     header = bytearray(encode_file_header(HEADER)[:28])
     header[5] = 2
 
@@ -300,7 +298,7 @@ def test_a_later_format_version_is_refused_by_its_number() -> None:
 
 
 @given(st.integers(1, 2**63 - 1))
-def test_names_are_parsed_as_they_are_printed(number: int) -> None:
+def test_file_name_round_trips(number: int) -> None:
     name = print_journal_name(number)
 
     assert parse_journal_name(name) == number
@@ -308,7 +306,7 @@ def test_names_are_parsed_as_they_are_printed(number: int) -> None:
 
 
 @given(st.lists(st.integers(1, 2**63 - 1)))
-def test_names_sort_as_their_numbers(numbers: list[int]) -> None:
+def test_file_names_sort_by_number(numbers: list[int]) -> None:
     assert sorted(map(print_journal_name, numbers)) == [print_journal_name(number) for number in sorted(numbers)]
 
 
@@ -334,5 +332,5 @@ def test_names_sort_as_their_numbers(numbers: list[int]) -> None:
         f"{1:010d}_{1:09d}.journal",
     ],
 )
-def test_a_foreign_name_is_none_of_a_journal(name: str) -> None:
+def test_foreign_file_name_is_not_parsed(name: str) -> None:
     assert parse_journal_name(name) is None

@@ -1,4 +1,4 @@
-"""Packs: what is in them comes out as it was, and damage costs the versions it hits."""
+"""Packs return their commits unchanged, and corruption loses only the versions that it touches."""
 
 import json
 import re
@@ -21,7 +21,7 @@ LINES = HISTORY.documents[FIRST : LAST + 1]
 
 
 def pack_of(content, name=NAME, *, reads=None):
-    """The pack that these bytes are."""
+    """Return a `Pack` that reads from these bytes."""
 
     def read_at(size, position):
         if reads is not None:
@@ -32,7 +32,7 @@ def pack_of(content, name=NAME, *, reads=None):
 
 
 def readable(content):
-    """The versions that can be read of these bytes, each as it was; nothing else comes out."""
+    """Return the versions that can be read from these bytes, and check that each equals the original."""
     pack = pack_of(content)
     found = []
     for version in range(FIRST, LAST + 1):
@@ -49,11 +49,11 @@ def readable(content):
 # --- writing -----------------------------------------------------------------------------------------------------
 
 
-def test_a_line_is_the_document_of_its_own_file_byte_for_byte():
+def test_pack_line_is_byte_identical_to_the_commit_file():
     assert [encode_line(decoded.commit) for decoded in HISTORY.commits] == HISTORY.documents
 
 
-def test_a_document_that_somebody_spelled_by_hand_becomes_one_line_with_the_same_checksums():
+def test_reformatted_commit_becomes_one_line_with_the_same_checksums():
     spaced = HISTORY.documents[4].replace(b",", b" ,\n  ")
     decoded = decode_commit(spaced, path_hint="x")
 
@@ -61,7 +61,7 @@ def test_a_document_that_somebody_spelled_by_hand_becomes_one_line_with_the_same
     assert decoded == HISTORY.commits[4]
 
 
-def test_unknown_keys_stay_where_they_are():
+def test_unknown_keys_are_preserved():
     document = seal(json.loads(HISTORY.documents[0]), unknown={"later": {"b": 1, "a": [2]}})
 
     line = encode_line(decode_commit(document, path_hint="x").commit)
@@ -82,7 +82,7 @@ def test_every_version_of_a_pack_is_found(order):
         assert pack.read(version) == (HISTORY.commits[version], len(HISTORY.documents[version]))
 
 
-def test_after_the_lines_are_found_only_what_is_asked_for_is_read():
+def test_read_fetches_only_the_requested_line():
     reads = []
     pack = pack_of(b"".join(LINES), reads=reads)
     reads.clear()
@@ -93,37 +93,37 @@ def test_after_the_lines_are_found_only_what_is_asked_for_is_read():
 
 
 @pytest.mark.parametrize("size", [1, 7, 100, 10_000])
-def test_lines_are_found_in_whatever_portions_a_file_is_read(monkeypatch, size):
+def test_lines_are_found_with_any_chunk_size(monkeypatch, size):
     monkeypatch.setattr("exactlog.core.deltalog.compacted_format._CHUNK_BYTES", size)
 
     assert readable(b"".join(LINES)) == list(range(FIRST, LAST + 1))
 
 
-# --- damage ------------------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
 @given(st.integers(0, len(b"".join(LINES)) - 1), st.integers(0, 7))
-def test_a_flipped_bit_costs_the_versions_it_touches_and_no_other(position, bit):
+def test_flipped_bit_loses_only_the_versions_that_it_touches(position, bit):
     content = bytearray(b"".join(LINES))
     content[position] ^= 1 << bit
     line = b"".join(LINES)[:position].count(b"\n")
 
     lost = set(range(FIRST, LAST + 1)) - set(readable(bytes(content)))
 
-    # A line end that is gone joins its line to the next one.
+    # A lost newline joins its line to the next one.
     is_line_end = b"".join(LINES)[position : position + 1] == b"\n"
     assert lost == {FIRST + line} | ({FIRST + line + 1} - {LAST + 1} if is_line_end else set())
 
 
 @given(st.integers(0, len(b"".join(LINES))))
-def test_a_pack_that_was_cut_short_still_has_the_lines_before_the_cut(size):
+def test_truncated_pack_keeps_its_complete_lines(size):
     content = b"".join(LINES)[:size]
 
     assert readable(content) == list(range(FIRST, FIRST + content.count(b"\n")))
 
 
 @given(st.data())
-def test_lines_that_are_lost_doubled_or_elsewhere_do_not_move_the_others(data):
+def test_lost_duplicated_or_reordered_lines_do_not_affect_the_others(data):
     lines = [
         data.draw(st.sampled_from([b"", b"{}\n", b"\n", *HISTORY.documents])) if data.draw(st.booleans()) else line
         for line in LINES
@@ -135,21 +135,21 @@ def test_lines_that_are_lost_doubled_or_elsewhere_do_not_move_the_others(data):
 
 
 @given(st.binary(max_size=400))
-def test_bytes_that_are_no_pack_give_nothing_and_break_nothing(content):
+def test_random_bytes_yield_no_versions(content):
     assert readable(content) == []
 
 
-def test_bytes_behind_the_last_line_hide_nothing_and_are_noticed():
+def test_trailing_bytes_mark_the_pack_incomplete_but_hide_no_version():
     content = b"".join(LINES) + b"garbage"
 
     assert readable(content) == list(range(FIRST, LAST + 1))
     assert not pack_of(content).is_complete
 
 
-# --- the page ----------------------------------------------------------------------------------------------------
+# --- the format page ----------------------------------------------------------------------------------------------
 
 
-def test_the_example_of_the_page_is_read_as_a_pack():
+def test_format_page_example_is_a_valid_pack():
     (example,) = page_blocks("compacted_format.md", "jsonl")
     name = re.search(r"`(0{19}[0-9])\.(0{19}[0-9])\.compacted\.json`", (PAGES / "compacted_format.md").read_text())
     first, last = int(name[1]), int(name[2])

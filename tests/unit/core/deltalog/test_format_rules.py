@@ -1,7 +1,6 @@
-"""Seed 000 ("Plano de Evolução ACID inspirado no Delta Lake"), §2 and §3: formats and replay.
+"""The basic rules of the delta log: file names, commit and checkpoint keys, and replay.
 
-One test for each sentence that the names, the documents and the replay decide; it stands quoted above what proves it.
-What is written, when, and what readers see of it, the tests of the storage prove.
+The storage tests cover what is written when, and what readers see.
 """
 
 import json
@@ -28,7 +27,7 @@ from exactlog.core.deltalog.table_state import TableSnapshot, TableState
 from exactlog.core.model.errors import DamageError
 from tests.unit.core.deltalog.histories import History, details_of, history_of, replayed, spell
 
-# The seed's own documents. Their comments and dots are left out; all keys and values are the seed's.
+# The core keys of a commit and a checkpoint. They come first in the files, in this order.
 SEED_COMMIT = """{
   "version": 11,
   "timestamp": "2025-11-07T18:15:02.883Z",
@@ -58,7 +57,7 @@ def checkpoint_of(history: History) -> Checkpoint:
 
 
 def partition_at_the_seeds_commit() -> History:
-    """A history whose version 11 is the commit that the seed shows."""
+    """Return a history whose next version, 11, can be the example commit."""
     history = History()
     history.commit()
     for _ in range(8):
@@ -69,11 +68,10 @@ def partition_at_the_seeds_commit() -> History:
     return history
 
 
-# --- §2.1 Estrutura de diretórios por partição ---------------------------------------------------------------
+# --- directory layout ---------------------------------------------------------------------------------------------
 
 
-def test_the_directory_of_a_partition_is_as_drawn():
-    """`{DATA_DIR}/topic={topic}-part={partition}/` … `_delta_log/` … `00000000000000000010.checkpoint.json`."""
+def test_partition_file_names_follow_the_layout():
     assert print_partition_directory_name("orders", 0) == "topic=orders-part=0"
     assert print_segment_file_name(0) == "00000000000000000000.log"
     assert print_segment_file_name(0, kind=SegmentFileKind.INDEX) == "00000000000000000000.index"
@@ -82,11 +80,10 @@ def test_the_directory_of_a_partition_is_as_drawn():
     assert print_checkpoint_name(10) == "00000000000000000010.checkpoint.json"
 
 
-# --- §2.2 Schema de commit (`CommitLogEntry`) ----------------------------------------------------------------
+# --- commit schema ------------------------------------------------------------------------------------------------
 
 
-def test_the_commit_that_the_seed_shows_is_a_commit_of_ours_with_its_keys_first_and_in_its_order():
-    """The `CommitLogEntry` of §2.2, key for key."""
+def test_commit_starts_with_the_core_keys_in_order():
     shown = json.loads(SEED_COMMIT)
     history = partition_at_the_seeds_commit()
     operation = history.add(records=8, size=384)
@@ -101,8 +98,7 @@ def test_the_commit_that_the_seed_shows_is_a_commit_of_ours_with_its_keys_first_
     assert replayed([*history.commits, decode_commit(encode_commit(commit).document, path_hint="x")]).next_offset == 428
 
 
-def test_version_is_a_sequential_number_of_the_partition():
-    """`version`: número sequencial global por partição."""
+def test_versions_are_consecutive_within_a_partition():
     history = history_of(versions=3)
 
     assert [decoded.commit.version for decoded in history.commits] == [0, 1, 2, 3]
@@ -110,8 +106,7 @@ def test_version_is_a_sequential_number_of_the_partition():
         replayed([*history.commits[:2], history.commits[3]])
 
 
-def test_operations_are_an_immutable_list():
-    """`operations`: lista imutável de adições."""
+def test_operations_are_immutable():
     commit = history_of(versions=1).commits[1].commit
 
     assert isinstance(commit.operations, tuple)
@@ -121,8 +116,7 @@ def test_operations_are_an_immutable_list():
         commit.operations[0].offset_end = 9  # type: ignore[misc]
 
 
-def test_removals_are_supported():
-    """(remoções futuras podem ser suportadas)."""
+def test_remove_operation_drops_a_segment():
     history = history_of(versions=2)
     history.commit(history.add(new_segment=True))
     history.commit(history.remove_oldest())
@@ -131,8 +125,7 @@ def test_removals_are_supported():
     assert [segment.base for segment in replayed(history.commits).segments] == [2]
 
 
-def test_offset_start_and_offset_end_are_contiguous_ranges():
-    """`offset_start/offset_end`: intervalos contínuos escritos no segmento."""
+def test_offset_ranges_are_contiguous():
     history = history_of(versions=0)
     history.commit(history.add(records=8), history.add(records=2))
     gap = msgspec.structs.replace(history.add(), offset_start=11, offset_end=11)
@@ -143,11 +136,8 @@ def test_offset_start_and_offset_end_are_contiguous_ranges():
         replayed(history.commits).replay(DecodedCommit(history.build(gap, end_offset=12), "00000000"))
 
 
-def test_segment_position_and_size_are_enough_to_audit_and_to_recover():
-    """`segment/position/size`: metadados suficientes para auditoria e recuperação.
-
-    Every byte that counts lies in exactly one add, so the counted size of every segment follows from the commits.
-    """
+def test_segment_sizes_follow_from_the_adds():
+    """Every committed byte belongs to exactly one add, so the commits determine each segment's committed size."""
     history = history_of(versions=0)
     history.commit(history.add(size=30), history.add(size=20))
     history.commit(history.add(size=7), history.add(size=40, new_segment=True))
@@ -161,11 +151,10 @@ def test_segment_position_and_size_are_enough_to_audit_and_to_recover():
     assert {segment.name: segment.size for segment in replayed(history.commits).segments} == counted
 
 
-# --- §2.3 Schema de checkpoint (`Checkpoint`) ----------------------------------------------------------------
+# --- checkpoint schema --------------------------------------------------------------------------------------------
 
 
-def test_a_checkpoint_has_the_seeds_keys_first_and_in_its_order():
-    """The `Checkpoint` of §2.3, key for key."""
+def test_checkpoint_starts_with_the_core_keys_in_order():
     history = history_of(versions=2)
     history.commit(history.add(origin_id=2))
 
@@ -178,13 +167,10 @@ def test_a_checkpoint_has_the_seeds_keys_first_and_in_its_order():
     assert [(origin["origin_id"], origin["last_seq"]) for origin in document["origins"]] == [(1, 2), (2, 1)]
 
 
-def test_a_checkpoint_holds_all_that_earlier_commits_say():
-    """Checkpoints hold everything, quoted below.
+def test_checkpoint_restores_the_state_without_earlier_commits():
+    """This test covers the state that comes from commits.
 
-    > checkpoints cobrem **todas** as estruturas necessárias para reconstruir `partitionLog` sem ler commits anteriores.
-
-    That is what follows from commits; what follows from the batches (producers, open transactions, how much of the
-    indexes is good) is in it too, and the log's tests prove it.
+    The storage tests cover the state that comes from batches: producers, open transactions and index row counts.
     """
     history = history_of(versions=4)
     history.commit(history.add(origin_id=7001, txn_id="a", payload_crc="9090a0ae"), history.add(new_segment=True))
@@ -195,11 +181,10 @@ def test_a_checkpoint_holds_all_that_earlier_commits_say():
 
     assert rebuilt.freeze() == replayed(history.commits).freeze()
     following = history.commit(history.add(origin_id=7001))
-    rebuilt.replay(following)  # and it goes on from there, the chain checked
+    rebuilt.replay(following)  # replay continues from the checkpoint and checks the CRC chain
 
 
-def test_a_checkpoint_is_due_every_ten_commits():
-    """cadência inicial: a cada 10 commits confirmar um checkpoint (`version % 10 == 0`)."""
+def test_checkpoint_is_due_every_ten_commits():
     due = [version for version in range(1, 41) if is_checkpoint_due(version, interval=10)]
 
     assert due == [10, 20, 30, 40]
@@ -207,11 +192,11 @@ def test_a_checkpoint_is_due_every_ten_commits():
         assert decide_checkpoint(version, interval=10, min_interval_ms=0, last=None, commit_bytes_since=0, now_ms=0)
 
 
-# --- §3.1 Responsabilidades ----------------------------------------------------------------------------------
+# --- writing and replay -------------------------------------------------------------------------------------------
 
 
-def test_two_commits_of_one_version_want_the_same_name():
-    """Escrita de commits numerados de forma otimista: the name says nothing but the version, so one of two wins."""
+def test_competing_commits_of_one_version_have_the_same_file_name():
+    """The name contains only the version, so only one of two writers can publish it."""
     history = history_of(versions=1)
     mine, theirs = history.build(history.add()), history.build(history.add(origin_id=2), txn_id="broker-2:1:1")
 
@@ -219,8 +204,7 @@ def test_two_commits_of_one_version_want_the_same_name():
     assert print_commit_name(mine.version) == print_commit_name(theirs.version) == "00000000000000000002.json"
 
 
-def test_a_checkpoint_can_be_written_while_commits_go_on():
-    """Criação de checkpoints (sincronamente após o commit gatilho, depois assíncrono)."""
+def test_checkpoint_can_be_written_while_commits_continue():
     history = history_of(versions=10)
     state = replayed(history.commits)
     frozen = state.freeze()
@@ -233,8 +217,7 @@ def test_a_checkpoint_can_be_written_while_commits_go_on():
     assert history.commits[10].commit.checkpoint_hint
 
 
-def test_bootstrap_loads_the_last_checkpoint_and_applies_the_pending_commits():
-    """Replay durante bootstrap: carregar último checkpoint, aplicar commits pendentes, informar `logstore`."""
+def test_checkpoint_plus_later_commits_equals_a_full_replay():
     history = history_of(versions=10)
     document = encode_checkpoint(checkpoint_of(history))
     for _ in range(4):
@@ -250,19 +233,17 @@ def test_bootstrap_loads_the_last_checkpoint_and_applies_the_pending_commits():
     assert state.freeze() == replayed(history.commits).freeze()
 
 
-def test_the_current_version_can_be_asked_for():
-    """API para consulta de versão e locking otimista."""
+def test_table_state_exposes_the_current_version():
     state = replayed(history_of(versions=7).commits)
 
     assert state.version == 7
     assert find_version(7, oldest=0, newest=state.version) == VersionFound(7)
 
 
-# --- §3.2 Interface proposta ---------------------------------------------------------------------------------
+# --- operations and snapshots -------------------------------------------------------------------------------------
 
 
-def test_an_operation_is_an_add_or_a_remove_with_its_offsets():
-    """`Operation` (add/remove) com metadados de offsets."""
+def test_add_and_remove_operations_carry_their_offsets():
     history = history_of(versions=1)
     add, remove = history.add(records=3, new_segment=True), history.remove_oldest()
 
@@ -270,8 +251,7 @@ def test_an_operation_is_an_add_or_a_remove_with_its_offsets():
     assert (remove.type, remove.offset_start, remove.offset_end) == ("remove", 0, 0)
 
 
-def test_a_snapshot_contains_segments_origins_and_the_next_offset():
-    """`Snapshot` contendo `Segments`, `OriginSeqs`, `NextOffset`."""
+def test_snapshot_contains_segments_origins_and_the_next_offset():
     history = history_of(versions=2)
     history.commit(history.add(origin_id=2, records=3))
 
@@ -285,17 +265,15 @@ def test_a_snapshot_contains_segments_origins_and_the_next_offset():
         snapshot.next_offset = 6  # type: ignore[misc]
 
 
-def test_a_commits_file_has_a_fixed_name_of_twenty_digits():
-    """escrita de arquivo com nome fixo (`%020d.json`)."""
+def test_commit_file_name_has_twenty_digits():
     for version in (0, 11, 2**63 - 1):
-        assert print_commit_name(version) == "%020d.json" % version  # noqa: UP031  the seed's own spelling
+        assert print_commit_name(version) == "%020d.json" % version  # noqa: UP031  deliberately not the formatting that the source uses
 
 
-# --- §3.3 Persistência ---------------------------------------------------------------------------------------
+# --- encoding -----------------------------------------------------------------------------------------------------
 
 
-def test_files_are_json_without_indent_and_one_with_indent_is_as_good():
-    """arquivos JSON formatados com `json.Encoder` (indent opcional somente para debug)."""
+def test_commit_is_written_compactly_and_may_be_read_with_indentation():
     history = history_of(versions=1)
     document = history.documents[1]
 
@@ -304,11 +282,10 @@ def test_files_are_json_without_indent_and_one_with_indent_is_as_good():
     assert decode_commit(for_debug, path_hint="00000000000000000001.json") == history.commits[1]
 
 
-# --- what §4 to §7 say of the same formats -------------------------------------------------------------------
+# --- recovery and retries -----------------------------------------------------------------------------------------
 
 
-def test_the_first_commit_is_version_0():
-    """se não existir, criar commit inicial com `version=0` (§4.1)."""
+def test_first_commit_is_version_0():
     history = History()
     history.commit()
 
@@ -317,8 +294,7 @@ def test_the_first_commit_is_version_0():
     assert (state.version, state.next_offset, state.segments) == (0, 0, [])
 
 
-def test_sorting_the_names_sorts_the_versions():
-    """aplica commits restantes em ordem (ordenar por nome de arquivo) (§5.3)."""
+def test_file_names_sort_in_version_order():
     history = history_of(versions=120)
     files = {print_commit_name(version): document for version, document in enumerate(history.documents)}
     shuffled = list(files)
@@ -329,8 +305,7 @@ def test_sorting_the_names_sorts_the_versions():
     assert state.freeze() == replayed(history.commits).freeze()
 
 
-def test_without_its_newest_checkpoint_a_partition_is_rebuilt_from_commits():
-    """remover checkpoint mais recente → replay de commits reconstroi estado (§7)."""
+def test_older_checkpoint_plus_commits_rebuilds_the_state():
     history = history_of(versions=10)
     older = encode_checkpoint(checkpoint_of(history))
     for _ in range(15):
@@ -344,8 +319,7 @@ def test_without_its_newest_checkpoint_a_partition_is_rebuilt_from_commits():
     assert parse_delta_log_name(print_checkpoint_name(20)) != parse_delta_log_name(print_commit_name(20))
 
 
-def test_a_txn_id_leads_a_retry_to_its_first_result():
-    """`TxnID` usado para idempotência de retries (§6): the table remembers which append it was, and where."""
+def test_txn_id_maps_to_its_first_append():
     history = history_of(versions=3)
     history.commit(history.add(records=4, txn_id="order-1", payload_crc="9090a0ae"))
     history.commit(history.add())

@@ -1,4 +1,4 @@
-"""Leader epochs as Kafka's epoch cache keeps and answers them (`LeaderEpochFileCache`; KIP-101, KIP-279)."""
+"""Leader epoch lookups behave like Kafka's `LeaderEpochFileCache` (KIP-101, KIP-279)."""
 
 import pytest
 from hypothesis import given
@@ -21,27 +21,27 @@ def pairs_of(entries):
     ("epoch", "expected"),
     [
         (-1, UNKNOWN_EPOCH_END),  # no epoch
-        (0, EpochEnd(0, 11)),  # older than all: it ends where the known ones begin
+        (0, EpochEnd(0, 11)),  # older than all entries: ends at the first entry
         (2, EpochEnd(2, 15)),
-        (3, EpochEnd(2, 15)),  # between two: the one before it (KIP-279)
+        (3, EpochEnd(2, 15)),  # between two entries: the earlier one (KIP-279)
         (4, EpochEnd(4, 20)),
         (5, EpochEnd(4, 20)),
-        (6, EpochEnd(6, 30)),  # the newest ends with the log
-        (7, UNKNOWN_EPOCH_END),  # newer than all
+        (6, EpochEnd(6, 30)),  # the newest epoch ends at the log end
+        (7, UNKNOWN_EPOCH_END),  # newer than all entries
     ],
 )
-def test_an_epoch_ends_where_the_next_known_one_begins(epoch, expected):
+def test_epoch_ends_where_the_next_known_epoch_begins(epoch, expected):
     entries = entries_of((2, 11), (4, 15), (6, 20))
 
     assert find_epoch_end(entries, epoch, log_end_offset=30) == expected
 
 
-def test_where_no_epoch_is_known_none_has_an_end():
+def test_epoch_end_is_unknown_without_entries():
     for epoch in (-1, 0, 5):
         assert find_epoch_end([], epoch, log_end_offset=7) == UNKNOWN_EPOCH_END
 
 
-def test_an_epoch_that_began_where_another_begins_had_written_nothing():
+def test_epoch_without_records_is_replaced_by_the_next():
     entries = entries_of((1, 0), (2, 5))
     begin_epoch(entries, 3, start_offset=5)
 
@@ -60,14 +60,14 @@ def test_an_epoch_that_began_where_another_begins_had_written_nothing():
         (100, [(4, 100)]),
     ],
 )
-def test_of_what_lies_below_the_log_start_the_epoch_that_holds_it_stays(log_start_offset, left):
+def test_trim_keeps_the_epoch_that_contains_the_log_start(log_start_offset, left):
     entries = entries_of((1, 0), (2, 5), (4, 9))
     trim_epochs(entries, log_start_offset=log_start_offset)
 
     assert pairs_of(entries) == left
 
 
-def test_trimming_what_is_not_there_is_fine():
+def test_trim_accepts_an_empty_list():
     entries = []
     trim_epochs(entries, log_start_offset=9)
     assert entries == []
@@ -77,8 +77,7 @@ epoch_of_each_record = st.lists(st.integers(0, 6), min_size=1, max_size=30).map(
 
 
 @given(epoch_of_each_record, st.data())
-def test_the_end_of_an_epoch_is_what_the_records_say(epochs, data):
-    """Against a plain account: the epoch of every single record."""
+def test_epoch_end_matches_the_epochs_of_the_records(epochs, data):
     log_start_offset = data.draw(st.integers(0, len(epochs) - 1), label="log start")
     asked = data.draw(st.integers(0, 7), label="epoch")
     entries = []
@@ -98,7 +97,7 @@ def test_the_end_of_an_epoch_is_what_the_records_say(epochs, data):
     assert find_epoch_end(entries, asked, log_end_offset=len(epochs)) == expected
 
 
-# --- as a table answers --------------------------------------------------------------------------------------------
+# --- lookups through a table --------------------------------------------------------------------------------------
 
 
 def table_of_epochs_1_and_3():
@@ -109,7 +108,7 @@ def table_of_epochs_1_and_3():
     return history
 
 
-def test_a_table_tells_where_its_epochs_end():
+def test_table_returns_the_end_offset_of_each_epoch():
     table = replayed(table_of_epochs_1_and_3().commits)
 
     found = {epoch: table.end_offset_for_epoch(epoch) for epoch in (-1, 0, 1, 2, 3, 4)}
@@ -117,7 +116,7 @@ def test_a_table_tells_where_its_epochs_end():
     assert found == {-1: (-1, -1), 0: (0, 0), 1: (1, 4), 2: (1, 4), 3: (3, 9), 4: (-1, -1)}
 
 
-def test_what_is_committed_and_not_published_yet_belongs_to_the_newest_epoch():
+def test_unpublished_records_belong_to_the_newest_epoch():
     table = replayed(table_of_epochs_1_and_3().commits)
 
     assert table.end_offset_for_epoch(3, log_end_offset=12) == (3, 12)
@@ -126,7 +125,7 @@ def test_what_is_committed_and_not_published_yet_belongs_to_the_newest_epoch():
     assert pairs_of(table.leader_epochs) == [(1, 0), (3, 4)], "a look-up changes nothing"
 
 
-def test_a_leader_that_has_changed_only_settings_is_known_until_another_begins_there():
+def test_epoch_with_only_a_config_change_lasts_until_the_next_leader():
     history = table_of_epochs_1_and_3()
     history.leader_epoch = 4
     history.commit(metadata=METADATA)
@@ -139,7 +138,7 @@ def test_a_leader_that_has_changed_only_settings_is_known_until_another_begins_t
     assert table.end_offset_for_epoch(6) == (6, 10)
 
 
-def test_once_everything_is_removed_the_newest_epoch_is_still_known():
+def test_newest_epoch_survives_removal_of_all_records():
     history = table_of_epochs_1_and_3()
     history.commit(history.remove_oldest())
     table = replayed(history.commits)

@@ -43,7 +43,7 @@ LAST = 2**63 - 1
         ),
     ],
 )
-def test_a_name_in_the_delta_log_reads_back_as_what_it_was_printed_for(printed, expected, parsed):
+def test_delta_log_file_name_round_trips(printed, expected, parsed):
     assert printed == expected
     assert parse_delta_log_name(expected) == parsed
 
@@ -59,7 +59,7 @@ def test_a_name_in_the_delta_log_reads_back_as_what_it_was_printed_for(printed, 
         "00000000000000000011.json\n",
         " 00000000000000000011.json",
         "+0000000000000000011.json",
-        "0000000000000000001\u0661.json",  # a digit, but not one of ours
+        "0000000000000000001\u0661.json",  # a non-ASCII digit
         "000000000000000000011.json",
         "09223372036854775808.json",  # beyond 63 bits
         "00000000000000000011.crc",
@@ -71,7 +71,7 @@ def test_a_name_in_the_delta_log_reads_back_as_what_it_was_printed_for(printed, 
         "x/00000000000000000011.json",
     ],
 )
-def test_a_foreign_name_in_the_delta_log_is_none_of_ours(name):
+def test_foreign_delta_log_file_name_is_not_parsed(name):
     assert parse_delta_log_name(name) is None
 
 
@@ -101,7 +101,7 @@ def test_a_foreign_name_in_the_delta_log_is_none_of_ours(name):
         ),
     ],
 )
-def test_the_name_of_a_segments_file_reads_back_as_what_it_was_printed_for(printed, expected, parsed):
+def test_segment_file_name_round_trips(printed, expected, parsed):
     assert printed == expected
     assert parse_segment_file_name(expected) == parsed
 
@@ -110,7 +110,7 @@ def test_the_name_of_a_segments_file_reads_back_as_what_it_was_printed_for(print
     "name",
     [
         "400.log",
-        "00000000000000000400.g0.log",  # never rewritten is written without a generation
+        "00000000000000000400.g0.log",  # generation 0 is never written out
         "00000000000000000400.g02.log",
         "00000000000000000400.g.log",
         "00000000000000000400.log.deleted",
@@ -121,11 +121,11 @@ def test_the_name_of_a_segments_file_reads_back_as_what_it_was_printed_for(print
         "leader-epoch-checkpoint",
     ],
 )
-def test_a_foreign_name_beside_the_segments_is_none_of_ours(name):
+def test_foreign_segment_file_name_is_not_parsed(name):
     assert parse_segment_file_name(name) is None
 
 
-def test_names_of_versions_sort_as_the_versions_do():
+def test_commit_file_names_sort_by_version():
     versions = [0, 9, 10, 99, 100, 2**40, LAST]
 
     assert sorted(map(print_commit_name, reversed(versions))) == list(map(print_commit_name, versions))
@@ -142,12 +142,12 @@ def test_names_of_versions_sort_as_the_versions_do():
         ("x" * 200, 3, f"topic={'x' * 200}-part=3"),
     ],
 )
-def test_a_partitions_directory_is_named_after_topic_and_partition(topic, partition, expected):
+def test_directory_is_named_after_topic_and_partition(topic, partition, expected):
     assert print_partition_directory_name(topic, partition) == expected
     assert parse_partition_directory_name(expected) == PartitionDirectoryName(topic, partition)
 
 
-def test_a_topic_of_more_than_200_characters_is_hashed_in_the_path():
+def test_topic_name_over_200_characters_is_hashed():
     topic = "x" * 201
 
     name = print_partition_directory_name(topic, 7)
@@ -158,7 +158,7 @@ def test_a_topic_of_more_than_200_characters_is_hashed_in_the_path():
     assert parse_partition_directory_name(name) == PartitionDirectoryName(None, 7)
 
 
-def test_two_long_topics_that_begin_alike_get_two_directories():
+def test_long_topic_names_with_a_common_prefix_get_different_directories():
     assert print_partition_directory_name("x" * 201, 0) != print_partition_directory_name("x" * 202, 0)
 
 
@@ -179,17 +179,17 @@ def test_two_long_topics_that_begin_alike_get_two_directories():
         ".creating",
     ],
 )
-def test_a_foreign_directory_is_none_of_ours(name):
+def test_foreign_directory_name_is_not_parsed(name):
     assert parse_partition_directory_name(name) is None
 
 
 @pytest.mark.parametrize(("topic", "partition"), [("", 0), ("../up", 0), ("a b", 0), ("a=b", 0), ("ü", 0), ("a", -1)])
-def test_no_directory_is_named_after_what_no_topic_is_called(topic, partition):
+def test_invalid_topic_or_partition_has_no_directory_name(topic, partition):
     with pytest.raises(InvariantError, match="directory name"):
         print_partition_directory_name(topic, partition)
 
 
-def test_a_temporary_name_is_known_by_its_dot_and_by_no_parser():
+def test_temporary_name_starts_with_a_dot_and_is_not_a_version():
     name = print_temporary_name(print_commit_name(3))
 
     assert name == ".00000000000000000003.json.tmp"

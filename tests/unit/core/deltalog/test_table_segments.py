@@ -1,4 +1,4 @@
-"""Rewriting versions: what may stand in the place of which segments, and what is damage."""
+"""Versions that rewrite segments: valid replacements, and those that are reported as corruption."""
 
 import pytest
 from hypothesis import given
@@ -42,7 +42,7 @@ REMOVES = [operation("remove", FIRST), operation("remove", SECOND)]
 JOINED = segment(5, 20, 60, generation=1)
 
 
-def test_one_segment_takes_the_place_of_another():
+def test_rewrite_replaces_one_segment():
     smaller = segment(10, 20, 61, generation=1)
     operations = [operation("remove", SECOND), operation("add", smaller)]
     assert rewrite_segments(SEGMENTS, operations) == [FIRST, smaller, THIRD, ACTIVE]
@@ -51,7 +51,7 @@ def test_one_segment_takes_the_place_of_another():
     assert not is_rewritten("a file of somebody's")
 
 
-def test_one_segment_takes_the_place_of_neighbours_and_others_of_others():
+def test_rewrite_merges_adjacent_segments_and_replaces_others():
     later = segment(20, 30, 80, generation=7)
     operations = [*REMOVES, operation("add", JOINED), operation("remove", THIRD), operation("add", later)]
     assert rewrite_segments(SEGMENTS, operations) == [JOINED, later, ACTIVE]
@@ -76,18 +76,18 @@ def test_one_segment_takes_the_place_of_neighbours_and_others_of_others():
         ([*REMOVES, operation("add", JOINED, offset_end=4)], "first offset"),
     ],
 )
-def test_what_cannot_take_the_place_is_damage(operations, reason):
+def test_invalid_rewrite_raises_damage_error(operations, reason):
     with pytest.raises(DamageError, match=reason):
         rewrite_segments(SEGMENTS, operations)
 
 
-def test_an_empty_table_has_nothing_to_rewrite():
+def test_rewrite_of_an_empty_table_raises_damage_error():
     with pytest.raises(DamageError, match="not in the table"):
         rewrite_segments([], [operation("remove", FIRST), operation("add", replace(FIRST, name=name_of(5, 1)))])
 
 
 def rewriting_history():
-    """Three segments, and the operations that put one in the place of the first two."""
+    """Return a history of three segments, the operations that merge the first two, and the merged segment."""
     history = History()
     history.commit()
     for number in range(3):
@@ -100,7 +100,7 @@ def rewriting_history():
     return history, (operation("remove", first), operation("remove", second), operation("add", joined)), joined
 
 
-def test_a_rewriting_version_changes_the_segments_and_nothing_else_of_the_table():
+def test_rewrite_changes_only_the_segments():
     history, operations, joined = rewriting_history()
     before = replayed(history.commits).freeze()
     commit = history.build(*operations)
@@ -118,13 +118,13 @@ def test_a_rewriting_version_changes_the_segments_and_nothing_else_of_the_table(
     assert replayed(history.commits).freeze() == state.freeze()
 
 
-def test_a_rewriting_version_that_does_not_fit_is_damage_and_named():
+def test_invalid_rewrite_error_names_the_version():
     history, operations, _ = rewriting_history()
     with pytest.raises(DamageError, match=r"version 4 .* gap or overlap"):
         replayed([*history.commits, history.commit(operations[0], operations[2])])
 
 
-def test_a_version_that_adds_and_removes_the_same_segment_is_no_rewriting_one():
+def test_version_that_adds_and_removes_the_same_segment_is_not_a_rewrite():
     history, operations, _ = rewriting_history()
     assert not history.build(operations[0]).is_rewriting
     assert not history.build(operations[2]).is_rewriting
@@ -138,7 +138,7 @@ def test_a_version_that_adds_and_removes_the_same_segment_is_no_rewriting_one():
     st.lists(st.integers(1, 9), min_size=2, max_size=12),
     st.lists(st.sampled_from(("leave", "rewrite", "join")), min_size=12, max_size=12),
 )
-def test_whatever_is_rewritten_spans_the_same_offsets_and_a_checkpoint_gives_the_same_table(lengths, choices):
+def test_any_rewrite_keeps_the_offset_range_and_survives_a_checkpoint(lengths, choices):
     history = History()
     history.commit()
     for length in lengths:

@@ -13,7 +13,7 @@ from tests.unit.core.deltalog.histories import METADATA, History, details_of, hi
 
 
 def refused(history: History, *operations, **changes) -> str:
-    """Why a commit that does not follow from a history is refused."""
+    """Replay an invalid commit after a history, and return the error message."""
     commit = history.build(*operations, **changes)
     state = replayed(history.commits)
     with pytest.raises(DamageError) as damage:
@@ -23,7 +23,7 @@ def refused(history: History, *operations, **changes) -> str:
     return message
 
 
-def test_before_version_0_there_is_no_table():
+def test_freeze_before_version_0_raises():
     state = TableState(table="orders-0")
 
     assert state.version == NO_VERSION
@@ -31,7 +31,7 @@ def test_before_version_0_there_is_no_table():
         state.freeze()
 
 
-def test_version_0_makes_an_empty_table():
+def test_version_0_creates_an_empty_table():
     history = History()
     history.commit()
 
@@ -41,7 +41,7 @@ def test_version_0_makes_an_empty_table():
     assert snapshot.metadata == METADATA
 
 
-def test_adds_extend_the_active_segment_and_begin_new_ones():
+def test_adds_extend_the_active_segment_or_start_a_new_one():
     history = history_of(versions=0)
     history.commit(history.add(records=3, size=30), history.add(records=2, size=20))
     history.commit(history.add(size=7), history.add(records=4, size=40, new_segment=True))
@@ -55,7 +55,7 @@ def test_adds_extend_the_active_segment_and_begin_new_ones():
     assert state.next_offset == 10
 
 
-def test_an_origin_is_remembered_by_its_last_add():
+def test_origin_entry_records_its_last_add():
     history = history_of(versions=0)
     history.commit(history.add(), history.add(origin_id=7001, payload_crc="00000001"), history.add())
     history.commit(history.add(origin_id=7001, records=5, payload_crc="00000002"))
@@ -67,7 +67,7 @@ def test_an_origin_is_remembered_by_its_last_add():
     assert replayed(history.commits).origins[1].payload_crc is UNSET
 
 
-def test_a_clients_own_id_leads_to_the_result_of_its_add():
+def test_txn_id_maps_to_the_result_of_its_add():
     history = history_of(versions=3)
     history.commit(history.add(records=2, txn_id="payment-93", payload_crc="9090a0ae"))
 
@@ -76,7 +76,7 @@ def test_a_clients_own_id_leads_to_the_result_of_its_add():
     assert (entry.payload_crc, entry.version, entry.offset_start, entry.offset_end) == ("9090a0ae", 4, 3, 4)
 
 
-def test_as_many_ids_are_remembered_as_is_stated_and_the_oldest_goes_first():
+def test_oldest_txn_ids_are_evicted_at_the_limit():
     history = history_of(versions=0)
     ids = [f"id-{number}" for number in range(TXN_IDS_REMEMBERED + 2)]
     history.commit(*(history.add(txn_id=txn_id) for txn_id in ids[:-1]))
@@ -87,7 +87,7 @@ def test_as_many_ids_are_remembered_as_is_stated_and_the_oldest_goes_first():
     assert [entry.txn_id for entry in snapshot.txn_ids] == ids[2:]
 
 
-def test_an_id_that_is_no_longer_remembered_may_come_again():
+def test_evicted_txn_id_can_be_reused():
     history = history_of(versions=0)
     history.commit(*(history.add(txn_id=f"id-{number}") for number in range(TXN_IDS_REMEMBERED + 1)))
     history.commit(history.add(txn_id="id-0"))
@@ -95,7 +95,7 @@ def test_an_id_that_is_no_longer_remembered_may_come_again():
     assert replayed(history.commits).txn_ids["id-0"].version == 2
 
 
-def test_a_leader_epoch_begins_at_the_first_offset_written_under_it():
+def test_leader_epoch_starts_at_its_first_offset():
     history = history_of(versions=2)
     history.leader_epoch = 3
     history.commit(history.add(records=5))
@@ -107,7 +107,7 @@ def test_a_leader_epoch_begins_at_the_first_offset_written_under_it():
     ]
 
 
-def test_a_leader_epoch_that_wrote_nothing_leaves_no_trace():
+def test_leader_epoch_without_records_is_not_kept():
     history = history_of(versions=2)
     history.leader_epoch = 3
     history.commit(metadata=METADATA)
@@ -123,7 +123,7 @@ def test_a_leader_epoch_that_wrote_nothing_leaves_no_trace():
     assert state.leader_epoch == 4
 
 
-def test_a_setting_changes_with_the_metadata():
+def test_new_metadata_replaces_the_config():
     history = history_of(versions=1)
     changed = msgspec.structs.replace(METADATA, config={"retention.ms": "1"})
     history.commit(metadata=changed)
@@ -132,7 +132,7 @@ def test_a_setting_changes_with_the_metadata():
     assert replayed(history.commits).freeze().metadata == changed
 
 
-def test_the_oldest_segment_can_be_removed():
+def test_oldest_segment_can_be_removed():
     history = history_of(versions=3)
     history.commit(history.add(records=2, new_segment=True))
     history.commit(history.remove_oldest())
@@ -143,7 +143,7 @@ def test_the_oldest_segment_can_be_removed():
     assert (state.log_start_offset, state.next_offset) == (3, 5)
 
 
-def test_a_version_may_remove_and_add():
+def test_version_can_both_remove_and_add():
     history = history_of(versions=3)
     history.commit(history.add(new_segment=True))
     history.commit(history.remove_oldest(), history.add(records=2))
@@ -153,7 +153,7 @@ def test_a_version_may_remove_and_add():
     ]
 
 
-def test_a_table_whose_segments_are_all_removed_goes_on_at_its_next_offset():
+def test_offsets_continue_after_all_segments_are_removed():
     history = history_of(versions=3)
     history.commit(history.remove_oldest())
     history.commit(history.add(records=2))
@@ -164,7 +164,7 @@ def test_a_table_whose_segments_are_all_removed_goes_on_at_its_next_offset():
     assert state.log_start_offset == 3
 
 
-def test_several_segments_may_go_at_once_and_the_table_goes_on_in_the_same_version():
+def test_version_can_remove_all_segments_and_add_a_new_one():
     history = history_of(versions=2)
     history.commit(history.add(new_segment=True), history.add(new_segment=True))
     history.commit(*(history.remove_oldest() for _ in range(3)), history.add(records=2))
@@ -175,7 +175,7 @@ def test_several_segments_may_go_at_once_and_the_table_goes_on_in_the_same_versi
     assert (state.log_start_offset, state.next_offset) == (4, 6)
 
 
-def test_the_log_start_can_move_into_a_segment():
+def test_log_start_can_move_inside_a_segment():
     history = history_of(versions=5)
     history.log_start_offset = 4
     history.commit()
@@ -186,7 +186,7 @@ def test_the_log_start_can_move_into_a_segment():
     assert state.leader_epochs == [LeaderEpochEntry(epoch=0, start_offset=4)]
 
 
-def test_leader_epochs_below_the_log_start_are_forgotten_but_for_the_one_that_holds_it():
+def test_leader_epochs_below_the_log_start_are_trimmed():
     history = history_of(versions=2)
     for epoch in (1, 2, 3):
         history.leader_epoch = epoch
@@ -200,20 +200,20 @@ def test_leader_epochs_below_the_log_start_are_forgotten_but_for_the_one_that_ho
     ]
 
 
-def test_a_rewritten_name_can_begin_a_segment():
+def test_new_segment_can_have_a_generation():
     history = history_of(versions=0)
     history.commit(history.add(generation=2))
 
     assert replayed(history.commits).segments[0].name == "00000000000000000000.g2.log"
 
 
-def test_equal_timestamps_follow_each_other():
+def test_consecutive_versions_can_have_equal_timestamps():
     history = history_of(versions=3)
 
     assert replayed(history.commits).timestamp == "2025-11-07T18:15:02.883Z"
 
 
-def test_a_snapshot_does_not_change_while_versions_go_on():
+def test_snapshot_is_unaffected_by_later_versions():
     history = history_of(versions=2)
     state = replayed(history.commits)
     snapshot = state.freeze()
@@ -225,26 +225,26 @@ def test_a_snapshot_does_not_change_while_versions_go_on():
     assert snapshot.to_checkpoint(segment_details=details_of(snapshot)) == before
 
 
-def test_a_version_left_out_or_given_twice_is_damage():
+def test_skipped_or_repeated_version_is_rejected():
     assert "expected version 3" in refused(history_of(versions=2), version=4)
     assert "expected version 3" in refused(history_of(versions=2), version=2)
     assert "expected version 0" in refused(History(), version=1)
 
 
-def test_a_version_of_another_history_is_damage():
+def test_wrong_prev_crc_is_rejected():
     history = history_of(versions=2)
     mine = history.chain_crc
 
     assert re.search(f"prev_crc .*00000001.* version 2 .*{mine}", refused(history, history.add(), prev_crc="00000001"))
 
 
-def test_a_clock_that_goes_back_is_damage():
+def test_decreasing_timestamp_is_rejected():
     history = history_of(versions=2)
 
     assert "2025-11-07T18:15:02.883Z" in refused(history, history.add(), timestamp="2025-11-07T18:15:02.882Z")
 
 
-def test_a_leader_epoch_that_goes_back_is_damage():
+def test_decreasing_leader_epoch_is_rejected():
     history = history_of(versions=2)
     history.leader_epoch = 5
     history.commit(history.add())
@@ -252,18 +252,18 @@ def test_a_leader_epoch_that_goes_back_is_damage():
     assert re.search(r"leader epoch 4 .* 5", refused(history, history.add(), leader_epoch=4))
 
 
-def test_a_table_begins_with_its_metadata():
+def test_version_0_without_metadata_is_rejected():
     assert "metadata" in refused(History(), metadata=UNSET)
 
 
 @pytest.mark.parametrize("changes", [{"topic": "other"}, {"partition": 1}, {"topic_id": "other"}])
-def test_metadata_of_another_partition_is_damage(changes):
+def test_metadata_of_another_partition_is_rejected(changes):
     metadata = msgspec.structs.replace(METADATA, **changes)
 
     assert "another partition" in refused(history_of(versions=1), metadata=metadata)
 
 
-def test_a_version_that_changes_nothing_is_damage():
+def test_version_without_changes_is_rejected():
     assert "no operations" in refused(history_of(versions=1))
 
 
@@ -283,14 +283,14 @@ def test_a_version_that_changes_nothing_is_damage():
         ({"origin_seq": 1}, "origin 1 .* sequence 1 .* 2$"),
     ],
 )
-def test_an_add_that_does_not_follow_is_damage(changes, reason):
+def test_add_that_does_not_continue_the_log_is_rejected(changes, reason):
     history = history_of(versions=2)
     operation = msgspec.structs.replace(history.add(), **changes)
 
     assert re.search(reason, refused(history, operation))
 
 
-def test_an_add_to_a_sealed_segment_is_damage():
+def test_add_to_a_sealed_segment_is_rejected():
     history = history_of(versions=2)
     history.commit(history.add(new_segment=True))
     operation = msgspec.structs.replace(history.add(), segment="00000000000000000000.log", position=200)
@@ -299,7 +299,7 @@ def test_an_add_to_a_sealed_segment_is_damage():
 
 
 @pytest.mark.parametrize("position", [0, 1, 200])
-def test_an_add_to_a_segment_that_was_removed_is_damage(position):
+def test_add_to_a_removed_segment_is_rejected(position):
     history = history_of(versions=2)
     history.commit(history.remove_oldest())
     operation = msgspec.structs.replace(history.add(), segment="00000000000000000000.log", position=position)
@@ -307,7 +307,7 @@ def test_an_add_to_a_segment_that_was_removed_is_damage(position):
     assert re.search(r"byte 0 .* first offset 2", refused(history, operation))
 
 
-def test_the_same_id_added_twice_is_damage():
+def test_duplicate_txn_id_is_rejected():
     history = history_of(versions=1)
     history.commit(history.add(txn_id="payment-93"))
 
@@ -324,13 +324,13 @@ def test_the_same_id_added_twice_is_damage():
         ({"log_start_offset": 4}, "log_start_offset 4 .* 0, .* end_offset 3"),
     ],
 )
-def test_bounds_that_contradict_each_other_are_damage(changes, reason):
+def test_inconsistent_offsets_are_rejected(changes, reason):
     history = history_of(versions=2)
 
     assert re.search(reason, refused(history, history.add(), **changes))
 
 
-def test_a_log_start_that_goes_back_is_damage():
+def test_decreasing_log_start_is_rejected():
     history = history_of(versions=3)
     history.log_start_offset = 2
     history.commit()
@@ -348,7 +348,7 @@ def test_a_log_start_that_goes_back_is_damage():
         ({"size": 199}, "part of"),
     ],
 )
-def test_a_remove_of_anything_but_the_oldest_segment_whole_is_damage(changes, reason):
+def test_remove_must_cover_exactly_the_oldest_segment(changes, reason):
     history = history_of(versions=2)
     history.commit(history.add(new_segment=True))
     operation = msgspec.structs.replace(history.remove_oldest(), **changes)
@@ -356,7 +356,7 @@ def test_a_remove_of_anything_but_the_oldest_segment_whole_is_damage(changes, re
     assert re.search(reason, refused(history, operation))
 
 
-def test_a_remove_from_an_empty_table_is_damage():
+def test_remove_from_an_empty_table_is_rejected():
     history = history_of(versions=1)
     operation = history.remove_oldest()
     history.commit(operation)
@@ -364,7 +364,7 @@ def test_a_remove_from_an_empty_table_is_damage():
     assert "oldest" in refused(history, operation)
 
 
-def test_a_remove_that_leaves_the_log_start_behind_is_damage():
+def test_remove_that_leaves_the_log_start_below_the_first_segment_is_rejected():
     history = history_of(versions=2)
     history.commit(history.add(new_segment=True))
     operation = history.remove_oldest()

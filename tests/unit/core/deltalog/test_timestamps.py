@@ -14,7 +14,7 @@ from exactlog.core.model.errors import DecodeError, InvariantError
         (TIMESTAMP_MS_MAX, "9999-12-31T23:59:59.999Z"),
     ],
 )
-def test_an_instant_and_its_text_are_one(timestamp_ms, text):
+def test_timestamp_round_trips(timestamp_ms, text):
     assert format_timestamp(timestamp_ms) == text
     assert parse_timestamp(text) == timestamp_ms
 
@@ -43,12 +43,12 @@ def test_an_instant_and_its_text_are_one(timestamp_ms, text):
         "\u0662025-11-07T18:15:02.883Z",
     ],
 )
-def test_any_other_spelling_is_refused(text):
+def test_other_timestamp_formats_are_rejected(text):
     with pytest.raises(DecodeError):
         parse_timestamp(text)
 
 
 @pytest.mark.parametrize("timestamp_ms", [-1, TIMESTAMP_MS_MAX + 1])
-def test_an_instant_that_the_form_cannot_tell_is_refused(timestamp_ms):
+def test_out_of_range_timestamp_is_not_formatted(timestamp_ms):
     with pytest.raises(InvariantError, match="between 1970 and 9999"):
         format_timestamp(timestamp_ms)

@@ -1,4 +1,4 @@
-"""What is packed and what expires, decided from names: every rule, and what must hold whatever the names are."""
+"""Planning of packing and vacuum from file names: each rule, and the invariants for arbitrary names."""
 
 import pytest
 from hypothesis import given
@@ -31,19 +31,19 @@ def pack(first, last):
 @pytest.mark.parametrize(
     ("newest", "checkpoint", "expected"),
     [
-        (1_998, 1_990, None),  # one version too few is newer
+        (1_998, 1_990, None),  # one newer version is missing
         (1_999, 1_990, PackPlan(first_version=0, last_version=999)),
         (5_000, 999, PackPlan(first_version=0, last_version=999)),
-        (5_000, 998, None),  # the checkpoint is not behind all of it
+        (5_000, 998, None),  # the checkpoint does not cover the whole range
         (5_000, None, None),
     ],
 )
-def test_a_thousand_versions_are_packed_behind_a_checkpoint_when_a_thousand_are_newer(newest, checkpoint, expected):
+def test_pack_needs_a_covering_checkpoint_and_enough_newer_versions(newest, checkpoint, expected):
     assert PACK_VERSIONS == 1_000
     assert plan_pack(0, newest_version=newest, checkpoint_version=checkpoint, versions_keep=1_000) == expected
 
 
-def test_a_range_that_vacuum_has_taken_the_beginning_of_is_packed_up_to_its_usual_end():
+def test_partly_vacuumed_range_is_packed_up_to_its_usual_end():
     plan = plan_pack(4_530, newest_version=7_000, checkpoint_version=6_990, versions_keep=1_000)
 
     assert plan == PackPlan(first_version=4_530, last_version=4_999)
@@ -54,21 +54,19 @@ def test_a_range_that_vacuum_has_taken_the_beginning_of_is_packed_up_to_its_usua
     [
         (range(25), 0, 0),
         (range(10, 25), 0, 10),
-        ([8, 9, *range(10, 25)], 0, 0),  # a packing that was broken off: its range again
-        (range(13, 25), 13, 13),  # vacuum took the beginning
+        ([8, 9, *range(10, 25)], 0, 0),  # interrupted packing: repeat its range
+        (range(13, 25), 13, 13),  # vacuum removed the start
         ([17, *range(20, 25)], 13, 13),  # both
-        ([2, *range(10, 25)], 10, 10),  # a vacuum that was broken off has left 2
-        ([], 0, 20),  # a pack of 20 to 24 is made one of the whole range
+        ([2, *range(10, 25)], 10, 10),  # an interrupted vacuum left version 2
+        ([], 0, 20),  # the pack of 20 to 24 is extended to the whole range
     ],
 )
-def test_packing_goes_on_with_the_range_of_the_oldest_version_that_has_a_file_of_its_own(loose, oldest, expected):
+def test_packing_resumes_at_the_range_of_the_oldest_loose_version(loose, oldest, expected):
     assert find_first_unpacked(loose, oldest_version=oldest, newest_version=24, pack_versions=10) == expected
 
 
 @given(st.integers(0, 40), st.integers(0, 60), st.integers(1, 30), st.integers(1, 12))
-def test_packing_again_and_again_leaves_the_newest_versions_and_makes_ranges_without_a_gap(
-    oldest, count, versions_keep, pack_versions
-):
+def test_repeated_packing_keeps_the_newest_versions_and_leaves_no_gap(oldest, count, versions_keep, pack_versions):
     newest = oldest + count
     packs = []
     first = find_first_unpacked(
@@ -91,7 +89,7 @@ def test_packing_again_and_again_leaves_the_newest_versions_and_makes_ranges_wit
     assert newest - edges[-1] + 1 < versions_keep + pack_versions, "all that may be packed is"
 
 
-def test_the_first_checkpoint_of_a_packed_range_stays_and_so_do_the_newest_two_of_the_table():
+def test_packing_keeps_the_ranges_first_checkpoint_and_the_newest_two():
     plan = PackPlan(first_version=10, last_version=19)
 
     assert find_superfluous_checkpoints(plan, [4, 10, 14, 18, 22], kept_from=22) == [14, 18]
@@ -104,7 +102,7 @@ def test_the_first_checkpoint_of_a_packed_range_stays_and_so_do_the_newest_two_o
 
 
 def vacuum_of(commits, checkpoints, *, keep, packs=(), good=None, usable=None):
-    """The plan for a table whose checkpoints are good and usable, unless said otherwise."""
+    """Plan a vacuum. By default, all checkpoints are valid and usable for recovery."""
     good = checkpoints if good is None else good
     usable = good if usable is None else usable
     newest = max([*commits, *(found.last_version for found in packs)])
@@ -119,37 +117,37 @@ def vacuum_of(commits, checkpoints, *, keep, packs=(), good=None, usable=None):
     )
 
 
-def test_what_is_older_than_the_checkpoint_below_the_kept_versions_expires():
+def test_versions_before_the_base_checkpoint_expire():
     plan = vacuum_of(range(45), [10, 20, 30, 40], keep=20)
 
     assert plan == VacuumPlan(oldest_version=20, commits=tuple(range(20)), packs=(), checkpoints=(10,))
 
 
 def test_without_any_checkpoint_nothing_expires():
-    """delta-rs #2016: a clean-up of twenty commits without a checkpoint destroyed the table."""
+    """In delta-rs #2016, a cleanup of twenty commits without a checkpoint destroyed the table."""
     assert isinstance(vacuum_of(range(20), [], keep=5), NothingToExpire)
 
 
-def test_commits_that_the_oldest_kept_version_is_rebuilt_from_stay():
-    """delta #606: the checkpoint is at 10, versions from 9 on are kept, and those need all from 0 on."""
+def test_commits_needed_to_rebuild_the_oldest_kept_version_stay():
+    """The checkpoint is at 10 and version 9 is kept, so all commits from 0 are needed (delta #606)."""
     assert isinstance(vacuum_of(range(14), [10], keep=5), NothingToExpire)
     assert isinstance(vacuum_of(range(14), [10, 12], keep=5), NothingToExpire)
     assert "at or below version 9" in vacuum_of(range(14), [10, 12], keep=5).reason
 
 
-def test_versions_up_to_the_only_checkpoint_stay_where_it_lies_behind_the_expired_ones():
-    """deltalake 1.6.6, live: versions 0 to 4 are expired, the only checkpoint is at 9: version 0 stays."""
+def test_nothing_expires_if_the_only_checkpoint_is_after_the_cutoff():
+    """Versions 0 to 4 are old enough and the only checkpoint is at 9. deltalake 1.6.6 also keeps version 0."""
     assert isinstance(vacuum_of(range(10), [9], keep=5), NothingToExpire)
 
 
-def test_the_newest_two_checkpoints_stay_with_the_commits_behind_the_older_one():
+def test_newest_two_checkpoints_and_their_later_commits_stay():
     plan = vacuum_of(range(45), [10, 20, 30, 40], keep=1)
 
     assert plan.oldest_version == 30
     assert isinstance(vacuum_of(range(45), [40], keep=1), NothingToExpire)
 
 
-def test_a_damaged_checkpoint_is_none_but_goes_with_the_others():
+def test_corrupt_checkpoint_is_not_a_base_but_expires_with_the_others():
     plan = vacuum_of(range(45), [10, 20, 30, 40], keep=20, good=[10, 30, 40])
     assert plan == VacuumPlan(oldest_version=10, commits=tuple(range(10)), packs=(), checkpoints=())
 
@@ -157,13 +155,13 @@ def test_a_damaged_checkpoint_is_none_but_goes_with_the_others():
     assert plan.checkpoints == (10, 20)
 
 
-def test_a_checkpoint_that_no_start_could_begin_from_does_not_count_as_one_of_the_newest_two():
+def test_unusable_checkpoint_does_not_count_among_the_newest_two():
     plan = vacuum_of(range(45), [10, 20, 30, 40], keep=1, usable=[10, 20, 30])
 
     assert plan.oldest_version == 20
 
 
-def test_a_pack_goes_whole_or_stays_whole():
+def test_pack_expires_whole_or_stays_whole():
     packs = [pack(0, 9), pack(10, 19), pack(20, 29)]
 
     plan = vacuum_of(range(30, 60), [10, 24, 30, 40, 50], keep=34, packs=packs)
@@ -172,7 +170,7 @@ def test_a_pack_goes_whole_or_stays_whole():
     assert isinstance(vacuum_of(range(30, 60), [4, 30, 40, 50], keep=50, packs=packs), NothingToExpire)
 
 
-def test_a_plan_counts_each_version_once_however_many_files_hold_it():
+def test_version_in_several_files_is_counted_once():
     commits, packs = [5, 6, 7, *range(10, 40)], [pack(0, 7), pack(4, 9)]
     plan = vacuum_of(commits, [10, 20, 30], keep=5, packs=packs)
 
@@ -180,7 +178,7 @@ def test_a_plan_counts_each_version_once_however_many_files_hold_it():
     assert count_expired(plan, commits=commits, packs=packs) == 20
 
 
-def test_more_versions_than_there_are_are_all_of_them():
+def test_nothing_expires_if_all_versions_are_kept():
     for keep in (45, 46):
         plan = vacuum_of(range(45), [10, 20], keep=keep)
         assert isinstance(plan, NothingToExpire)
@@ -188,15 +186,15 @@ def test_more_versions_than_there_are_are_all_of_them():
 
 
 @pytest.mark.parametrize("keep", [0, -1])
-def test_to_keep_nothing_is_refused(keep):
-    """delta #1470: a vacuum that kept nothing broke the table."""
+def test_keeping_zero_versions_is_rejected(keep):
+    """In delta #1470, a vacuum that kept nothing broke the table."""
     with pytest.raises(InvariantError):
         find_cutoff(10, versions_keep=keep)
 
 
 @st.composite
 def tables(draw):
-    """Names as packing, crashes and vacuums leave them: commits without a gap, loose, packed, or both."""
+    """Draw the files left by packing, crashes and vacuum: consecutive commits that are loose, packed or both."""
     oldest = draw(st.integers(0, 20))
     newest = oldest + draw(st.integers(0, 60))
     edges = sorted(draw(st.sets(st.integers(oldest + 1, newest + 1), max_size=5)))
@@ -209,7 +207,7 @@ def tables(draw):
 
 
 @given(tables(), st.integers(1, 90))
-def test_whatever_the_names_are_what_must_stay_stays(table, keep):
+def test_vacuum_plan_keeps_the_required_files_for_any_listing(table, keep):
     oldest, newest, loose, packs, checkpoints, good, usable = table
     if not loose and not packs:
         return

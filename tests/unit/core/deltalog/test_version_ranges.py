@@ -14,7 +14,7 @@ PACKS = st.lists(
 
 
 @given(st.sets(VERSIONS), PACKS)
-def test_it_holds_what_its_names_hold_and_knows_the_run_of_each(versions, packs):
+def test_ranges_contain_exactly_their_versions_in_maximal_runs(versions, packs):
     ranges = VersionRanges(versions, packs)
     expected = versions.union(*(range(pack.first_version, pack.last_version + 1) for pack in packs))
 
@@ -33,7 +33,7 @@ def test_it_holds_what_its_names_hold_and_knows_the_run_of_each(versions, packs)
 
 
 @given(st.sets(VERSIONS, min_size=1), st.integers(0, 3))
-def test_one_more_version_at_the_top_is_as_if_it_had_been_there(versions, distance):
+def test_add_newest_equals_building_the_ranges_again(versions, distance):
     ranges = VersionRanges(versions)
     newest = max(versions) + distance
 
@@ -42,7 +42,7 @@ def test_one_more_version_at_the_top_is_as_if_it_had_been_there(versions, distan
     assert ranges.runs == VersionRanges({*versions, newest}).runs
 
 
-def test_a_hundred_thousand_versions_without_a_gap_are_one_run():
+def test_hundred_thousand_consecutive_versions_form_one_run():
     packs = [CompactedName(first_version=first, last_version=first + 999) for first in range(0, 99_000, 1_000)]
 
     assert VersionRanges(range(99_000, 100_000), packs).runs == [VersionRun(0, 99_999)]

@@ -1,4 +1,4 @@
-"""OffsetCommit, OffsetDelete, DeleteGroups, and what becomes of offsets with time."""
+"""OffsetCommit, OffsetDelete, DeleteGroups and offset expiry."""
 
 from uuid import UUID
 
@@ -17,7 +17,7 @@ OPAQUE = (("range", b"no subscription"),)
 # --- OffsetCommit -----------------------------------------------------------------------------------------------
 
 
-def test_a_member_commits_for_its_generation():
+def test_member_commits_in_its_generation():
     group = GroupRuntime()
     member = group.stable_group(1)[0]
 
@@ -25,7 +25,7 @@ def test_a_member_commits_for_its_generation():
     assert group.offset() == 42
 
 
-def test_an_offset_is_kept_with_all_that_was_said_of_it():
+def test_offset_keeps_its_epoch_metadata_and_topic_id():
     group = GroupRuntime()
     topic_id = UUID(int=7)
     partition = TopicPartition("cal", 3)
@@ -35,7 +35,7 @@ def test_an_offset_is_kept_with_all_that_was_said_of_it():
     assert group.shard.offsets("g") == {partition: CommittedOffset(42, 5, "note", group.now_ms, topic_id=topic_id)}
 
 
-def test_an_offset_with_a_time_of_its_own_is_what_its_old_record_has_room_for():
+def test_offset_with_its_own_retention_drops_the_epoch_and_topic_id():
     group = GroupRuntime()
     partition = TopicPartition("cal", 3)
 
@@ -47,7 +47,7 @@ def test_an_offset_with_a_time_of_its_own_is_what_its_old_record_has_room_for():
     assert group.shard.offsets("g") == {partition: expected}
 
 
-def test_an_offset_is_seen_once_it_is_committed():
+def test_offset_is_visible_only_after_its_record_is_committed():
     group = GroupRuntime()
     group.commits_at_once = False
     waiting = group.commit_offset(42)
@@ -58,7 +58,7 @@ def test_an_offset_is_seen_once_it_is_committed():
     assert (waiting.outcome.errors, group.offset()) == ((ErrorCode.NONE,), 42)
 
 
-def test_a_time_to_keep_an_offset_that_has_no_end_is_cut():
+def test_expiry_timestamp_is_capped():
     group = GroupRuntime()
 
     group.commit_offset(42, retention_ms=2**63 - 1)
@@ -66,7 +66,7 @@ def test_a_time_to_keep_an_offset_that_has_no_end_is_cut():
     assert group.shard.offsets("g")[TopicPartition("cal", 0)].expire_timestamp_ms == 2**63 - 1
 
 
-def test_a_commit_from_outside_makes_a_group_of_its_own():
+def test_standalone_commit_creates_an_empty_group():
     group = GroupRuntime()
     group.commit_offset(42)
 
@@ -74,14 +74,14 @@ def test_a_commit_from_outside_makes_a_group_of_its_own():
     assert (described.state, described.protocol_type) == ("Empty", "")
 
 
-def test_a_commit_without_offsets_makes_none():
+def test_commit_without_offsets_creates_no_group():
     group = GroupRuntime()
 
     assert group.commit_offset(()).outcome.errors == ()
     assert group.shard.groups() == []
 
 
-def test_metadata_that_are_too_large_are_refused_each_for_itself():
+def test_oversized_metadata_fails_only_its_partition():
     group = GroupRuntime(offset_metadata_bytes_max=3)
     offsets = tuple(
         NewOffset(TopicPartition("cal", index), index, -1, metadata)
@@ -94,7 +94,7 @@ def test_metadata_that_are_too_large_are_refused_each_for_itself():
     assert [partition for _, partition in group.shard.offsets("g")] == [0, 2]
 
 
-def test_a_stale_generation_is_told_so_and_joining_again_helps():
+def test_stale_generation_is_rejected_until_the_member_rejoins():
     group = GroupRuntime()
     _, follower = group.stable_group(2)
     stale = group.commit_offset(1, member_id=follower, generation_id=1)
@@ -105,7 +105,7 @@ def test_a_stale_generation_is_told_so_and_joining_again_helps():
     assert group.commit_offset(1, member_id=follower, generation_id=generation_id).outcome.errors == (ErrorCode.NONE,)
 
 
-def test_a_member_commits_while_others_join_again_and_not_before_its_new_assignment():
+def test_commit_is_allowed_while_preparing_but_not_while_completing_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.join(member_id=leader)
@@ -117,7 +117,7 @@ def test_a_member_commits_while_others_join_again_and_not_before_its_new_assignm
     assert refused.outcome.errors == (ErrorCode.REBALANCE_IN_PROGRESS,)
 
 
-def test_a_commit_keeps_the_session():
+def test_commit_extends_the_session():
     group = GroupRuntime()
     member = group.stable_group(1)[0]
     for offset in range(5):
@@ -130,7 +130,7 @@ def test_a_commit_keeps_the_session():
 @pytest.mark.parametrize(
     ("understands", "error_code"), [(True, ErrorCode.GROUP_ID_NOT_FOUND), (False, ErrorCode.ILLEGAL_GENERATION)]
 )
-def test_a_generation_of_no_group_is_told_so_in_the_words_of_its_version(understands, error_code):
+def test_commit_to_a_missing_group_gets_the_error_code_of_its_version(understands, error_code):
     refused = GroupRuntime().commit_offset(1, member_id="m", generation_id=1, understands_missing_group=understands)
 
     assert refused.outcome.errors == (error_code,)
@@ -139,7 +139,7 @@ def test_a_generation_of_no_group_is_told_so_in_the_words_of_its_version(underst
 # --- OffsetDelete -----------------------------------------------------------------------------------------------
 
 
-def test_offsets_are_deleted_unless_a_member_reads_the_topic():
+def test_offsets_are_deleted_unless_the_topic_is_subscribed():
     group = GroupRuntime()
     group.commit_offset(1, topic="cal")
     group.commit_offset(2, topic="other")
@@ -151,7 +151,7 @@ def test_offsets_are_deleted_unless_a_member_reads_the_topic():
     assert (group.offset("cal"), group.offset("other")) == (1, None)
 
 
-def test_offsets_of_an_empty_group_are_all_deletable():
+def test_all_offsets_of_an_empty_group_can_be_deleted():
     group = GroupRuntime()
     group.commit_offset(1)
     group.leave(*group.stable_group(1))
@@ -160,7 +160,7 @@ def test_offsets_of_an_empty_group_are_all_deletable():
     assert group.shard.offsets("g") == {}
 
 
-def test_members_that_do_not_tell_what_they_read_may_read_any_topic():
+def test_opaque_subscription_blocks_deletion_of_any_offset():
     group = GroupRuntime()
     group.commit_offset(1, topic="other")
     group.stable_group(1, protocols=OPAQUE)
@@ -171,7 +171,7 @@ def test_members_that_do_not_tell_what_they_read_may_read_any_topic():
 # --- DeleteGroups -----------------------------------------------------------------------------------------------
 
 
-def test_a_group_is_deleted_with_its_offsets():
+def test_group_is_deleted_with_its_offsets():
     group = GroupRuntime()
     group.commit_offset(1)
     group.leave(*group.stable_group(1))
@@ -186,10 +186,10 @@ def test_a_group_is_deleted_with_its_offsets():
     assert (group.shard.groups(), group.shard.offsets("g")) == ([], {})
 
 
-# --- what becomes of them ---------------------------------------------------------------------------------------
+# --- expiry and topic deletion ------------------------------------------------------------------------------------
 
 
-def test_offsets_of_nobody_in_particular_expire_after_the_commit():
+def test_standalone_offsets_expire_relative_to_their_commit():
     group = GroupRuntime()
     group.commit_offset(1)
     group.advance(RETENTION_MS - 1)
@@ -202,7 +202,7 @@ def test_offsets_of_nobody_in_particular_expire_after_the_commit():
     assert (group.offset(), group.shard.groups()) == (None, [])
 
 
-def test_offsets_of_a_group_expire_after_its_last_member_left():
+def test_group_offsets_expire_relative_to_the_last_member_leaving():
     group = GroupRuntime()
     member = group.stable_group(1)[0]
     group.commit_offset(1, member_id=member, generation_id=1)
@@ -220,7 +220,7 @@ def test_offsets_of_a_group_expire_after_its_last_member_left():
     assert (group.offset(), group.shard.groups()) == (None, [])
 
 
-def test_a_group_that_was_left_before_times_were_written_expires_by_its_commits():
+def test_group_without_a_state_timestamp_expires_offsets_by_commit_time():
     group = GroupRuntime()
     group.commit_offset(1)
     group.leave(*group.stable_group(1))
@@ -233,7 +233,7 @@ def test_a_group_that_was_left_before_times_were_written_expires_by_its_commits(
     assert (group.offset("cal"), group.offset("later")) == (None, 2)
 
 
-def test_an_offset_with_a_time_of_its_own_expires_then():
+def test_offset_with_its_own_retention_expires_at_that_time():
     group = GroupRuntime()
     group.commit_offset(1, retention_ms=1_000)
     group.commit_offset(2, topic="other")
@@ -246,7 +246,7 @@ def test_an_offset_with_a_time_of_its_own_expires_then():
 @pytest.mark.parametrize(
     ("protocols", "left"), [(RANGE, ("cal",)), (OPAQUE, ("cal", "other"))], ids=["subscribed", "opaque"]
 )
-def test_offsets_of_topics_that_are_read_do_not_expire(protocols, left):
+def test_offsets_of_subscribed_topics_do_not_expire(protocols, left):
     group = GroupRuntime()
     group.commit_offset(1, topic="cal")
     group.commit_offset(2, topic="other")
@@ -259,7 +259,7 @@ def test_offsets_of_topics_that_are_read_do_not_expire(protocols, left):
     assert group.state() == "Stable"
 
 
-def test_nothing_expires_in_a_rebalance_or_a_group_of_another_type():
+def test_offsets_do_not_expire_during_a_rebalance_or_in_a_non_consumer_group():
     group = GroupRuntime()
     group.commit_offset(1, topic="other")
     leader, _ = group.stable_group(2)
@@ -277,7 +277,7 @@ def test_nothing_expires_in_a_rebalance_or_a_group_of_another_type():
     assert connect.offset("other") == 1
 
 
-def test_an_empty_group_without_offsets_goes_unless_somebody_is_about_to_join():
+def test_empty_group_without_offsets_expires_unless_a_join_is_pending():
     group = GroupRuntime()
     group.leave(*group.stable_group(1))
     group.join(needs_member_id=True)
@@ -290,7 +290,7 @@ def test_an_empty_group_without_offsets_goes_unless_somebody_is_about_to_join():
     assert group.shard.groups() == []
 
 
-def test_offsets_go_with_their_topic():
+def test_deleting_a_topic_deletes_its_offsets():
     group = GroupRuntime()
     for group_id in ("g", "h"):
         group.commit_offset(1, topic="cal", group_id=group_id)
@@ -302,7 +302,7 @@ def test_offsets_go_with_their_topic():
     assert [group.offset("other", group_id=group_id) for group_id in ("g", "h")] == [2, 2]
 
 
-def test_offsets_in_a_new_topic_of_the_same_name_stay():
+def test_offsets_of_a_recreated_topic_are_kept():
     old, new = UUID(int=1), UUID(int=2)
     group = GroupRuntime()
     for index, topic_id in enumerate((old, new, UUID(int=0))):
@@ -313,7 +313,7 @@ def test_offsets_in_a_new_topic_of_the_same_name_stay():
     assert [partition for _, partition in group.shard.offsets("g")] == [1]
 
 
-def test_rebalances_leave_offsets_alone():
+def test_rebalance_does_not_change_offsets():
     group = GroupRuntime()
     group.commit_offset(1)
     group.stable_group(2)

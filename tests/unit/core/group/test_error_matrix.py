@@ -1,4 +1,4 @@
-"""Which code each request gets in each state of a group, in one table."""
+"""The error code of each group request in each group state."""
 
 import pytest
 
@@ -54,7 +54,7 @@ MATRIX = {
 
 
 class Story:
-    """A group in a state: a leader and a static follower "s", and what generation they hold."""
+    """A group in a given state, with a leader and a static follower "s"."""
 
     def __init__(self, state, *, protocol_type="consumer"):
         self.group = GroupRuntime(initial_rebalance_delay_ms=10)
@@ -112,7 +112,7 @@ class Story:
 
 
 def error_of(answer):
-    """The code in an answer of any request; None where it waits."""
+    """Return the error code of any response, or None if the request is still waiting."""
     outcome = getattr(answer, "outcome", answer)
     if outcome is None or isinstance(outcome, ErrorCode):
         return outcome
@@ -124,19 +124,19 @@ def error_of(answer):
 
 @pytest.mark.parametrize("request_name", MATRIX)
 @pytest.mark.parametrize("state", STATES)
-def test_every_request_gets_its_code_in_every_state(request_name, state):
+def test_request_gets_the_expected_code_in_each_state(request_name, state):
     assert Story(state).ask(request_name) is MATRIX[request_name][STATES.index(state)]
 
 
 @pytest.mark.parametrize("state", STATES[2:])
-def test_offsets_of_a_group_that_does_not_consume_are_deleted_when_it_is_empty(state):
+def test_offset_delete_is_rejected_for_a_non_empty_non_consumer_group(state):
     story = Story(state, protocol_type="connect")
 
     assert story.ask("delete offsets, of others") is NON_EMPTY
 
 
 @pytest.mark.parametrize("ask", ["join", "sync", "heartbeat", "leave"])
-def test_no_member_can_be_in_a_group_without_a_name(ask):
+def test_empty_group_id_is_rejected(ask):
     group = GroupRuntime()
     answers = {
         "join": lambda: group.join(group_id=""),

@@ -1,4 +1,4 @@
-"""The records of `__consumer_offsets`, against bytes that Apache Kafka 4.4 wrote."""
+"""The records of `__consumer_offsets`, checked against bytes written by Apache Kafka 4.4."""
 
 from uuid import UUID
 
@@ -87,7 +87,7 @@ def generation(**fields):
 
 
 @pytest.mark.parametrize("key", OFFSET_KEYS)
-def test_both_versions_of_an_offsets_key_say_the_same(key):
+def test_both_offset_key_versions_decode_alike(key):
     assert decode_record(bytes.fromhex(key), None) == OffsetCommitRecord("payments", PARTITION, None)
 
 
@@ -101,7 +101,7 @@ def test_both_versions_of_an_offsets_key_say_the_same(key):
         (4, committed()),
     ],
 )
-def test_every_version_of_an_offset_is_read(version, expected):
+def test_every_offset_value_version_is_decoded(version, expected):
     record = decode_record(bytes.fromhex(OFFSET_KEYS[1]), bytes.fromhex(OFFSET_VALUES[version]))
 
     assert record == OffsetCommitRecord("payments", PARTITION, expected)
@@ -115,7 +115,7 @@ def test_every_version_of_an_offset_is_read(version, expected):
         (committed(expire_timestamp_ms=TIMESTAMP_MS + 60_000), OFFSET_VALUES[1]),
     ],
 )
-def test_an_offset_is_written_as_kafka_writes_it(value, expected):
+def test_offset_record_bytes_match_kafkas(value, expected):
     record = OffsetCommitRecord("payments", PARTITION, value)
 
     assert record.encode_key().hex() == OFFSET_KEYS[1]
@@ -132,7 +132,7 @@ def test_an_offset_is_written_as_kafka_writes_it(value, expected):
         (4, generation()),
     ],
 )
-def test_every_version_of_a_generation_is_read(version, expected):
+def test_every_group_metadata_version_is_decoded(version, expected):
     record = decode_record(bytes.fromhex(GROUP_KEY), bytes.fromhex(GROUP_VALUES[version]))
 
     assert record == GroupMetadataRecord("payments", expected)
@@ -145,7 +145,7 @@ def test_every_version_of_a_generation_is_read(version, expected):
         (generation(generation=6, protocol=None, leader=None, members=()), EMPTY_GROUP_VALUE),
     ],
 )
-def test_a_generation_is_written_as_kafka_writes_it(metadata, expected):
+def test_group_metadata_bytes_match_kafkas(metadata, expected):
     record = GroupMetadataRecord("payments", metadata)
 
     assert record.encode_key().hex() == GROUP_KEY
@@ -155,14 +155,14 @@ def test_a_generation_is_written_as_kafka_writes_it(metadata, expected):
 @pytest.mark.parametrize(
     "record", [OffsetCommitRecord("payments", PARTITION, None), GroupMetadataRecord("payments", None)]
 )
-def test_a_tombstone_has_no_value(record):
+def test_tombstone_has_no_value(record):
     assert record.encode_value() is None
     assert decode_record(record.encode_key(), None) == record
 
 
 @pytest.mark.parametrize("value", [b"whatever", None])
 @pytest.mark.parametrize("version", [3, 16, -1])
-def test_a_record_of_another_kind_is_kept_as_it_is(version, value):
+def test_unknown_record_type_is_preserved(version, value):
     key = version.to_bytes(2, "big", signed=True) + b"some key"
     record = decode_record(key, value)
 
@@ -185,6 +185,6 @@ def test_a_record_of_another_kind_is_kept_as_it_is(version, value):
         (GROUP_KEY, "0005" + GROUP_VALUES[3][4:]),
     ],
 )
-def test_malformed_bytes_are_refused(key, value):
+def test_malformed_bytes_raise_decode_error(key, value):
     with pytest.raises(DecodeError):
         decode_record(bytes.fromhex(key), None if value is None else bytes.fromhex(value))

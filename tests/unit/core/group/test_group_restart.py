@@ -1,4 +1,4 @@
-"""What a group is after a crash, and after a round that failed."""
+"""Group state after a crash and after a failed group commit."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from exactlog.core.model.errors import InvariantError
 from tests.support.group_runtime import SESSION_MS, GroupRuntime
 
 
-def test_members_go_on_after_a_crash_without_a_rebalance():
+def test_members_continue_after_a_crash_without_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     before = group.shard.describe("g")
@@ -22,7 +22,7 @@ def test_members_go_on_after_a_crash_without_a_rebalance():
     assert group.commit_offset(42, member_id=follower, generation_id=2).outcome.errors == (ErrorCode.NONE,)
 
 
-def test_an_offset_that_was_answered_is_there_after_a_crash():
+def test_acknowledged_offset_survives_a_crash():
     group = GroupRuntime()
     group.commit_offset(42)
     group.crash()
@@ -30,7 +30,7 @@ def test_an_offset_that_was_answered_is_there_after_a_crash():
     assert group.offset() == 42
 
 
-def test_members_that_do_not_come_after_a_crash_are_let_go():
+def test_members_that_do_not_return_after_a_crash_expire():
     group = GroupRuntime()
     group.stable_group(2)
     group.crash()
@@ -39,7 +39,7 @@ def test_members_that_do_not_come_after_a_crash_are_let_go():
     assert group.state() == "Empty"
 
 
-def test_a_rebalance_is_forgotten_by_a_crash():
+def test_crash_discards_an_unfinished_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.join(member_id=leader)
@@ -53,7 +53,7 @@ def test_a_rebalance_is_forgotten_by_a_crash():
     assert group.join(member_id=leader).outcome.generation_id == 3
 
 
-def test_an_assignment_that_was_not_committed_never_was():
+def test_crash_discards_an_uncommitted_assignment():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.join(member_id=leader)
@@ -67,7 +67,7 @@ def test_an_assignment_that_was_not_committed_never_was():
     assert group.sync(follower, 2).outcome.assignment == follower.encode()
 
 
-def test_a_round_that_fails_takes_back_what_was_decided_and_sends_everybody_away():
+def test_failed_write_rolls_back_state_and_fails_all_waiting_requests():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     first = group.join(member_id=leader)
@@ -90,7 +90,7 @@ def test_a_round_that_fails_takes_back_what_was_decided_and_sends_everybody_away
     assert set(group.due) == {SessionTimer("g", leader), SessionTimer("g", follower)}
 
 
-def test_who_waits_for_others_is_sent_away_by_a_failed_round():
+def test_failed_write_fails_a_sync_that_waits_for_the_leader():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     waiting = [group.join(), group.join()]
     group.advance(20)
@@ -104,7 +104,7 @@ def test_who_waits_for_others_is_sent_away_by_a_failed_round():
     assert group.join(member_id=follower).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_deletion_that_was_not_committed_is_taken_back():
+def test_failed_write_rolls_back_a_group_deletion():
     group = GroupRuntime()
     group.commit_offset(1)
     group.commits_at_once = False
@@ -116,7 +116,7 @@ def test_a_deletion_that_was_not_committed_is_taken_back():
     assert (group.state(), group.offset()) == ("Empty", 1)
 
 
-def test_what_a_member_can_work_with_besides_is_known_until_a_restart():
+def test_restart_forgets_a_members_unselected_protocols():
     group = GroupRuntime()
     both = (("range", b"r"), ("sticky", b"s"))
     _, follower = group.stable_group(2, protocols=both)
@@ -127,7 +127,7 @@ def test_what_a_member_can_work_with_besides_is_known_until_a_restart():
     assert group.state() == "PreparingRebalance"
 
 
-def test_a_member_of_an_old_record_has_its_session_timeout_for_rebalances():
+def test_old_record_uses_the_session_timeout_as_the_rebalance_timeout():
     group = GroupRuntime()
     group.log = [
         (
@@ -145,7 +145,7 @@ def test_a_member_of_an_old_record_has_its_session_timeout_for_rebalances():
     assert (member.client, member.assignment) == (Client("c", "/h"), b"\x03")
 
 
-def test_the_live_records_are_all_that_is_needed():
+def test_live_records_restore_the_whole_state():
     group = GroupRuntime()
     group.commit_offset(1)
     group.commit_offset(2)
@@ -168,7 +168,7 @@ def test_the_live_records_are_all_that_is_needed():
     assert list(restored.live_records()) == list(group.shard.live_records())
 
 
-def test_a_record_that_would_forget_somebody_who_waits_is_refused():
+def test_replay_over_waiting_requests_raises():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     group.join()
 
@@ -176,7 +176,7 @@ def test_a_record_that_would_forget_somebody_who_waits_is_refused():
         group.shard.replay(group.shard._groups["g"].record({}))
 
 
-def test_records_of_others_are_refused():
+def test_replay_of_a_foreign_record_type_raises():
     group = GroupRuntime()
 
     with pytest.raises(InvariantError):

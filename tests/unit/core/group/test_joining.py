@@ -19,7 +19,7 @@ STICKY = (("sticky", b"s"),)
 # --- the first member -------------------------------------------------------------------------------------------
 
 
-def test_a_first_join_is_sent_back_with_a_member_id():
+def test_first_join_returns_member_id_required():
     group = GroupRuntime()
 
     sent_back = group.join(needs_member_id=True).outcome
@@ -28,7 +28,7 @@ def test_a_first_join_is_sent_back_with_a_member_id():
     assert group.state() == "Empty"
 
 
-def test_the_member_that_was_sent_back_joins_with_its_id_and_leads():
+def test_member_rejoins_with_its_assigned_id_and_becomes_leader():
     group = GroupRuntime()
     member_id = group.join(needs_member_id=True).outcome.member_id
 
@@ -41,7 +41,7 @@ def test_the_member_that_was_sent_back_joins_with_its_id_and_leads():
     assert answer.members == ((member_id, None, RANGE[0][1]),)
 
 
-def test_an_id_that_is_not_used_is_forgotten_after_the_session_timeout():
+def test_pending_member_id_expires_after_the_session_timeout():
     group = GroupRuntime()
     member_id = group.join(needs_member_id=True).outcome.member_id
     group.advance(SESSION_MS)
@@ -51,7 +51,7 @@ def test_an_id_that_is_not_used_is_forgotten_after_the_session_timeout():
     assert group.join(member_id=member_id).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_an_id_that_was_given_out_holds_a_rebalance_up_until_it_is_used_or_given_up():
+def test_pending_member_id_delays_a_rebalance_until_it_expires():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.join(needs_member_id=True, session_timeout_ms=7_000)
@@ -63,7 +63,7 @@ def test_an_id_that_was_given_out_holds_a_rebalance_up_until_it_is_used_or_given
     assert [waiting.error_code for waiting in rejoined] == [ErrorCode.NONE, ErrorCode.NONE]
 
 
-def test_only_so_many_ids_are_given_out_at_a_time(monkeypatch):
+def test_pending_member_ids_are_limited_per_group(monkeypatch):
     monkeypatch.setattr("exactlog.core.group.joining.PENDING_MEMBERS_PER_GROUP_MAX", 2)
     group = GroupRuntime()
     first, _, third = (group.join(needs_member_id=True) for _ in range(3))
@@ -73,7 +73,7 @@ def test_only_so_many_ids_are_given_out_at_a_time(monkeypatch):
     assert group.join(needs_member_id=True).error_code is ErrorCode.MEMBER_ID_REQUIRED
 
 
-def test_a_long_client_id_is_cut_in_member_ids():
+def test_long_client_id_is_truncated_in_the_member_id():
     group = GroupRuntime()
 
     member_id = group.join(client_id="x" * 32_767, needs_member_id=True).outcome.member_id
@@ -81,14 +81,14 @@ def test_a_long_client_id_is_cut_in_member_ids():
     assert member_id == "x" * MEMBER_ID_PREFIX_LENGTH_MAX + "-id1"
 
 
-def test_an_id_that_was_given_out_cannot_be_used_by_a_static_member():
+def test_pending_member_id_cannot_be_used_by_a_static_member():
     group = GroupRuntime()
     member_id = group.join(needs_member_id=True).outcome.member_id
 
     assert group.join(member_id=member_id, instance_id="i").error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------
+# --- rejected joins -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_an_id_that_was_given_out_cannot_be_used_by_a_static_member():
         ({"member_id": "stranger"}, ErrorCode.UNKNOWN_MEMBER_ID),
     ],
 )
-def test_what_no_group_can_take_is_refused_and_leaves_no_group(fields, error_code):
+def test_invalid_join_is_rejected_and_creates_no_group(fields, error_code):
     group = GroupRuntime()
 
     refused = group.join(**fields).outcome
@@ -112,7 +112,7 @@ def test_what_no_group_can_take_is_refused_and_leaves_no_group(fields, error_cod
 
 
 @pytest.mark.parametrize("fields", [{"protocols": STICKY}, {"protocol_type": "connect"}])
-def test_a_member_must_share_type_and_a_protocol_with_all_others(fields):
+def test_member_must_share_the_protocol_type_and_one_protocol(fields):
     group = GroupRuntime()
     group.stable_group(2)
 
@@ -120,7 +120,7 @@ def test_a_member_must_share_type_and_a_protocol_with_all_others(fields):
     assert group.state() == "Stable"
 
 
-def test_the_type_of_a_group_may_change_once_it_is_empty():
+def test_protocol_type_can_change_once_the_group_is_empty():
     group = GroupRuntime()
     group.leave(*group.stable_group(1))
 
@@ -129,7 +129,7 @@ def test_the_type_of_a_group_may_change_once_it_is_empty():
     assert group.shard.describe("g").protocol_type == "connect"
 
 
-def test_a_group_takes_only_so_many_members():
+def test_group_size_is_limited():
     group = GroupRuntime(members_max=2)
     leader, follower = group.stable_group(2)
 
@@ -139,7 +139,7 @@ def test_a_group_takes_only_so_many_members():
     assert group.join(needs_member_id=True).error_code is ErrorCode.MEMBER_ID_REQUIRED
 
 
-def test_a_group_that_is_too_large_after_a_restart_loses_the_last_to_join():
+def test_oversized_group_after_a_restart_rejects_the_last_member_to_rejoin():
     group = GroupRuntime()
     leader, second, third = group.stable_group(3)
     group.limits = type(group.limits)(members_max=2)
@@ -157,7 +157,7 @@ def test_a_group_that_is_too_large_after_a_restart_loses_the_last_to_join():
 # --- the rebalance ----------------------------------------------------------------------------------------------
 
 
-def test_the_first_rebalance_waits_for_more_members_while_some_come():
+def test_initial_rebalance_delay_is_extended_while_members_arrive():
     group = GroupRuntime(initial_rebalance_delay_ms=3_000)
     first = group.join()
     group.advance(2_000)
@@ -172,7 +172,7 @@ def test_the_first_rebalance_waits_for_more_members_while_some_come():
     assert [waiting.outcome.generation_id for waiting in (first, second, third)] == [1, 1, 1]
 
 
-def test_the_first_rebalance_waits_no_longer_than_the_rebalance_timeout():
+def test_initial_rebalance_delay_is_capped_by_the_rebalance_timeout():
     group = GroupRuntime(initial_rebalance_delay_ms=3_000)
     first = group.join(rebalance_timeout_ms=7_000)
     for _ in range(6):
@@ -185,7 +185,7 @@ def test_the_first_rebalance_waits_no_longer_than_the_rebalance_timeout():
     assert first.outcome.generation_id == 1
 
 
-def test_the_first_rebalance_ends_empty_when_everybody_left_meanwhile():
+def test_initial_rebalance_ends_empty_if_all_members_leave():
     group = GroupRuntime(initial_rebalance_delay_ms=3_000)
     sent_back = group.join(needs_member_id=True).outcome.member_id
     joined = group.join(member_id=sent_back)
@@ -199,7 +199,7 @@ def test_the_first_rebalance_ends_empty_when_everybody_left_meanwhile():
     assert len(group.log) == 1
 
 
-def test_a_new_member_makes_everybody_join_again():
+def test_new_member_triggers_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
 
@@ -213,7 +213,7 @@ def test_a_new_member_makes_everybody_join_again():
     assert [len(answer.members) for answer in answers] == [0, 0, 3]
 
 
-def test_members_that_do_not_join_again_are_let_go_after_the_longest_rebalance_timeout():
+def test_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout():
     group = GroupRuntime()
     leader, follower = group.stable_group(2, session_timeout_ms=60_000)
     third = group.join(session_timeout_ms=60_000)
@@ -227,7 +227,7 @@ def test_members_that_do_not_join_again_are_let_go_after_the_longest_rebalance_t
     assert group.heartbeat(follower, 3) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_leader_that_does_not_join_again_is_replaced():
+def test_leader_that_does_not_rejoin_is_replaced():
     group = GroupRuntime()
     _, follower = group.stable_group(2, session_timeout_ms=60_000)
     third = group.join(session_timeout_ms=60_000)
@@ -237,7 +237,7 @@ def test_a_leader_that_does_not_join_again_is_replaced():
     assert third.outcome.leader == again.outcome.leader == follower
 
 
-def test_the_protocol_with_the_most_votes_among_common_ones_is_selected():
+def test_common_protocol_with_the_most_votes_is_selected():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     waiting = [
         group.join(protocols=(("sticky", b"s"), ("range", b"r"), ("own", b""))),
@@ -249,7 +249,7 @@ def test_the_protocol_with_the_most_votes_among_common_ones_is_selected():
     assert {joined.outcome.protocol_name for joined in waiting} == {"range"}
 
 
-def test_a_follower_that_joins_again_unchanged_is_told_the_generation_that_is():
+def test_unchanged_follower_rejoins_without_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
 
@@ -259,7 +259,7 @@ def test_a_follower_that_joins_again_unchanged_is_told_the_generation_that_is():
     assert group.state() == "Stable"
 
 
-def test_a_leader_that_joins_again_starts_a_rebalance():
+def test_leader_rejoin_triggers_a_rebalance():
     group = GroupRuntime()
     leader, _ = group.stable_group(2)
 
@@ -267,7 +267,7 @@ def test_a_leader_that_joins_again_starts_a_rebalance():
     assert group.state() == "PreparingRebalance"
 
 
-def test_a_member_that_changes_its_metadata_starts_a_rebalance():
+def test_changed_metadata_triggers_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     changed = group.join(member_id=follower, protocols=(("range", b"changed"),))
@@ -277,7 +277,7 @@ def test_a_member_that_changes_its_metadata_starts_a_rebalance():
     assert {member_id: metadata for member_id, _, metadata in again.outcome.members}[follower] == b"changed"
 
 
-def test_a_member_that_missed_its_answer_is_told_again_before_the_assignment():
+def test_repeated_join_before_the_assignment_gets_the_same_response():
     group = GroupRuntime()
     leader = group.join()
     group.advance(0)
@@ -289,7 +289,7 @@ def test_a_member_that_missed_its_answer_is_told_again_before_the_assignment():
     assert group.state() == "CompletingRebalance"
 
 
-def test_metadata_that_change_before_the_assignment_start_over():
+def test_changed_metadata_before_the_assignment_restarts_the_rebalance():
     group = GroupRuntime()
     leader = group.join()
     group.advance(0)
@@ -298,7 +298,7 @@ def test_metadata_that_change_before_the_assignment_start_over():
     assert again.outcome.generation_id == 2
 
 
-def test_a_join_that_is_sent_again_takes_the_place_of_the_first():
+def test_repeated_join_replaces_the_waiting_one():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     first = group.join(member_id=leader)
@@ -310,7 +310,7 @@ def test_a_join_that_is_sent_again_takes_the_place_of_the_first():
     assert second.outcome.generation_id == 3
 
 
-def test_a_generation_never_becomes_negative():
+def test_generation_wraps_around_to_one():
     group = GroupRuntime()
     leader, _ = group.stable_group(2)
     group.shard._groups["g"].generation_id = 2**31 - 1
@@ -320,7 +320,7 @@ def test_a_generation_never_becomes_negative():
     assert (group.state(), group.generation_id) == ("Empty", 1)
 
 
-def test_a_member_whose_first_join_waits_for_too_long_is_let_go():
+def test_new_member_is_removed_if_its_first_join_times_out():
     group = GroupRuntime()
     group.stable_group(1, session_timeout_ms=1_800_000, rebalance_timeout_ms=1_800_000)
     newcomer = group.join(rebalance_timeout_ms=1_800_000)
@@ -332,27 +332,27 @@ def test_a_member_whose_first_join_waits_for_too_long_is_let_go():
     assert newcomer.error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_member_that_waits_for_a_rebalance_outlives_its_session():
+def test_session_does_not_expire_while_a_join_is_waiting():
     group = GroupRuntime()
     leader, _ = group.stable_group(2, rebalance_timeout_ms=60_000, session_timeout_ms=45_000)
     waiting = group.join(member_id=leader, rebalance_timeout_ms=60_000, session_timeout_ms=6_000)
     group.advance(44_999)
     assert waiting.outcome is None
 
-    group.advance(1)  # the other one's session ends
+    group.advance(1)  # the other member's session expires
 
     assert waiting.outcome.generation_id == 3
     assert group.heartbeat(leader, 3) is ErrorCode.NONE
 
 
-def test_a_join_timer_that_is_late_does_nothing():
+def test_stale_join_timer_does_nothing():
     group = GroupRuntime()
     group.stable_group(1)
 
     assert group.shard.time_out(JoinTimer("g"), now_ms=group.now_ms) == NOTHING
 
 
-def test_a_forced_rebalance_makes_everybody_join_again():
+def test_forced_rebalance_makes_all_members_rejoin():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.carry_out(group.shard.force_rebalance("g", now_ms=group.now_ms))
@@ -364,7 +364,7 @@ def test_a_forced_rebalance_makes_everybody_join_again():
 
 
 @pytest.mark.parametrize("story", ["nothing", "empty", "preparing"])
-def test_a_rebalance_cannot_be_forced_where_there_is_nobody_to_have_one(story):
+def test_forced_rebalance_does_nothing_in_a_missing_empty_or_preparing_group(story):
     group = GroupRuntime()
     if story == "empty":
         group.leave(*group.stable_group(1))
@@ -376,10 +376,10 @@ def test_a_rebalance_cannot_be_forced_where_there_is_nobody_to_have_one(story):
     assert group.shard.describe("g") == before
 
 
-# --- bytes --------------------------------------------------------------------------------------------------------
+# --- metadata size ------------------------------------------------------------------------------------------------
 
 
-def test_what_members_say_of_themselves_is_bounded_for_the_whole_group():
+def test_member_metadata_is_limited_per_group():
     group = GroupRuntime()
     half = (("range", bytes(GROUP_METADATA_BYTES_MAX // 2)),)
     first = group.join(protocols=half)
@@ -390,7 +390,7 @@ def test_what_members_say_of_themselves_is_bounded_for_the_whole_group():
     assert first.error_code is ErrorCode.NONE
 
 
-def test_a_member_that_joins_again_is_counted_once():
+def test_metadata_of_a_rejoining_member_is_counted_once():
     group = GroupRuntime()
     most = GROUP_METADATA_BYTES_MAX * 3 // 4
     first = group.join(protocols=(("range", bytes(most)),))
@@ -401,7 +401,7 @@ def test_a_member_that_joins_again_is_counted_once():
     assert again.error_code is ErrorCode.NONE
 
 
-def test_a_member_that_says_too_much_when_it_joins_again_is_turned_away():
+def test_member_that_rejoins_with_oversized_metadata_is_removed():
     group = GroupRuntime()
     leader, _ = group.stable_group(2)
 
@@ -411,7 +411,7 @@ def test_a_member_that_says_too_much_when_it_joins_again_is_turned_away():
     assert leader not in {member.member_id for member in group.shard.describe("g").members}
 
 
-def test_the_bytes_of_members_that_are_gone_are_free_again():
+def test_metadata_bytes_are_freed_when_a_member_leaves():
     group = GroupRuntime()
     most = (("range", bytes(GROUP_METADATA_BYTES_MAX * 3 // 4)),)
     first = group.join(protocols=most)

@@ -1,4 +1,4 @@
-"""Members, and what can be read in their metadata."""
+"""Group members and their subscription metadata."""
 
 import pytest
 
@@ -21,29 +21,29 @@ def member(*protocol_names):
     )
 
 
-def test_a_member_votes_for_what_it_prefers_among_the_candidates():
+def test_member_votes_for_its_preferred_candidate():
     assert member("a", "b", "c").vote({"b", "c"}) == "b"
 
 
-def test_a_member_cannot_vote_where_it_can_work_with_nothing():
+def test_vote_without_a_supported_candidate_raises():
     with pytest.raises(InvariantError, match=r"^m supports none"):
         member("a").vote({"b"})
 
 
 @pytest.mark.parametrize("version", ["0000", "0003", "7fff"])
-def test_the_topics_of_a_subscription_are_read_in_any_version(version):
+def test_subscribed_topics_are_decoded_in_any_version(version):
     metadata = bytes.fromhex(version + "00000002" + "000161" + "000162" + "ffffffff")
 
     assert decode_subscribed_topics(metadata) == {"a", "b"}
 
 
 @pytest.mark.parametrize("metadata", ["", "00", "ffff00000000", "0000000000020001", "0000ffffffff"])
-def test_other_bytes_are_no_subscription(metadata):
+def test_malformed_subscription_raises_decode_error(metadata):
     with pytest.raises(DecodeError):
         decode_subscribed_topics(bytes.fromhex(metadata))
 
 
-def test_a_group_of_another_kind_subscribes_to_nothing():
+def test_non_consumer_group_has_no_subscriptions():
     group = ClassicGroup("g")
     group.protocol_type = "connect"
 
@@ -51,7 +51,7 @@ def test_a_group_of_another_kind_subscribes_to_nothing():
     assert group.topics_in_use(["a"]) == set()
 
 
-def test_a_log_in_which_a_group_instance_is_there_twice_is_read_for_what_it_is():
+def test_replay_of_a_duplicate_instance_id_keeps_the_last_member():
     twice = tuple(GroupMetadataMember(member_id=member_id, group_instance_id="i") for member_id in ("a", "b"))
     group = ClassicGroup("g")
     group.replay(GroupMetadata(protocol_type="consumer", generation=1, protocol="range", leader="a", members=twice))

@@ -10,7 +10,7 @@ from tests.support.group_runtime import REBALANCE_MS, SESSION_MS, GroupRuntime
 
 
 def joined_group(size=2, **fields):
-    """A group whose members have joined, and have no assignment yet: the runtime, and the ids, the leader's first."""
+    """Return a group that is waiting for its assignment, and its member ids with the leader first."""
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     waiting = [group.join(**fields) for _ in range(size)]
     group.advance(20)
@@ -20,7 +20,7 @@ def joined_group(size=2, **fields):
 # --- SyncGroup --------------------------------------------------------------------------------------------------
 
 
-def test_each_member_gets_the_bytes_that_the_leader_gave_it():
+def test_each_member_gets_the_leaders_assignment():
     group, (leader, *followers) = joined_group(3)
     parked = [group.sync(member_id, 1) for member_id in followers]
     assert [waiting.outcome for waiting in parked] == [None, None]
@@ -32,14 +32,14 @@ def test_each_member_gets_the_bytes_that_the_leader_gave_it():
     assert [member.assignment for member in group.shard.describe("g").members] == [b"L", b"A", b"B"]
 
 
-def test_a_follower_that_asks_late_gets_its_assignment_too():
+def test_late_follower_gets_its_assignment():
     group, (leader, follower) = joined_group()
     group.sync(leader, 1, {follower: b"A"})
 
     assert group.sync(follower, 1).outcome.assignment == b"A"
 
 
-def test_a_member_that_the_leader_forgot_gets_no_bytes():
+def test_member_omitted_by_the_leader_gets_an_empty_assignment():
     group, (leader, follower) = joined_group()
     parked = group.sync(follower, 1)
 
@@ -48,7 +48,7 @@ def test_a_member_that_the_leader_forgot_gets_no_bytes():
     assert (parked.error_code, parked.outcome.assignment) == (ErrorCode.NONE, b"")
 
 
-def test_assignments_leave_when_they_are_committed():
+def test_assignments_are_returned_only_after_they_are_committed():
     group, (leader, follower) = joined_group()
     group.commits_at_once = False
     waiting = [group.sync(follower, 1), group.sync(leader, 1, {follower: b"A"}), group.sync(follower, 1)]
@@ -60,7 +60,7 @@ def test_assignments_leave_when_they_are_committed():
     assert len(group.log) == 1
 
 
-def test_a_sync_that_is_sent_again_takes_the_place_of_the_first():
+def test_repeated_sync_replaces_the_waiting_one():
     group, (leader, follower) = joined_group()
     first, second = group.sync(follower, 1), group.sync(follower, 1)
     assert (first.error_code, second.outcome) == (ErrorCode.REBALANCE_IN_PROGRESS, None)
@@ -70,7 +70,7 @@ def test_a_sync_that_is_sent_again_takes_the_place_of_the_first():
     assert second.outcome.assignment == b"A"
 
 
-def test_who_waits_for_an_assignment_is_told_when_it_will_not_come():
+def test_new_rebalance_fails_a_waiting_sync():
     group, (_, follower) = joined_group()
     parked = group.sync(follower, 1)
 
@@ -81,7 +81,7 @@ def test_who_waits_for_an_assignment_is_told_when_it_will_not_come():
 
 
 @pytest.mark.parametrize("leader_assigns", [True, False])
-def test_members_that_never_ask_for_their_assignment_are_let_go(leader_assigns):
+def test_member_that_never_syncs_is_removed(leader_assigns):
     group, (leader, follower, idle) = joined_group(3, session_timeout_ms=60_000)
     asked = follower
     parked = group.sync(follower, 1)
@@ -97,14 +97,14 @@ def test_members_that_never_ask_for_their_assignment_are_let_go(leader_assigns):
     assert group.heartbeat(idle, 1) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_group_in_which_nobody_asks_for_an_assignment_ends_empty():
+def test_group_becomes_empty_if_no_member_syncs():
     group, _ = joined_group(2, session_timeout_ms=60_000)
     group.advance(REBALANCE_MS)
 
     assert (group.state(), group.generation_id) == ("Empty", 2)
 
 
-def test_nobody_is_let_go_once_all_have_asked():
+def test_sync_timer_is_cancelled_once_all_members_have_synced():
     group, (leader, follower) = joined_group()
     group.sync(leader, 1, {})
     group.sync(follower, 1)
@@ -114,7 +114,7 @@ def test_nobody_is_let_go_once_all_have_asked():
 
 
 @pytest.mark.parametrize("field", ["protocol_type", "protocol_name"])
-def test_a_sync_under_another_protocol_is_refused(field):
+def test_sync_with_another_protocol_is_rejected(field):
     group, (leader, _) = joined_group()
 
     assert group.sync(leader, 1, **{field: "other"}).error_code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -124,7 +124,7 @@ def test_a_sync_under_another_protocol_is_refused(field):
 # --- Heartbeat and sessions -------------------------------------------------------------------------------------
 
 
-def test_heartbeats_keep_a_session():
+def test_heartbeats_extend_the_session():
     group = GroupRuntime()
     (member,) = group.stable_group(1)
     for _ in range(5):
@@ -132,7 +132,7 @@ def test_heartbeats_keep_a_session():
         assert group.heartbeat(member, group.generation_id) is ErrorCode.NONE
 
 
-def test_a_member_that_is_not_heard_of_is_let_go_and_the_others_rebalance():
+def test_session_expiry_removes_the_member_and_triggers_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     group.advance(SESSION_MS - 1)
@@ -144,10 +144,10 @@ def test_a_member_that_is_not_heard_of_is_let_go_and_the_others_rebalance():
 
     assert again.outcome.leader == follower
     assert group.heartbeat(leader, 2) is ErrorCode.UNKNOWN_MEMBER_ID
-    assert group.join().error_code is None  # and joins anew
+    assert group.join().error_code is None  # its new join waits
 
 
-def test_a_heartbeat_counts_while_the_group_rebalances():
+def test_heartbeat_extends_the_session_during_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     waiting = group.join(member_id=leader)
@@ -161,7 +161,7 @@ def test_a_heartbeat_counts_while_the_group_rebalances():
     assert waiting.outcome.generation_id == 3
 
 
-def test_a_member_that_waits_for_its_assignment_outlives_its_session():
+def test_session_does_not_expire_while_a_sync_is_waiting():
     group, (leader, follower) = joined_group()
     parked = group.sync(follower, 1)
     for _ in range(2):
@@ -175,7 +175,7 @@ def test_a_member_that_waits_for_its_assignment_outlives_its_session():
     assert group.due[SessionTimer("g", follower)] == group.now_ms + SESSION_MS
 
 
-def test_a_session_timer_that_is_late_does_nothing():
+def test_stale_session_timer_does_nothing():
     group = GroupRuntime()
     group.stable_group(1)
 
@@ -186,7 +186,7 @@ def test_a_session_timer_that_is_late_does_nothing():
 # --- LeaveGroup -------------------------------------------------------------------------------------------------
 
 
-def test_members_leave_each_for_itself_and_the_others_rebalance_once():
+def test_batch_leave_has_a_result_per_member_and_rebalances_once():
     group = GroupRuntime()
     leader, second, third = group.stable_group(3)
 
@@ -197,7 +197,7 @@ def test_members_leave_each_for_itself_and_the_others_rebalance_once():
     assert group.join(member_id=second).outcome.leader == second
 
 
-def test_the_last_member_leaves_an_empty_group_behind():
+def test_group_is_empty_after_the_last_member_leaves():
     group = GroupRuntime()
     group.leave(*group.stable_group(2))
 
@@ -206,7 +206,7 @@ def test_the_last_member_leaves_an_empty_group_behind():
     assert group.generation_id == 3
 
 
-def test_leaving_ends_a_rebalance_that_waited_for_nobody_else():
+def test_leave_of_the_last_missing_member_completes_the_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
     waiting = group.join(member_id=leader)
@@ -216,7 +216,7 @@ def test_leaving_ends_a_rebalance_that_waited_for_nobody_else():
     assert waiting.outcome.generation_id == 3
 
 
-def test_a_member_that_leaves_while_it_waits_is_answered():
+def test_leave_fails_the_members_waiting_request():
     group, (_, follower) = joined_group()
     sync = group.sync(follower, 1)
     group.leave(follower)
@@ -230,7 +230,7 @@ def test_a_member_that_leaves_while_it_waits_is_answered():
     assert join.outcome == JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
 
 
-def test_an_id_that_was_given_out_can_be_given_back():
+def test_pending_member_can_leave():
     group = GroupRuntime()
     group.stable_group(1)
     given_out = group.join(needs_member_id=True).outcome.member_id
@@ -240,7 +240,7 @@ def test_an_id_that_was_given_out_can_be_given_back():
     assert SessionTimer("g", given_out) not in group.due
 
 
-def test_an_operator_takes_out_a_static_member_by_its_instance_id():
+def test_static_member_can_be_removed_by_its_instance_id():
     group = GroupRuntime()
     member = group.stable_group(1, instance_id="i")[0]
 
@@ -250,7 +250,7 @@ def test_an_operator_takes_out_a_static_member_by_its_instance_id():
     assert group.heartbeat(member, 1) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_a_static_member_cannot_be_taken_out_under_a_former_id():
+def test_leave_with_a_replaced_member_id_is_fenced():
     group = GroupRuntime()
     former = group.stable_group(1, instance_id="i")[0]
     present = group.join(instance_id="i").outcome.member_id
@@ -258,7 +258,7 @@ def test_a_static_member_cannot_be_taken_out_under_a_former_id():
     assert group.leave((former, "i"), (present, "i")).members == (ErrorCode.FENCED_INSTANCE_ID, ErrorCode.NONE)
 
 
-def test_who_still_waits_is_handed_over_when_the_shard_is_given_up():
+def test_resign_returns_the_waiting_requests():
     group, (_, follower) = joined_group()
     sync = group.sync(follower, 1)
     join = group.join(group_id="other")

@@ -1,4 +1,4 @@
-"""Static members (KIP-345): they come back under another member id, and are never there twice."""
+"""Static members (KIP-345) rejoin under a new member id, which fences the previous one."""
 
 from exactlog.core.group.timer_keys import SessionTimer
 from exactlog.core.model.error_code import ErrorCode
@@ -7,7 +7,7 @@ from tests.support.group_runtime import REBALANCE_MS, SESSION_MS, GroupRuntime
 
 
 def static_group(*instance_ids, **fields):
-    """A stable group of static members: the runtime, and their member ids, the leader's first."""
+    """Return a stable group of static members, and their member ids with the leader first."""
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     waiting = [group.join(instance_id=instance_id, **fields) for instance_id in instance_ids]
     group.advance(20)
@@ -17,7 +17,7 @@ def static_group(*instance_ids, **fields):
     return group, member_ids
 
 
-def test_a_static_member_is_not_sent_back_and_is_named_after_its_instance():
+def test_static_member_joins_directly_with_an_id_based_on_its_instance():
     group = GroupRuntime()
 
     joined = group.join(instance_id="i", needs_member_id=True)
@@ -27,7 +27,7 @@ def test_a_static_member_is_not_sent_back_and_is_named_after_its_instance():
     assert [member.group_instance_id for member in group.shard.describe("g").members] == ["i"]
 
 
-def test_a_follower_that_comes_back_gets_a_new_id_and_its_assignment_without_a_rebalance():
+def test_returning_follower_gets_a_new_id_and_its_assignment_without_a_rebalance():
     group, (leader, follower) = static_group("a", "b")
 
     back = group.join(instance_id="b").outcome
@@ -38,7 +38,7 @@ def test_a_follower_that_comes_back_gets_a_new_id_and_its_assignment_without_a_r
     assert group.sync(back.member_id, 1, instance_id="b").outcome.assignment == follower.encode()
 
 
-def test_a_leader_that_comes_back_is_told_to_skip_the_assignment():
+def test_returning_leader_gets_skip_assignment():
     group, (leader, follower) = static_group("a", "b")
 
     back = group.join(instance_id="a").outcome
@@ -48,7 +48,7 @@ def test_a_leader_that_comes_back_is_told_to_skip_the_assignment():
     assert group.sync(back.member_id, 1).outcome.assignment == leader.encode()
 
 
-def test_a_leader_of_an_older_client_is_told_that_it_does_not_lead():
+def test_returning_leader_of_an_old_client_is_treated_as_a_follower():
     group, (leader, _) = static_group("a", "b")
 
     back = group.join(instance_id="a", may_skip_assignment=False).outcome
@@ -56,7 +56,7 @@ def test_a_leader_of_an_older_client_is_told_that_it_does_not_lead():
     assert (back.leader, back.skip_assignment, back.members) == (leader, False, ())
 
 
-def test_the_new_member_id_outlives_a_crash_once_it_was_told():
+def test_acknowledged_new_member_id_survives_a_crash():
     group, (_, follower) = static_group("a", "b")
     back = group.join(instance_id="b").outcome.member_id
     group.crash()
@@ -66,7 +66,7 @@ def test_the_new_member_id_outlives_a_crash_once_it_was_told():
     assert group.sync(back, 1).outcome.assignment == follower.encode()
 
 
-def test_the_one_that_was_replaced_is_fenced_in_every_request():
+def test_replaced_member_is_fenced_in_every_request():
     group, (_, former) = static_group("a", "b")
     present = group.join(instance_id="b").outcome.member_id
 
@@ -80,7 +80,7 @@ def test_the_one_that_was_replaced_is_fenced_in_every_request():
     assert SessionTimer("g", present) in group.due
 
 
-def test_a_duplicate_in_the_middle_of_a_rebalance_fences_the_join_that_waits():
+def test_duplicate_instance_fences_a_waiting_join():
     group, (leader, follower) = static_group("a", "b")
     first = group.join(member_id=leader, instance_id="a")
     duplicate = group.join(instance_id="a")
@@ -91,7 +91,7 @@ def test_a_duplicate_in_the_middle_of_a_rebalance_fences_the_join_that_waits():
     assert duplicate.outcome.leader == duplicate.outcome.member_id
 
 
-def test_a_duplicate_before_the_assignment_fences_the_sync_that_waits_and_starts_over():
+def test_duplicate_instance_fences_a_waiting_sync_and_restarts_the_rebalance():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     waiting = [group.join(instance_id=instance_id) for instance_id in ("a", "b", "c")]
     group.advance(20)
@@ -105,7 +105,7 @@ def test_a_duplicate_before_the_assignment_fences_the_sync_that_waits_and_starts
     assert group.state() == "PreparingRebalance"
 
 
-def test_a_duplicate_in_the_first_rebalance_takes_the_place_of_the_first():
+def test_duplicate_instance_in_the_initial_rebalance_replaces_the_first():
     group = GroupRuntime(initial_rebalance_delay_ms=10)
     first, duplicate = group.join(instance_id="a"), group.join(instance_id="a")
     group.advance(20)
@@ -114,7 +114,7 @@ def test_a_duplicate_in_the_first_rebalance_takes_the_place_of_the_first():
     assert len(duplicate.outcome.members) == 1
 
 
-def test_one_that_comes_back_with_another_choice_of_protocol_starts_a_rebalance():
+def test_returning_member_that_changes_the_protocol_triggers_a_rebalance():
     protocols = (("range", b"r"), ("sticky", b"s"))
     group, _ = static_group("a", protocols=protocols)
 
@@ -124,7 +124,7 @@ def test_one_that_comes_back_with_another_choice_of_protocol_starts_a_rebalance(
     assert back.outcome.generation_id == 2
 
 
-def test_a_static_member_that_does_not_join_again_stays_for_its_session():
+def test_static_member_that_does_not_rejoin_stays_until_its_session_expires():
     group, (leader, follower) = static_group("a", "b", session_timeout_ms=60_000)
     again = group.join(member_id=leader, instance_id="a", session_timeout_ms=60_000)
     group.advance(REBALANCE_MS)
@@ -133,7 +133,7 @@ def test_a_static_member_that_does_not_join_again_stays_for_its_session():
     assert group.heartbeat(follower, 1, instance_id="b") is ErrorCode.ILLEGAL_GENERATION
 
 
-def test_static_members_of_whom_none_joins_again_are_waited_for_until_their_sessions_end():
+def test_rebalance_without_any_rejoin_waits_for_the_sessions_to_expire():
     group, _ = static_group("a", "b", session_timeout_ms=70_000)
     group.carry_out(group.shard.force_rebalance("g", now_ms=group.now_ms))
     group.advance(2 * REBALANCE_MS)
@@ -144,7 +144,7 @@ def test_static_members_of_whom_none_joins_again_are_waited_for_until_their_sess
     assert group.state() == "Empty"
 
 
-def test_one_that_comes_back_after_its_session_is_a_new_member():
+def test_static_member_returning_after_its_session_expired_is_a_new_member():
     group, (leader, follower) = static_group("a", "b")
     group.advance(SESSION_MS - 1)
     group.heartbeat(leader, 1, instance_id="a")
@@ -158,7 +158,7 @@ def test_one_that_comes_back_after_its_session_is_a_new_member():
     assert back.outcome.generation_id == again.outcome.generation_id == 2
 
 
-def test_a_static_leader_that_does_not_join_again_stays_and_leads_no_more():
+def test_static_leader_that_does_not_rejoin_stays_as_a_follower():
     group, (leader, follower) = static_group("a", "b", session_timeout_ms=60_000)
     again = group.join(
         member_id=follower, instance_id="b", session_timeout_ms=60_000, protocols=(("range", b"changed"),)
@@ -169,7 +169,7 @@ def test_a_static_leader_that_does_not_join_again_stays_and_leads_no_more():
     assert {member_id for member_id, _, _ in again.outcome.members} == {leader, follower}
 
 
-def test_static_members_that_allow_no_time_are_not_waited_for_in_a_circle():
+def test_zero_rebalance_timeout_does_not_cause_a_busy_timer_loop():
     group, member_ids = static_group("a", "b")
     for member_id in member_ids:
         group.join(member_id=member_id, rebalance_timeout_ms=0)

@@ -1,4 +1,4 @@
-"""TxnOffsetCommit: offsets that count once their transaction commits, and what may overtake them."""
+"""TxnOffsetCommit: offsets are pending until their transaction commits, and later commits can supersede them."""
 
 from uuid import UUID
 
@@ -17,9 +17,10 @@ CAL = TopicPartition("cal", 0)
 
 @pytest.fixture(params=["live", "crashed", "rewritten", "trimmed"])
 def after(request):
-    """Stories end the same whether the state is the live one, one that was loaded, or one that was written anew.
+    """Return a step that keeps the live state, reloads it, or rewrites the log and reloads it.
 
-    Trimmed: what stands before the rewrite is gone too, as far as it may.
+    Results must be the same in all cases. "trimmed" also deletes the records before the rewrite, up to the last stable
+    offset.
     """
 
     def settle(group):
@@ -35,7 +36,7 @@ def after(request):
 
 
 def last_stable(log):
-    """The place of the first record of a transaction that is open."""
+    """Return the log position of the first record of the oldest open transaction."""
     begun = {}
     for place, entry in enumerate(log):
         if isinstance(entry, PendingRecord):
@@ -46,7 +47,7 @@ def last_stable(log):
 
 
 def rewrite(group):
-    """What a rewrite adds to the log: all that is live, and what is pending behind it."""
+    """Append what a log rewrite would: all live records, followed by the pending ones."""
     group.log += [(record.encode_key(), record.encode_value()) for record in group.shard.live_records()]
     group.log += [PendingRecord(record, producer_id) for producer_id, record in group.shard.pending_records()]
 
@@ -55,10 +56,10 @@ def errors_of(waiting):
     return waiting.outcome.errors
 
 
-# --- pending, and its end ---------------------------------------------------------------------------------------
+# --- pending offsets ----------------------------------------------------------------------------------------------
 
 
-def test_an_offset_in_a_transaction_is_seen_once_the_transaction_commits(after):
+def test_offset_is_visible_once_its_transaction_commits(after):
     group = GroupRuntime()
     group.commit_offset(5)
     assert errors_of(group.commit_in_transaction(42)) == (ErrorCode.NONE,)
@@ -70,7 +71,7 @@ def test_an_offset_in_a_transaction_is_seen_once_the_transaction_commits(after):
     assert (group.offset(), group.unstable()) == (42, set())
 
 
-def test_an_offset_in_an_aborted_transaction_was_never_there(after):
+def test_aborted_offset_is_discarded(after):
     group = GroupRuntime()
     group.commit_offset(5)
     group.commit_in_transaction(42)
@@ -80,7 +81,7 @@ def test_an_offset_in_an_aborted_transaction_was_never_there(after):
     assert (group.offset(), group.unstable()) == (5, set())
 
 
-def test_pending_and_its_end_are_seen_once_they_are_committed():
+def test_pending_offset_and_marker_take_effect_only_when_their_records_commit():
     group = GroupRuntime()
     group.commits_at_once = False
     waiting = group.commit_in_transaction(42)
@@ -93,7 +94,7 @@ def test_pending_and_its_end_are_seen_once_they_are_committed():
     assert (group.offset(), group.unstable()) == (42, set())
 
 
-def test_an_offset_is_kept_with_all_that_was_said_of_it(after):
+def test_offset_keeps_its_epoch_metadata_and_topic_id(after):
     group = GroupRuntime()
     group.commit_in_transaction((NewOffset(CAL, 42, 5, "note", UUID(int=7)),))
     after(group)
@@ -101,7 +102,7 @@ def test_an_offset_is_kept_with_all_that_was_said_of_it(after):
     assert group.shard.offsets("g") == {CAL: CommittedOffset(42, 5, "note", group.now_ms, topic_id=UUID(int=7))}
 
 
-def test_a_transaction_is_its_producers_alone():
+def test_marker_ends_only_its_own_producers_offsets():
     group = GroupRuntime()
     group.commit_in_transaction(1, producer_id=1, topic="a")
     group.commit_in_transaction(2, producer_id=2, topic="b")
@@ -111,7 +112,7 @@ def test_a_transaction_is_its_producers_alone():
     assert group.unstable() == {"b"}
 
 
-def test_the_records_of_a_decision_are_part_of_the_transaction():
+def test_transactional_offset_records_carry_the_producer_identity():
     group = GroupRuntime()
     decisions = []
     carry_out = group.carry_out
@@ -121,7 +122,7 @@ def test_the_records_of_a_decision_are_part_of_the_transaction():
     assert [decision.producer for decision in decisions] == [ProducerIdentity(7, 0), None]
 
 
-def test_a_failed_round_forgets_what_is_pending_and_what_ended():
+def test_failed_write_rolls_back_pending_offsets_and_markers():
     group = GroupRuntime()
     group.commit_in_transaction(1, topic="a")
     group.commits_at_once = False
@@ -135,7 +136,7 @@ def test_a_failed_round_forgets_what_is_pending_and_what_ended():
     assert (group.offset("a"), group.offset("b")) == (1, None)
 
 
-def test_what_is_decided_after_a_failed_round_sees_what_is_pending():
+def test_offset_delete_after_a_failed_write_sees_pending_offsets():
     group = GroupRuntime()
     group.commit_in_transaction(1)
     group.commits_at_once = False
@@ -146,10 +147,10 @@ def test_what_is_decided_after_a_failed_round_sees_what_is_pending():
     assert group.unstable() == set()
 
 
-# --- which of several wins --------------------------------------------------------------------------------------
+# --- competing commits --------------------------------------------------------------------------------------------
 
 
-def test_a_plain_commit_after_it_beats_a_pending_offset(after):
+def test_later_plain_commit_supersedes_a_pending_offset(after):
     group = GroupRuntime()
     group.commit_in_transaction(42)
     group.commit_offset(5)
@@ -160,7 +161,7 @@ def test_a_plain_commit_after_it_beats_a_pending_offset(after):
     assert (group.offset(), group.unstable()) == (5, set())
 
 
-def test_a_pending_offset_beats_a_plain_commit_before_it(after):
+def test_pending_offset_supersedes_an_earlier_plain_commit(after):
     group = GroupRuntime()
     group.commit_in_transaction(41)
     group.commit_offset(5)
@@ -172,7 +173,7 @@ def test_a_pending_offset_beats_a_plain_commit_before_it(after):
 
 
 @pytest.mark.parametrize("first_to_end", [1, 2])
-def test_of_two_transactions_the_offset_that_was_decided_last_wins(after, first_to_end):
+def test_offset_written_last_wins_whichever_transaction_ends_first(after, first_to_end):
     group = GroupRuntime()
     group.commit_in_transaction(1, producer_id=1)
     group.commit_in_transaction(2, producer_id=2)
@@ -184,7 +185,7 @@ def test_of_two_transactions_the_offset_that_was_decided_last_wins(after, first_
     assert (group.offset(), group.unstable()) == (2, set())
 
 
-def test_who_decides_again_is_later_than_who_decided_meanwhile(after):
+def test_second_write_of_a_transaction_supersedes_one_in_between(after):
     group = GroupRuntime()
     group.commit_in_transaction(1, producer_id=1)
     group.commit_in_transaction(2, producer_id=2)
@@ -196,7 +197,7 @@ def test_who_decides_again_is_later_than_who_decided_meanwhile(after):
     assert group.offset() == 3
 
 
-def test_the_loser_of_an_aborted_rival_counts(after):
+def test_earlier_offset_wins_if_the_later_transaction_aborts(after):
     group = GroupRuntime()
     group.commit_in_transaction(1, producer_id=1)
     group.commit_in_transaction(2, producer_id=2)
@@ -207,7 +208,7 @@ def test_the_loser_of_an_aborted_rival_counts(after):
     assert group.offset() == 1
 
 
-def test_a_rewrite_that_breaks_off_anywhere_changes_nothing():
+def test_rewrite_interrupted_at_any_record_changes_nothing():
     def story(told_anew):
         group = GroupRuntime()
         for topic in ("a", "b", "c"):
@@ -231,10 +232,10 @@ def test_a_rewrite_that_breaks_off_anywhere_changes_nothing():
     assert [story(told_anew) for told_anew in range(8)] == [[2, 4, 6]] * 8
 
 
-# --- what takes offsets away ------------------------------------------------------------------------------------
+# --- deletion and expiry ------------------------------------------------------------------------------------------
 
 
-def test_deleting_an_offset_drops_what_is_pending_too(after):
+def test_deleting_an_offset_drops_its_pending_offsets(after):
     group = GroupRuntime()
     group.commit_in_transaction(1, producer_id=1)
     group.commit_in_transaction(2, producer_id=2)
@@ -248,7 +249,7 @@ def test_deleting_an_offset_drops_what_is_pending_too(after):
     assert (group.offset(), group.offset("kept")) == (None, 3)
 
 
-def test_deleting_a_group_drops_what_is_pending_too(after):
+def test_deleting_a_group_drops_its_pending_offsets(after):
     group = GroupRuntime()
     group.commit_offset(1, topic="a")
     group.commit_in_transaction(2)
@@ -259,7 +260,7 @@ def test_deleting_a_group_drops_what_is_pending_too(after):
     assert (group.state(), group.offset(), group.offset("a"), group.unstable()) == (None, None, None, set())
 
 
-def test_deleting_a_topic_drops_what_is_pending_in_it():
+def test_deleting_a_topic_drops_its_pending_offsets():
     group = GroupRuntime()
     group.commit_in_transaction(1, topic="gone")
     group.commit_in_transaction(2, topic="kept")
@@ -269,7 +270,7 @@ def test_deleting_a_topic_drops_what_is_pending_in_it():
 
 
 @pytest.mark.parametrize("stored_id", [None, 1, 2])
-def test_an_offset_that_is_pending_in_a_new_topic_of_the_name_stays(stored_id):
+def test_pending_offset_of_a_recreated_topic_is_kept(stored_id):
     group = GroupRuntime()
     if stored_id is not None:
         group.commit_offset((NewOffset(CAL, 1, -1, "", UUID(int=stored_id)),))
@@ -279,7 +280,7 @@ def test_an_offset_that_is_pending_in_a_new_topic_of_the_name_stays(stored_id):
     assert group.offset() == 2
 
 
-def test_offsets_do_not_expire_while_a_transaction_has_others_for_their_partitions():
+def test_offset_does_not_expire_while_its_partition_has_a_pending_one():
     group = GroupRuntime(offsets_retention_ms=RETENTION_MS)
     group.commit_offset(1)
     group.commit_offset(2, topic="idle")
@@ -292,7 +293,7 @@ def test_offsets_do_not_expire_while_a_transaction_has_others_for_their_partitio
     assert (group.offset(), group.state()) == (None, None)
 
 
-def test_a_group_without_offsets_does_not_expire_while_a_transaction_has_some_for_it():
+def test_group_does_not_expire_while_it_has_pending_offsets():
     group = GroupRuntime(offsets_retention_ms=RETENTION_MS)
     group.commit_in_transaction(3)
     group.advance(RETENTION_MS)
@@ -302,10 +303,10 @@ def test_a_group_without_offsets_does_not_expire_while_a_transaction_has_some_fo
     assert group.offset() == 3
 
 
-# --- who may ----------------------------------------------------------------------------------------------------
+# --- membership checks --------------------------------------------------------------------------------------------
 
 
-def test_a_member_commits_for_its_generation():
+def test_member_commits_in_its_generation():
     group = GroupRuntime()
     member = group.stable_group(1)[0]
     assert errors_of(group.commit_in_transaction(42, member_id=member, generation_id=1)) == (ErrorCode.NONE,)
@@ -322,7 +323,7 @@ def test_a_member_commits_for_its_generation():
         ({"group_instance_id": "static", "member_id": "stranger"}, ErrorCode.FENCED_INSTANCE_ID),
     ],
 )
-def test_who_is_no_member_is_refused(fields, expected):
+def test_unknown_or_fenced_member_is_rejected(fields, expected):
     group = GroupRuntime()
     group.stable_group(1, group_instance_id="static")
     assert errors_of(group.commit_in_transaction(42, **fields)) == (expected,)
@@ -330,14 +331,14 @@ def test_who_is_no_member_is_refused(fields, expected):
 
 
 @pytest.mark.parametrize("generation_id", [-1, 0, 2])
-def test_a_member_of_another_generation_is_refused(generation_id):
+def test_wrong_generation_is_rejected(generation_id):
     group = GroupRuntime()
     member = group.stable_group(1)[0]
     refused = group.commit_in_transaction(42, member_id=member, generation_id=generation_id)
     assert errors_of(refused) == (ErrorCode.ILLEGAL_GENERATION,)
 
 
-def test_without_members_anybody_without_a_generation_may_commit():
+def test_empty_group_accepts_any_commit_without_a_generation():
     group = GroupRuntime()
     group.commit_offset(1)
     assert group.state() == "Empty"
@@ -346,7 +347,7 @@ def test_without_members_anybody_without_a_generation_may_commit():
     assert errors_of(refused) == (ErrorCode.UNKNOWN_MEMBER_ID,)
 
 
-def test_who_does_not_say_that_it_is_a_member_is_not_checked():
+def test_commit_without_member_fields_is_not_checked():
     group = GroupRuntime()
     group.stable_group(1)
     assert errors_of(group.commit_in_transaction(42)) == (ErrorCode.NONE,)
@@ -355,15 +356,15 @@ def test_who_does_not_say_that_it_is_a_member_is_not_checked():
 @pytest.mark.parametrize(
     ("understands", "expected"), [(False, ErrorCode.ILLEGAL_GENERATION), (True, ErrorCode.GROUP_ID_NOT_FOUND)]
 )
-def test_a_generation_of_a_group_that_is_not_there_is_refused(understands, expected):
+def test_commit_with_a_generation_to_a_missing_group_is_rejected(understands, expected):
     group = GroupRuntime()
     refused = group.commit_in_transaction(42, generation_id=0, understands_missing_group=understands)
     assert errors_of(refused) == (expected,)
     assert group.state() is None
 
 
-def test_a_rebalance_is_no_obstacle_at_any_point_and_offsets_resolve_in_it():
-    """B029 (redpanda #5543, #6423): offsets of a transaction stayed pending for ever when their group rebalanced."""
+def test_transactional_offsets_are_accepted_and_resolved_during_a_rebalance():
+    """In Redpanda #5543 and #6423, transactional offsets stayed pending forever if their group rebalanced."""
     group = GroupRuntime()
     leader, other = group.stable_group(2)
     group.commit_in_transaction(1, member_id=leader, generation_id=group.generation_id, topic="stable")
@@ -390,7 +391,7 @@ def test_a_rebalance_is_no_obstacle_at_any_point_and_offsets_resolve_in_it():
     assert group.state() == "CompletingRebalance"
 
 
-def test_a_transactional_commit_is_no_sign_of_life():
+def test_transactional_commit_does_not_extend_the_session():
     group = GroupRuntime()
     member = group.stable_group(1)[0]
     due = dict(group.due)
@@ -399,7 +400,7 @@ def test_a_transactional_commit_is_no_sign_of_life():
     assert group.due == due
 
 
-def test_a_text_that_is_too_long_is_refused_alone():
+def test_oversized_metadata_fails_only_its_partition():
     group = GroupRuntime(offset_metadata_bytes_max=4)
     offsets = (NewOffset(CAL, 1, -1, "short"), NewOffset(TopicPartition("b", 0), 2, -1, "four"))
     refused = group.commit_in_transaction(offsets)
@@ -407,10 +408,10 @@ def test_a_text_that_is_too_long_is_refused_alone():
     assert group.unstable() == {"b"}
 
 
-# --- the bound --------------------------------------------------------------------------------------------------
+# --- memory limit -------------------------------------------------------------------------------------------------
 
 
-def test_what_is_pending_is_bounded_in_all(monkeypatch):
+def test_pending_offset_bytes_are_limited(monkeypatch):
     monkeypatch.setattr(committed_offsets, "PENDING_OFFSETS_BYTES_MAX", 3_000)
     group = GroupRuntime()
     taken = [errors_of(group.commit_in_transaction(1, producer_id=number)) for number in range(6)]
@@ -421,7 +422,7 @@ def test_what_is_pending_is_bounded_in_all(monkeypatch):
     assert errors_of(group.commit_in_transaction(1)) == (ErrorCode.NONE,)
 
 
-def test_what_has_ended_takes_no_room(after):
+def test_ended_transactions_free_their_pending_bytes(after):
     group = GroupRuntime()
     for number in range(4):
         group.commit_in_transaction((NewOffset(CAL, 1, -1, "x" * number),), producer_id=number)

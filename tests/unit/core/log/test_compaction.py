@@ -1,4 +1,4 @@
-"""What stays of single batches: the corners that scripts of whole logs do not come to."""
+"""Compaction decisions for single batches, in the edge cases that whole-log tests do not reach."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def fate(judge, each, **options):
     return judge.decide(header, lambda: index_records(each, header), **options).fate
 
 
-def test_the_first_records_are_taken_in_however_many_they_are_and_then_only_as_many_as_fit():
+def test_key_map_always_takes_the_first_batch_and_then_respects_its_limit():
     keys = KeyOffsets(0, keys_max=2)
     many = batch(b"a", b"b", b"c")
     assert keys.has_room_for(decode_header(many))
@@ -66,7 +66,7 @@ def test_the_first_records_are_taken_in_however_many_they_are_and_then_only_as_m
     assert keys.end_offset == 3
 
 
-def test_records_of_one_batch_supersede_each_other():
+def test_later_record_supersedes_an_earlier_one_in_the_same_batch():
     each = batch(b"a", b"b", b"a")
     header = decode_header(each)
     decision = judge_of(keys_of(each)).decide(header, lambda: index_records(each, header))
@@ -75,7 +75,7 @@ def test_records_of_one_batch_supersede_each_other():
     assert decision.delete_horizon_ms is None
 
 
-def test_what_lies_behind_the_part_whose_keys_are_known_is_not_looked_into():
+def test_batch_past_the_mapped_range_is_not_decoded():
     def unread():
         pytest.fail("it was read")
 
@@ -83,7 +83,7 @@ def test_what_lies_behind_the_part_whose_keys_are_known_is_not_looked_into():
     assert judge.decide(decode_header(batch(b"a", base_offset=1)), unread).fate is Fate.AS_IS
 
 
-def test_an_aborted_batch_behind_that_part_goes_all_the_same():
+def test_aborted_batch_past_the_mapped_range_is_still_removed():
     aborted = [AbortedTransaction(producer_id=1, first_offset=5, last_offset=7, last_stable_offset=8)]
     judge = judge_of(keys_of(batch(b"a")), aborted=aborted)
     assert fate(judge, transactional(b"a", base_offset=5)) is Fate.GONE
@@ -91,7 +91,7 @@ def test_an_aborted_batch_behind_that_part_goes_all_the_same():
     assert fate(judge, transactional(b"a", base_offset=8)) is Fate.AS_IS, "it is of the next transaction"
 
 
-def test_of_control_batches_only_the_ends_of_transactions_ever_go():
+def test_only_transaction_markers_and_emptied_control_batches_are_removed():
     judge = judge_of(keys_of())
     assert fate(judge, marker(base_offset=3), is_end_of_transaction=False) is Fate.AS_IS
     emptied = empty_batch(decode_header(marker(base_offset=4)))
@@ -100,7 +100,7 @@ def test_of_control_batches_only_the_ends_of_transactions_ever_go():
     assert fate(kept, emptied) is Fate.AS_IS
 
 
-def test_a_marker_of_nothing_gets_a_horizon_and_goes_behind_it():
+def test_orphaned_marker_gets_a_delete_horizon_and_is_removed_after_it():
     each = marker(base_offset=3)
     header = decode_header(each)
     decision = judge_of(keys_of()).decide(header, lambda: index_records(each, header), is_end_of_transaction=True)
@@ -112,7 +112,7 @@ def test_a_marker_of_nothing_gets_a_horizon_and_goes_behind_it():
     assert fate(judge_of(keys_of(), now_ms=behind), later, is_end_of_transaction=True) is Fate.GONE
 
 
-def test_the_last_batch_of_a_producer_is_emptied_once_and_stays_empty():
+def test_last_batch_of_a_producer_is_emptied_and_kept():
     each = transactional(b"a")
     newer = batch(b"a", base_offset=1)
     last = {1: LastOfProducer(0, 0)}
@@ -122,7 +122,7 @@ def test_the_last_batch_of_a_producer_is_emptied_once_and_stays_empty():
     assert fate(judge_of(keys_of(each, newer)), emptied) is Fate.GONE
 
 
-def test_the_last_of_each_producer_is_its_last_data_or_its_epoch():
+def test_last_of_producers_returns_the_last_offset_and_the_epoch():
     remembered = RememberedBatch(0, 3, 10, 13, NOW_MS)
     entries = [ProducerEntry(1, 4, batches=(remembered,)), ProducerEntry(2, 9)]
     assert last_of_producers(entries) == {1: LastOfProducer(13, 4), 2: LastOfProducer(None, 9)}

@@ -1,4 +1,4 @@
-"""Fetch sessions: which request they take, what they tell, and who must go when there is no room (KIP-227)."""
+"""Fetch sessions (KIP-227): request validation, incremental responses and eviction."""
 
 import itertools
 
@@ -45,7 +45,7 @@ def tell(session, key, end, *, has_records=False, force=False):
 # --- requests -----------------------------------------------------------------------------------------------------
 
 
-def test_each_request_of_a_session_carries_the_next_epoch_and_an_old_one_is_refused():
+def test_session_epoch_advances_and_a_stale_epoch_is_rejected():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
 
@@ -54,7 +54,7 @@ def test_each_request_of_a_session_carries_the_next_epoch_and_an_old_one_is_refu
     assert taken == [1, session, 2, ErrorCode.INVALID_FETCH_SESSION_EPOCH, 2]
 
 
-def test_after_the_greatest_epoch_comes_1_since_0_opens_a_session():
+def test_session_epoch_wraps_around_to_1():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
     session.epoch = 2**31 - 1
@@ -65,7 +65,7 @@ def test_after_the_greatest_epoch_comes_1_since_0_opens_a_session():
     assert [next_epoch(epoch) for epoch in (0, 1, 2**31 - 2)] == [1, 2, 2**31 - 1]
 
 
-def test_a_session_that_is_not_there_or_has_ended_is_refused():
+def test_unknown_or_closed_session_is_rejected():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
     kept.end(session.session_id)
@@ -76,7 +76,7 @@ def test_a_session_that_is_not_there_or_has_ended_is_refused():
 
 
 @pytest.mark.parametrize("takes_ids", [False, True])
-def test_a_session_of_names_takes_no_ids_and_one_of_ids_no_names(takes_ids):
+def test_session_cannot_switch_between_topic_names_and_ids(takes_ids):
     kept = sessions()
     session = kept.open(asking(A), takes_ids=takes_ids, now_ms=NOW)
 
@@ -94,7 +94,7 @@ def test_partitions_are_added_changed_and_forgotten():
     assert kept.partition_count == 2
 
 
-def test_what_is_asked_for_and_forgotten_at_once_is_forgotten():
+def test_partition_both_requested_and_forgotten_is_forgotten():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
 
@@ -103,7 +103,7 @@ def test_what_is_asked_for_and_forgotten_at_once_is_forgotten():
     assert list(session.partitions) == [A]
 
 
-def test_a_session_with_nothing_left_ends():
+def test_session_without_partitions_is_closed():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
 
@@ -111,7 +111,7 @@ def test_a_session_with_nothing_left_ends():
     assert resume(kept, session) is ErrorCode.FETCH_SESSION_ID_NOT_FOUND
 
 
-def test_a_partition_that_is_asked_again_keeps_what_it_was_told():
+def test_updated_partition_remembers_its_sent_offsets():
     kept = sessions()
     session = kept.open(asking(A), takes_ids=False, now_ms=NOW)
     tell(session, A, 7)
@@ -121,7 +121,7 @@ def test_a_partition_that_is_asked_again_keeps_what_it_was_told():
     assert not tell(session, A, 7)
 
 
-def test_an_id_is_not_given_twice():
+def test_session_ids_are_unique():
     kept = sessions(ids=iter([5, 5, 5, 6]))
 
     ids = [kept.open(asking(A), takes_ids=False, now_ms=NOW).session_id for _ in range(2)]
@@ -129,10 +129,10 @@ def test_an_id_is_not_given_twice():
     assert ids == [5, 6]
 
 
-# --- what is told -------------------------------------------------------------------------------------------------
+# --- incremental responses ----------------------------------------------------------------------------------------
 
 
-def test_only_what_is_new_is_told():
+def test_unchanged_partition_is_omitted():
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
 
     told = [tell(session, A, end) for end in (4, 4, 5)]
@@ -141,20 +141,20 @@ def test_only_what_is_new_is_told():
 
 
 @pytest.mark.parametrize("changed", [SentOffsets(5, 4, 0), SentOffsets(4, 5, 0), SentOffsets(4, 4, 1)])
-def test_each_of_the_three_offsets_is_news(changed):
+def test_change_of_any_offset_includes_the_partition(changed):
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
     session.should_include(A, SentOffsets(4, 4, 0), has_records=False, force=False)
 
     assert session.should_include(A, changed, has_records=False, force=False)
 
 
-def test_records_are_told_each_time_they_are_there():
+def test_partition_with_records_is_always_included():
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
 
     assert [tell(session, A, 4, has_records=True) for _ in range(2)] == [True, True]
 
 
-def test_an_error_is_told_each_time_and_so_is_its_end():
+def test_partition_is_included_during_and_right_after_an_error():
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
     tell(session, A, 4)
 
@@ -163,7 +163,7 @@ def test_an_error_is_told_each_time_and_so_is_its_end():
     assert told == [True, True, True]
 
 
-def test_whose_records_were_told_goes_behind_the_others():
+def test_partition_that_returned_records_moves_to_the_end():
     session = sessions().open(asking(A, B, C), takes_ids=False, now_ms=NOW)
 
     tell(session, A, 4, has_records=True)
@@ -172,17 +172,17 @@ def test_whose_records_were_told_goes_behind_the_others():
     assert list(session.partitions) == [B, C, A]
 
 
-def test_nothing_is_told_of_a_partition_that_was_forgotten_meanwhile():
+def test_forgotten_partition_is_omitted():
     session = sessions().open(asking(A), takes_ids=False, now_ms=NOW)
 
     assert not tell(session, B, 4, has_records=True)
     assert list(session.partitions) == [A]
 
 
-# --- room ---------------------------------------------------------------------------------------------------------
+# --- eviction -----------------------------------------------------------------------------------------------------
 
 
-def test_without_room_there_is_no_session_and_the_others_go_on():
+def test_full_cache_opens_no_session_and_keeps_the_others():
     kept = sessions(sessions_max=1)
     first = kept.open(asking(A), takes_ids=False, now_ms=NOW)
 
@@ -191,7 +191,7 @@ def test_without_room_there_is_no_session_and_the_others_go_on():
     assert kept.evictions == 0
 
 
-def test_a_session_that_was_not_used_for_two_minutes_makes_room():
+def test_session_idle_for_two_minutes_is_evicted():
     kept = sessions(sessions_max=2)
     idle = kept.open(numbered(9), takes_ids=False, now_ms=NOW)
     used = kept.open(numbered(9), takes_ids=False, now_ms=NOW)
@@ -205,7 +205,7 @@ def test_a_session_that_was_not_used_for_two_minutes_makes_room():
 
 
 @pytest.mark.parametrize(("size", "has_room"), [(2, False), (3, False), (4, True)])
-def test_a_smaller_one_that_is_two_minutes_old_makes_room_though_it_is_in_use(size, has_room):
+def test_smaller_session_older_than_two_minutes_is_evicted_even_if_active(size, has_room):
     kept = sessions(sessions_max=2)
     large = kept.open(numbered(9), takes_ids=False, now_ms=NOW)
     small = kept.open(numbered(3), takes_ids=False, now_ms=NOW)
@@ -219,7 +219,7 @@ def test_a_smaller_one_that_is_two_minutes_old_makes_room_though_it_is_in_use(si
     assert (resume(kept, small) is small) == (not has_room)
 
 
-def test_all_sessions_together_hold_so_many_partitions():
+def test_total_partition_count_is_limited():
     kept = sessions(sessions_max=9, partitions_max=10)
 
     found = [kept.open(numbered(size), takes_ids=False, now_ms=NOW) is not None for size in (11, 6, 5, 4)]
@@ -228,7 +228,7 @@ def test_all_sessions_together_hold_so_many_partitions():
     assert kept.partition_count == 10
 
 
-def test_a_session_that_grows_beyond_the_room_ends_as_if_it_had_been_evicted():
+def test_session_that_outgrows_the_limit_is_closed():
     kept = sessions(partitions_max=3)
     session = kept.open(numbered(2), takes_ids=False, now_ms=NOW)
 
@@ -237,11 +237,11 @@ def test_a_session_that_grows_beyond_the_room_ends_as_if_it_had_been_evicted():
     assert kept.open(numbered(3), takes_ids=False, now_ms=NOW) is not None
 
 
-def test_with_no_slots_there_are_no_sessions():
+def test_zero_slots_disable_sessions():
     assert sessions(sessions_max=0).open(asking(A), takes_ids=False, now_ms=NOW) is None
 
 
-def test_a_name_that_no_topic_can_have_is_not_kept():
+def test_oversized_topic_name_is_not_cached():
     kept = sessions()
     oversized = asking(("x" * 250, 0))
 

@@ -50,7 +50,7 @@ def time_index(*rows: tuple[int, int]) -> TimeIndex:
 
 
 class CountingReader:
-    """Reads rows from bytes and counts how often."""
+    """Reads rows from bytes and counts the reads."""
 
     def __init__(self, rows: bytes, *, row_size: int) -> None:
         self.rows = rows
@@ -83,7 +83,7 @@ offset_rows = rising_rows(first_min=0, first_max=RELATIVE_OFFSET_MAX, second_max
 time_rows = rising_rows(first_min=-(2**63), first_max=2**63 - 1, second_max=RELATIVE_OFFSET_MAX)
 
 
-def test_rows_are_as_the_page_shows_them():
+def test_rows_match_the_format_page():
     index = offset_index((0, 0), (37, 4210))
     rows = index.encode()
 
@@ -92,7 +92,7 @@ def test_rows_are_as_the_page_shows_them():
 
 
 @given(offset_rows)
-def test_an_offset_index_comes_back_as_it_was_written(rows):
+def test_offset_index_round_trips(rows):
     index = offset_index(*rows)
 
     decoded = OffsetIndex.decode(index.encode())
@@ -102,7 +102,7 @@ def test_an_offset_index_comes_back_as_it_was_written(rows):
 
 
 @given(time_rows)
-def test_a_time_index_comes_back_as_it_was_written(rows):
+def test_time_index_round_trips(rows):
     index = time_index(*rows)
 
     decoded = TimeIndex.decode(index.encode())
@@ -112,7 +112,7 @@ def test_a_time_index_comes_back_as_it_was_written(rows):
 
 
 @given(offset_rows, st.data())
-def test_rows_can_be_written_a_few_at_a_time(rows, data):
+def test_offset_index_can_be_encoded_incrementally(rows, data):
     index = offset_index(*rows)
     cut = data.draw(st.integers(0, len(rows)))
 
@@ -120,7 +120,7 @@ def test_rows_can_be_written_a_few_at_a_time(rows, data):
 
 
 @given(time_rows, st.data())
-def test_time_rows_can_be_written_a_few_at_a_time(rows, data):
+def test_time_index_can_be_encoded_incrementally(rows, data):
     index = time_index(*rows)
     cut = data.draw(st.integers(0, len(rows)))
 
@@ -128,7 +128,7 @@ def test_time_rows_can_be_written_a_few_at_a_time(rows, data):
 
 
 @given(offset_rows, st.integers(0, RELATIVE_OFFSET_MAX), st.data())
-def test_a_floor_in_memory_and_in_the_file_are_what_looking_at_every_row_finds(rows, anywhere, data):
+def test_offset_floor_in_memory_and_on_disk_matches_a_linear_scan(rows, anywhere, data):
     index = offset_index(*rows)
     target = data.draw(st.sampled_from([offset for offset, _ in rows] or [0]) | st.just(anywhere))
     read_row = CountingReader(index.encode(), row_size=INDEX_ROW_SIZE)
@@ -142,7 +142,7 @@ def test_a_floor_in_memory_and_in_the_file_are_what_looking_at_every_row_finds(r
 
 
 @given(time_rows, st.integers(-(2**63), 2**63 - 1), st.data())
-def test_a_floor_in_time_in_memory_and_in_the_file_are_what_looking_at_every_row_finds(rows, anywhere, data):
+def test_time_floor_in_memory_and_on_disk_matches_a_linear_scan(rows, anywhere, data):
     index = time_index(*rows)
     target = data.draw(st.sampled_from([timestamp for timestamp, _ in rows] or [0]) | st.just(anywhere))
     read_row = CountingReader(index.encode(), row_size=TIME_INDEX_ROW_SIZE)
@@ -155,7 +155,7 @@ def test_a_floor_in_time_in_memory_and_in_the_file_are_what_looking_at_every_row
     assert read_row.reads <= reads_max(len(rows))
 
 
-def test_a_floor_looks_at_no_more_rows_than_it_is_told_are_good():
+def test_floor_ignores_rows_past_the_row_count():
     rows = offset_index((0, 0), (10, 100), (20, 200)).encode()
 
     found = floor_index_row(CountingReader(rows, row_size=INDEX_ROW_SIZE), row_count=2, relative_offset=99)
@@ -167,7 +167,7 @@ def test_a_floor_looks_at_no_more_rows_than_it_is_told_are_good():
     ("relative_offset", "position"),
     [(10, 200), (9, 200), (11, 100), (11, 99), (RELATIVE_OFFSET_MAX + 1, 200), (11, POSITION_MAX + 1), (-1, 200)],
 )
-def test_an_index_row_that_does_not_rise_or_does_not_fit_is_refused(relative_offset, position):
+def test_non_ascending_or_out_of_range_offset_row_is_rejected(relative_offset, position):
     index = offset_index((10, 100))
 
     with pytest.raises(InvariantError, match="index row"):
@@ -180,7 +180,7 @@ def test_an_index_row_that_does_not_rise_or_does_not_fit_is_refused(relative_off
     ("timestamp", "relative_offset"),
     [(1_000, 11), (999, 11), (1_001, 10), (1_001, RELATIVE_OFFSET_MAX + 1), (2**63, 11)],
 )
-def test_a_time_index_row_that_does_not_rise_or_does_not_fit_is_refused(timestamp, relative_offset):
+def test_non_ascending_or_out_of_range_time_row_is_rejected(timestamp, relative_offset):
     index = time_index((1_000, 10))
 
     with pytest.raises(InvariantError, match="index row"):
@@ -189,12 +189,12 @@ def test_a_time_index_row_that_does_not_rise_or_does_not_fit_is_refused(timestam
     assert len(index) == 1
 
 
-def test_the_first_row_may_be_all_zero():
+def test_first_row_may_have_the_minimum_values():
     assert offset_index((0, 0))[0] == (0, 0)
     assert time_index((-(2**63), 0))[0] == (-(2**63), 0)
 
 
-def test_rows_behind_a_truncation_are_gone():
+def test_truncate_drops_later_rows():
     index = offset_index((0, 0), (10, 100), (20, 200))
     times = time_index((5, 0), (6, 10), (7, 20))
 
@@ -220,13 +220,13 @@ def test_rows_behind_a_truncation_are_gone():
         (TimeIndex.decode, time_index((5, 2)).encode() + time_index((6, 1)).encode(), "ascending"),
     ],
 )
-def test_rows_that_are_none_are_damage(decode, rows, reason):
+def test_malformed_rows_raise_damage_error(decode, rows, reason):
     with pytest.raises(DamageError, match=reason):
         decode(rows)
 
 
 @given(offset_rows)
-def test_a_sealed_index_tells_its_row_count_and_gives_its_rows(rows):
+def test_sealed_index_returns_its_row_count_and_rows(rows):
     encoded = offset_index(*rows).encode()
     content = encoded + encode_trailer(encoded, row_size=INDEX_ROW_SIZE)
 
@@ -238,7 +238,7 @@ def test_a_sealed_index_tells_its_row_count_and_gives_its_rows(rows):
     assert decode_sealed_rows(content, row_size=INDEX_ROW_SIZE) == encoded
 
 
-def test_every_flipped_bit_and_every_cut_of_a_sealed_index_is_noticed():
+def test_any_flipped_bit_or_truncation_of_a_sealed_index_is_detected():
     rows = offset_index((0, 0), (37, 4210), (70, 8500)).encode()
     content = rows + encode_trailer(rows, row_size=INDEX_ROW_SIZE)
 
@@ -252,7 +252,7 @@ def test_every_flipped_bit_and_every_cut_of_a_sealed_index_is_noticed():
             decode_sealed_rows(bytes(damaged), row_size=INDEX_ROW_SIZE)
 
 
-def test_a_file_without_a_trailer_has_none():
+def test_missing_or_mismatched_trailer_decodes_as_none():
     rows = offset_index((0, 0), (37, 4210), (70, 8500)).encode()
     sealed = rows + encode_trailer(rows, row_size=INDEX_ROW_SIZE)
 
@@ -262,7 +262,7 @@ def test_a_file_without_a_trailer_has_none():
     assert decode_trailer(sealed[-TRAILER_SIZE:], file_size=len(sealed) + 8, row_size=INDEX_ROW_SIZE) is None
 
 
-def test_a_part_of_a_row_is_not_sealed():
+def test_partial_row_cannot_be_sealed():
     with pytest.raises(DamageError, match="row size"):
         encode_trailer(b"\0" * 9, row_size=INDEX_ROW_SIZE)
 
@@ -280,7 +280,7 @@ def rows_of(*transactions: AbortedTransaction) -> CountingReader:
     return CountingReader(b"".join(map(encode_aborted_transaction, transactions)), row_size=ABORTED_INDEX_ROW_SIZE)
 
 
-def test_the_row_of_an_aborted_transaction_is_as_the_page_shows_it():
+def test_aborted_transaction_row_matches_the_format_page():
     row = encode_aborted_transaction(aborted(1000, 20, 31, 25))
 
     assert row == page_bytes("aborted_index_format.md")
@@ -300,12 +300,12 @@ def test_the_row_of_an_aborted_transaction_is_as_the_page_shows_it():
         (encode_aborted_transaction(aborted(1, 2, 3, -1)), "last stable offset -1"),
     ],
 )
-def test_a_damaged_row_of_an_aborted_transaction_is_named(row, reason):
+def test_corrupt_aborted_transaction_row_is_rejected_with_the_cause(row, reason):
     with pytest.raises(DamageError, match=reason):
         decode_aborted_transaction(row)
 
 
-def test_rows_are_read_in_the_order_of_their_markers():
+def test_aborted_rows_must_be_complete_and_sorted_by_marker_offset():
     transactions = (aborted(1, 5, 9, 6), aborted(2, 6, 10, 11))
 
     assert decode_aborted_transactions(rows_of(*transactions).rows) == transactions
@@ -328,9 +328,7 @@ def test_rows_are_read_in_the_order_of_their_markers():
         (31, 40, [], False),
     ],
 )
-def test_the_aborted_transactions_of_a_range_are_those_that_reach_into_it(
-    start_offset, end_offset, expected, is_complete
-):
+def test_range_lookup_returns_the_overlapping_aborted_transactions(start_offset, end_offset, expected, is_complete):
     read_row = rows_of(aborted(1, 5, 9, 6), aborted(2, 6, 10, 11), aborted(3, 15, 30, 31))
 
     found = find_aborted_in_range(read_row, row_count=3, start_offset=start_offset, end_offset=end_offset)
@@ -339,13 +337,13 @@ def test_the_aborted_transactions_of_a_range_are_those_that_reach_into_it(
     assert found.is_complete is is_complete
 
 
-def test_a_segment_without_aborted_transactions_leaves_the_question_open():
+def test_lookup_in_an_empty_aborted_index_is_incomplete():
     assert find_aborted_in_range(rows_of(), row_count=0, start_offset=0, end_offset=9) == AbortedInRange((), False)
 
 
 @st.composite
 def logs_of_transactions(draw) -> tuple[list[AbortedTransaction], int]:
-    """What a partition would index, record by record, by the plain rules; and where its log ends."""
+    """Draw a log of transactions. Return the aborted rows that a simple model computes, and the log end offset."""
     open_since: dict[int, int] = {}
     rows = []
     steps = draw(
@@ -362,7 +360,7 @@ def logs_of_transactions(draw) -> tuple[list[AbortedTransaction], int]:
 
 
 @given(logs_of_transactions(), st.data())
-def test_no_aborted_transaction_that_reaches_into_a_range_is_missed(log, data):
+def test_range_lookup_misses_no_overlapping_aborted_transaction(log, data):
     transactions, end = log
     start_offset = data.draw(st.integers(0, end))
     end_offset = data.draw(st.integers(start_offset, end))

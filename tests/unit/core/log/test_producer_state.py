@@ -61,15 +61,15 @@ def assert_refused(decision, error_code, *said):
         assert str(word) in decision.message
 
 
-# --- producers not known here ---------------------------------------------------------------------------------
+# --- unknown producers --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("sequence", [0, 1, 500, SEQUENCE_MAX])
-def test_an_unknown_producer_may_go_on_anywhere_in_a_log_that_has_held_records(sequence):
+def test_unknown_producer_may_start_at_any_sequence_if_the_log_had_records(sequence):
     assert decide(ProducerStates(), batch(sequence)) == Fresh()
 
 
-def test_an_unknown_producer_starts_at_zero_in_a_log_that_never_held_a_record():
+def test_unknown_producer_must_start_at_zero_if_the_log_never_had_records():
     states = ProducerStates()
 
     assert decide(states, batch(0), log_is_empty_forever=True) == Fresh()
@@ -78,7 +78,7 @@ def test_an_unknown_producer_starts_at_zero_in_a_log_that_never_held_a_record():
 
 
 @pytest.mark.parametrize("log_is_empty_forever", [True, False])
-def test_a_batch_without_a_producer_is_always_fresh(log_is_empty_forever):
+def test_batch_without_a_producer_id_is_always_accepted(log_is_empty_forever):
     states = states_after(batch(-1, producer_id=-1), batch(-1, producer_id=-1))
 
     assert decide(states, batch(-1, producer_id=-1), log_is_empty_forever=log_is_empty_forever) == Fresh()
@@ -88,7 +88,7 @@ def test_a_batch_without_a_producer_is_always_fresh(log_is_empty_forever):
 # --- order ----------------------------------------------------------------------------------------------------
 
 
-def test_the_next_sequence_is_fresh():
+def test_next_sequence_is_accepted():
     assert decide(states_after(batch(0, 3)), batch(3)) == Fresh()
 
 
@@ -101,14 +101,14 @@ def test_any_other_sequence_is_out_of_order(sequence):
     )
 
 
-def test_zero_follows_the_highest_sequence():
+def test_sequence_wraps_around_to_zero():
     states = states_after(batch(SEQUENCE_MAX - 1, 2))
 
     assert decide(states, batch(0)) == Fresh()
     assert_refused(decide(states, batch(1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
-def test_a_batch_may_straddle_the_highest_sequence():
+def test_batch_may_span_the_sequence_wraparound():
     states = states_after(batch(SEQUENCE_MAX - 2, 1))
     straddling = batch(SEQUENCE_MAX - 1, 4, offset=1)
 
@@ -118,21 +118,21 @@ def test_a_batch_may_straddle_the_highest_sequence():
     assert decide(states, straddling) == Duplicate(RememberedBatch(SEQUENCE_MAX - 1, 1, 1, 4, 1000))
 
 
-def test_producers_do_not_disturb_each_other():
+def test_producers_have_independent_sequences():
     states = states_after(batch(0, producer_id=1), batch(0, 9, producer_id=2))
 
     assert decide(states, batch(1, producer_id=1)) == Fresh()
     assert decide(states, batch(9, producer_id=2)) == Fresh()
 
 
-def test_what_a_coordinator_writes_has_no_order():
+def test_coordinator_batch_needs_no_sequence():
     states = states_after(batch(0, 3))
 
     assert decide(states, batch(-1), is_client=False) == Fresh()
     assert decide(ProducerStates(), batch(-1), log_is_empty_forever=True, is_client=False) == Fresh()
 
 
-def test_what_a_coordinator_wrote_is_not_remembered_as_a_batch():
+def test_coordinator_batch_is_not_cached_for_deduplication():
     states = states_after(batch(-1, offset=4, timestamp_ms=500))
 
     assert states.get(PRODUCER) == ProducerEntry(PRODUCER, 0, last_timestamp=500)
@@ -141,7 +141,7 @@ def test_what_a_coordinator_wrote_is_not_remembered_as_a_batch():
 # --- duplicates -----------------------------------------------------------------------------------------------
 
 
-def test_each_of_the_last_five_batches_is_a_duplicate_with_its_first_answer():
+def test_resend_of_the_last_five_batches_returns_the_original_offsets():
     sent = [batch(sequence, 2, offset=100 + sequence, timestamp_ms=sequence) for sequence in range(0, 14, 2)]
     states = states_after(*sent)
 
@@ -156,11 +156,11 @@ def test_each_of_the_last_five_batches_is_a_duplicate_with_its_first_answer():
 
 
 @pytest.mark.parametrize(("sequence", "count"), [(10, 4), (10, 6), (9, 6), (11, 4)])
-def test_a_batch_that_overlaps_an_old_one_is_no_duplicate(sequence, count):
+def test_overlapping_batch_is_not_a_duplicate(sequence, count):
     assert_refused(decide(states_after(batch(10, 5)), batch(sequence, count)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
 
-def test_the_same_sequences_in_another_epoch_are_no_duplicate():
+def test_same_sequences_in_another_epoch_are_not_a_duplicate():
     states = states_after(batch(0, 5, epoch=3))
 
     assert decide(states, batch(0, 5, epoch=4)) == Fresh()
@@ -171,13 +171,13 @@ def test_the_same_sequences_in_another_epoch_are_no_duplicate():
 
 
 @pytest.mark.parametrize("is_client", [True, False])
-def test_a_lower_epoch_is_fenced(is_client):
+def test_lower_epoch_is_fenced(is_client):
     decision = decide(states_after(batch(0, epoch=5)), batch(1, epoch=4), is_client=is_client)
 
     assert_refused(decision, ErrorCode.INVALID_PRODUCER_EPOCH, PRODUCER, "epoch 4", "is 5")
 
 
-def test_a_higher_epoch_starts_at_zero():
+def test_higher_epoch_must_start_at_sequence_zero():
     states = states_after(batch(0, 3, epoch=5))
 
     assert decide(states, batch(0, epoch=6)) == Fresh()
@@ -185,7 +185,7 @@ def test_a_higher_epoch_starts_at_zero():
     assert_refused(decide(states, batch(3, epoch=6)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
-def test_a_new_epoch_forgets_the_batches_of_the_old_one():
+def test_new_epoch_clears_the_cached_batches():
     states = states_after(batch(0, epoch=0), batch(1, epoch=0, offset=1), batch(0, epoch=1, offset=2))
 
     assert states.get(PRODUCER).batches == (RememberedBatch(0, 0, 2, 2, 1000),)
@@ -195,7 +195,7 @@ def test_a_new_epoch_forgets_the_batches_of_the_old_one():
 # --- transactions ---------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_is_open_from_its_first_batch_to_its_marker():
+def test_transaction_is_open_from_its_first_batch_to_its_marker():
     states = states_after(batch(0, 2, offset=10, is_transactional=True), batch(2, offset=12, is_transactional=True))
 
     assert states.get(PRODUCER).txn_start_offset == 10
@@ -212,7 +212,7 @@ def test_a_transaction_is_open_from_its_first_batch_to_its_marker():
     assert states.get(PRODUCER).coordinator_epoch == 8
 
 
-def test_a_batch_without_a_transaction_is_refused_inside_one():
+def test_non_transactional_batch_is_rejected_during_a_transaction():
     states = states_after(batch(0, offset=10, is_transactional=True))
 
     assert_refused(decide(states, batch(1)), ErrorCode.INVALID_TXN_STATE, "offset 10")
@@ -222,7 +222,7 @@ def test_a_batch_without_a_transaction_is_refused_inside_one():
     assert decide(states, batch(1)) == Fresh()
 
 
-def test_a_marker_of_a_higher_epoch_fences_and_starts_at_zero():
+def test_marker_with_a_higher_epoch_fences_and_resets_the_sequence():
     states = states_after(batch(0, 3, is_transactional=True))
 
     states.replay_marker(*marker(1, is_commit=False))
@@ -234,7 +234,7 @@ def test_a_marker_of_a_higher_epoch_fences_and_starts_at_zero():
     assert decide(states, batch(0, epoch=1)) == Fresh()
 
 
-def test_a_marker_makes_an_unknown_producer_known():
+def test_marker_registers_an_unknown_producer():
     states = ProducerStates()
 
     states.replay_marker(*marker(4))
@@ -242,7 +242,7 @@ def test_a_marker_makes_an_unknown_producer_known():
     assert states.get(PRODUCER) == ProducerEntry(PRODUCER, 4, coordinator_epoch=3, last_timestamp=2000)
 
 
-def test_a_marker_is_not_replayed_as_data():
+def test_marker_cannot_be_replayed_as_data():
     header, _ = marker(0, offset=5)
 
     with pytest.raises(InvariantError, match="offset 5"):
@@ -252,7 +252,7 @@ def test_a_marker_is_not_replayed_as_data():
 # --- expiry ---------------------------------------------------------------------------------------------------
 
 
-def test_a_silent_producer_is_forgotten_when_its_time_is_up():
+def test_idle_producer_expires():
     states = states_after(batch(0, timestamp_ms=1000), batch(0, producer_id=8, timestamp_ms=1001))
 
     assert states.expire(now_ms=1999, expiration_ms=1000) == 0
@@ -262,7 +262,7 @@ def test_a_silent_producer_is_forgotten_when_its_time_is_up():
     assert decide(states, batch(500)) == Fresh()
 
 
-def test_a_producer_with_an_open_transaction_is_not_forgotten():
+def test_producer_with_an_open_transaction_does_not_expire():
     states = states_after(batch(0, is_transactional=True))
 
     assert states.expire(now_ms=10**15, expiration_ms=1) == 0
@@ -273,7 +273,7 @@ def test_a_producer_with_an_open_transaction_is_not_forgotten():
 # --- snapshots ------------------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_is_what_a_checkpoint_holds():
+def test_snapshot_encodes_as_the_checkpoint_producers():
     states = states_after(
         batch(0, 2, producer_id=9, epoch=1, offset=4, is_transactional=True), batch(5, producer_id=2, offset=6)
     )
@@ -302,7 +302,7 @@ def test_a_snapshot_is_what_a_checkpoint_holds():
     ]
 
 
-def test_states_come_back_from_a_snapshot():
+def test_snapshot_round_trips():
     states = states_after(batch(0, 2, producer_id=9, is_transactional=True), batch(5, producer_id=2))
     encoded = msgspec.json.encode(states.snapshot())
 
@@ -312,7 +312,7 @@ def test_states_come_back_from_a_snapshot():
     assert isinstance(decide(restored, batch(0, 2, producer_id=9)), Duplicate)
 
 
-def test_a_map_of_the_same_entries_shares_them_and_changes_apart():
+def test_copy_shares_entries_but_changes_independently():
     committed = states_after(batch(0))
     head = ProducerStates(committed.entries())
     shared = committed.get(PRODUCER)
@@ -324,7 +324,7 @@ def test_a_map_of_the_same_entries_shares_them_and_changes_apart():
     assert KnownProducers(committed.entries()).get(PRODUCER) is shared
 
 
-def test_deciding_changes_nothing():
+def test_decide_does_not_change_the_state():
     states = states_after(batch(0), batch(1, offset=1))
     before = states.snapshot()
 

@@ -1,4 +1,4 @@
-"""Transactions in a partition's producer state: which batches belong to one, which markers end it, what they abort."""
+"""Transactions in a partition's producer state: verification, markers and aborted ranges."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def judge(states, *, epoch, coordinator_epoch=3, transaction_version=1, producer
 # --- batches --------------------------------------------------------------------------------------------------
 
 
-def test_the_first_batch_of_a_transaction_must_be_verified():
+def test_first_batch_of_a_transaction_must_be_verified():
     states = ProducerStates()
 
     assert_refused(decide(states, transactional(0)), ErrorCode.INVALID_TXN_STATE, PRODUCER)
@@ -38,7 +38,7 @@ def test_further_batches_of_an_open_transaction_need_no_verification():
     assert decide(states, transactional(3)) == Fresh()
 
 
-def test_after_its_marker_the_next_transaction_must_be_verified_again():
+def test_next_transaction_must_be_verified_again():
     states = states_after(transactional(0, 3))
     states.replay_marker(*marker(0, offset=3))
 
@@ -46,21 +46,21 @@ def test_after_its_marker_the_next_transaction_must_be_verified_again():
     assert decide(states, transactional(3), is_verified=True) == Fresh()
 
 
-def test_an_open_transaction_of_another_epoch_is_no_membership():
+def test_open_transaction_of_another_epoch_does_not_skip_verification():
     states = states_after(transactional(0, 3, epoch=1))
 
     for epoch in (0, 2):
         assert_refused(decide(states, transactional(0, epoch=epoch)), ErrorCode.INVALID_TXN_STATE)
 
 
-def test_a_duplicate_is_one_even_after_its_transaction_has_ended():
+def test_duplicate_is_detected_after_its_transaction_has_ended():
     states = states_after(transactional(0, 3))
     states.replay_marker(*marker(0, offset=3))
 
     assert isinstance(decide(states, transactional(0, 3)), Duplicate)
 
 
-def test_verification_comes_before_epoch_and_epoch_before_sequence():
+def test_checks_run_in_the_order_verification_epoch_sequence():
     states = states_after(transactional(0, 3, epoch=2))
     states.replay_marker(*marker(2, offset=3))
 
@@ -71,7 +71,7 @@ def test_verification_comes_before_epoch_and_epoch_before_sequence():
     assert_refused(decide(states, late, is_verified=True), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
 
-def test_what_a_coordinator_writes_needs_no_sequence_but_its_transaction():
+def test_coordinator_batch_needs_verification_but_no_sequence():
     states = states_after(batch(0))
     header = batch(-1, is_transactional=True)
 
@@ -81,7 +81,7 @@ def test_what_a_coordinator_writes_needs_no_sequence_but_its_transaction():
     assert decide(states, header, is_client=False) == Fresh()
 
 
-def test_who_raises_its_epoch_with_each_transaction_begins_at_zero_where_it_is_not_known():
+def test_unknown_producer_with_per_transaction_epochs_must_start_at_zero():
     states = states_after(batch(0, producer_id=8))
 
     assert decide(states, transactional(5), is_verified=True) == Fresh()
@@ -91,7 +91,7 @@ def test_who_raises_its_epoch_with_each_transaction_begins_at_zero_where_it_is_n
 
 
 @pytest.mark.parametrize(("lowest", "is_taken"), [(None, True), (4, False), (5, True), (6, True)])
-def test_a_first_batch_that_has_overtaken_another_is_refused_where_its_producer_is_not_known(lowest, is_taken):
+def test_reordered_first_batch_of_an_unknown_producer_is_rejected(lowest, is_taken):
     states = states_after(batch(0, producer_id=8))
 
     decision = decide(states, transactional(5), is_verified=True, first_sequence_max=lowest)
@@ -102,14 +102,14 @@ def test_a_first_batch_that_has_overtaken_another_is_refused_where_its_producer_
         assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 5)
 
 
-def test_where_its_producer_is_known_the_next_batch_is_taken_whatever_came_again_meanwhile():
+def test_first_sequence_limit_does_not_apply_to_a_known_producer():
     states = states_after(transactional(0, 3))
     states.replay_marker(*marker(0, offset=3))
 
     assert decide(states, transactional(3), is_verified=True, first_sequence_max=0) == Fresh()
 
 
-def test_a_partition_takes_no_more_transactions_at_once_than_it_can_remember(monkeypatch):
+def test_open_transactions_per_partition_are_limited(monkeypatch):
     monkeypatch.setattr(producer_state, "OPEN_TRANSACTIONS_PER_PARTITION_MAX", 2)
     states = states_after(transactional(0, producer_id=1), transactional(0, producer_id=2))
 
@@ -120,10 +120,10 @@ def test_a_partition_takes_no_more_transactions_at_once_than_it_can_remember(mon
     assert decide(states, batch(0, producer_id=3)) == Fresh()
 
 
-# --- which are open -------------------------------------------------------------------------------------------
+# --- open transactions --------------------------------------------------------------------------------------------
 
 
-def test_open_transactions_are_known_by_their_beginning():
+def test_open_transactions_are_ordered_by_first_offset():
     states = states_after(
         transactional(0, 3, producer_id=9), batch(0, offset=3), transactional(0, producer_id=2, offset=4, epoch=6)
     )
@@ -135,7 +135,7 @@ def test_open_transactions_are_known_by_their_beginning():
     assert not states.has_open_transaction(PRODUCER, 0)
 
 
-def test_the_first_undecided_offset_moves_to_the_next_oldest_transaction_that_is_open():
+def test_first_undecided_offset_moves_to_the_oldest_open_transaction():
     states = states_after(*(transactional(0, producer_id=number, offset=number) for number in range(4)))
     firsts = []
     for ended in (1, 0, 3, 2):
@@ -146,7 +146,7 @@ def test_the_first_undecided_offset_moves_to_the_next_oldest_transaction_that_is
     assert firsts == [0, 2, 2, None]
 
 
-def test_a_map_that_follows_knows_what_the_other_does():
+def test_adopted_entries_reproduce_the_source_state():
     leader, follower = ProducerStates(), KnownProducers()
     follower.adopt([leader.replay(transactional(0, offset=4))])
     follower.adopt([leader.replay(transactional(0, producer_id=8, offset=5))])
@@ -159,7 +159,7 @@ def test_a_map_that_follows_knows_what_the_other_does():
     assert ProducerStates(follower.entries()).open_transactions() == leader.open_transactions() == [follower.get(8)]
 
 
-def test_a_map_of_the_same_entries_and_a_restored_snapshot_know_them_too():
+def test_copy_and_restored_snapshot_keep_the_open_transactions():
     states = states_after(transactional(0, producer_id=9, offset=4), transactional(0, producer_id=2, offset=5))
 
     for other in (ProducerStates(states.entries()), ProducerStates(states.snapshot())):
@@ -175,7 +175,7 @@ def test_a_map_of_the_same_entries_and_a_restored_snapshot_know_them_too():
 
 
 @pytest.mark.parametrize("transaction_version", [0, 1, 2])
-def test_a_marker_may_end_the_transaction_of_an_unknown_producer(transaction_version):
+def test_marker_of_an_unknown_producer_is_accepted(transaction_version):
     assert judge(ProducerStates(), epoch=0, transaction_version=transaction_version) == Fresh()
 
 
@@ -183,7 +183,7 @@ def test_a_marker_may_end_the_transaction_of_an_unknown_producer(transaction_ver
     ("transaction_version", "epoch", "is_taken"),
     [(0, 3, False), (0, 4, True), (0, 5, True), (1, 4, True), (2, 3, False), (2, 4, False), (2, 5, True), (2, 9, True)],
 )
-def test_a_marker_must_be_of_the_transaction_that_is_open(transaction_version, epoch, is_taken):
+def test_marker_epoch_must_match_the_open_transaction(transaction_version, epoch, is_taken):
     judged = judge(states_after(transactional(0, epoch=4)), epoch=epoch, transaction_version=transaction_version)
 
     if is_taken:
@@ -193,7 +193,7 @@ def test_a_marker_must_be_of_the_transaction_that_is_open(transaction_version, e
 
 
 @pytest.mark.parametrize("transaction_version", [1, 2])
-def test_a_marker_whose_answer_was_missed_may_be_written_again(transaction_version):
+def test_marker_can_be_retried(transaction_version):
     states = states_after(transactional(0, epoch=4))
     states.replay_marker(*marker(5, offset=1))
 
@@ -202,7 +202,7 @@ def test_a_marker_whose_answer_was_missed_may_be_written_again(transaction_versi
     assert_refused(lower, ErrorCode.INVALID_PRODUCER_EPOCH)
 
 
-def test_a_marker_of_a_coordinator_that_was_replaced_is_refused():
+def test_marker_from_a_fenced_coordinator_is_rejected():
     states = states_after(transactional(0))
     states.replay_marker(*marker(0, coordinator_epoch=3))
 
@@ -211,7 +211,7 @@ def test_a_marker_of_a_coordinator_that_was_replaced_is_refused():
     assert judge(states, epoch=0, coordinator_epoch=4) == Fresh()
 
 
-def test_an_abort_marker_ends_the_transaction_and_tells_what_it_aborts():
+def test_abort_marker_returns_the_aborted_range():
     states = states_after(transactional(0, 3, offset=5))
 
     entry, aborted = states.replay_marker(*marker(0, offset=8, is_commit=False))
@@ -220,7 +220,7 @@ def test_an_abort_marker_ends_the_transaction_and_tells_what_it_aborts():
     assert aborted == AbortedTransaction(producer_id=PRODUCER, first_offset=5, last_offset=8, last_stable_offset=9)
 
 
-def test_the_last_stable_offset_behind_an_abort_marker_is_where_the_next_transaction_is_open():
+def test_aborted_row_has_the_next_open_transaction_as_its_stable_offset():
     states = states_after(transactional(0, 3, offset=5), transactional(0, producer_id=8, offset=8))
 
     _, aborted = states.replay_marker(*marker(0, offset=9, is_commit=False))
@@ -228,7 +228,7 @@ def test_the_last_stable_offset_behind_an_abort_marker_is_where_the_next_transac
     assert aborted.last_stable_offset == 8
 
 
-def test_neither_a_commit_marker_nor_one_without_a_transaction_aborts_anything():
+def test_commit_marker_or_marker_without_a_transaction_aborts_nothing():
     states = states_after(transactional(0))
 
     assert states.replay_marker(*marker(0, offset=1))[1] is None
@@ -236,11 +236,11 @@ def test_neither_a_commit_marker_nor_one_without_a_transaction_aborts_anything()
     assert ProducerStates().replay_marker(*marker(0, offset=0, is_commit=False))[1] is None
 
 
-# --- how many -------------------------------------------------------------------------------------------------
+# --- producer limit -----------------------------------------------------------------------------------------------
 
 
-def test_when_there_are_too_many_producers_the_most_silent_are_forgotten(monkeypatch):
-    """B042 (Redpanda PR#7057, #5321): producer ids were kept without bound, until memory was full."""
+def test_longest_idle_producers_are_evicted_at_the_limit(monkeypatch):
+    """Redpanda kept producer ids without a limit until it ran out of memory (PR #7057, #5321)."""
     monkeypatch.setattr(producer_state, "PRODUCERS_PER_PARTITION_MAX", 16)
     states = ProducerStates()
     states.replay(transactional(0, producer_id=100, timestamp_ms=1))
@@ -258,7 +258,7 @@ def test_when_there_are_too_many_producers_the_most_silent_are_forgotten(monkeyp
     assert states.get(100) is not None, "its transaction is open"
 
 
-def test_a_known_producer_pushes_nobody_out(monkeypatch):
+def test_known_producer_causes_no_eviction(monkeypatch):
     monkeypatch.setattr(producer_state, "PRODUCERS_PER_PARTITION_MAX", 16)
     states = states_after(*(batch(0, producer_id=number) for number in range(16)))
 
@@ -268,6 +268,6 @@ def test_a_known_producer_pushes_nobody_out(monkeypatch):
 
 
 def _of(header, producer_id):
-    """The header of the same marker, of another producer."""
+    """Return a copy of the header with another producer id."""
     fields = {name: getattr(header, name) for name in header.__struct_fields__}
     return type(header)(**fields | {"producer_id": producer_id})

@@ -1,4 +1,4 @@
-"""Groups fall on the partitions that Kafka's own formula gives them."""
+"""Groups map to the same coordinator partitions as in Kafka."""
 
 import pytest
 
@@ -17,11 +17,11 @@ from exactlog.core.model.coordinator_partition import coordinator_partition, jav
         ("\N{GRINNING FACE}", 1_772_899),
     ],
 )
-def test_the_hash_is_that_of_javas_strings(text, value):
+def test_hash_matches_java_string_hash_code(text, value):
     assert java_string_hash(text) == value
 
 
-def test_the_least_hash_falls_on_the_first_partition():
+def test_minimum_hash_maps_to_partition_zero():
     assert coordinator_partition("polygenelubricants", 50) == 0
 
 
@@ -29,5 +29,5 @@ def test_the_least_hash_falls_on_the_first_partition():
     ("group_id", "partition"),
     [("console-consumer-1", 24), ("flights-readers", 42), ("my.group_42", 44), ("zażółć", 39)],
 )
-def test_a_group_falls_where_kafka_puts_it(group_id, partition):
+def test_group_maps_to_the_same_partition_as_in_kafka(group_id, partition):
     assert coordinator_partition(group_id, 50) == partition

@@ -1,4 +1,4 @@
-"""Patterns match what Python's own engine matches, in linear time, and those that are none are refused."""
+"""`LinearPattern` matches like Python's `re` but in linear time, and rejects invalid patterns."""
 
 import random
 import re
@@ -31,7 +31,7 @@ def compiled(pattern):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_it_matches_what_pythons_engine_matches(seed):
+def test_random_patterns_match_like_python_re(seed):
     chance = random.Random(seed)
     for _ in range(60):
         pattern = draw_pattern(chance)
@@ -45,7 +45,7 @@ def test_it_matches_what_pythons_engine_matches(seed):
     ("pattern", "text"),
     [("app-.*", "app-7"), (r"a\-b", "a-b"), ("a{", "a{"), ("", ""), ("(|a)", ""), (r"[\d-]+", "1-2"), (r"[\[\]]", "]")],
 )
-def test_a_pattern_matches_a_text(pattern, text):
+def test_pattern_matches_its_example(pattern, text):
     assert compiled(pattern).matches(text)
 
 
@@ -56,12 +56,12 @@ def test_a_pattern_matches_a_text(pattern, text):
         r"[a-\d]", "[[:alpha:]]", "(" * 60 + ")" * 60, "(a{500}){500}", "x" * 1_001,
     ],
 )  # fmt: skip
-def test_what_is_no_pattern_or_comes_to_too_much_is_refused_with_a_reason(pattern):
+def test_invalid_or_oversized_pattern_is_rejected_with_a_reason(pattern):
     refused = LinearPattern.compile(pattern)
 
     assert isinstance(refused, InvalidPattern)
     assert refused.reason
 
 
-def test_a_pattern_that_makes_others_backtrack_for_ever_takes_no_time():
+def test_nested_quantifiers_do_not_backtrack():
     assert not compiled("(a+)+").matches("a" * 1_000 + "b")

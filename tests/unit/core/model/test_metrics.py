@@ -7,7 +7,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import MetricFamily, MetricKind, Registry
 
 
-def test_a_counter_adds_up_and_shows_in_the_snapshot():
+def test_counter_accumulates_and_appears_in_the_snapshot():
     registry = Registry()
     requests = registry.counter("requests_total", "Requests answered.")
     requests.inc()
@@ -15,7 +15,7 @@ def test_a_counter_adds_up_and_shows_in_the_snapshot():
     assert registry.snapshot() == {"requests_total": 42}
 
 
-def test_the_same_name_and_labels_give_the_same_instrument():
+def test_same_name_and_labels_give_the_same_instrument():
     registry = Registry()
     registry.counter("closed_total", "Closed.", {"reason": "idle", "listener": "a"}).inc()
     registry.counter("closed_total", "Closed.", {"listener": "a", "reason": "idle"}).inc()
@@ -26,7 +26,7 @@ def test_the_same_name_and_labels_give_the_same_instrument():
     }
 
 
-def test_a_gauge_goes_up_and_down():
+def test_gauge_can_be_set_incremented_and_decremented():
     gauge = Registry().gauge("open", "Open now.")
     gauge.set(10)
     gauge.inc(5)
@@ -34,7 +34,7 @@ def test_a_gauge_goes_up_and_down():
     assert gauge.value == 14
 
 
-def test_a_gauge_may_be_read_from_its_owner_and_the_latest_owner_wins():
+def test_gauge_reads_from_the_most_recently_registered_callback():
     registry = Registry()
     values = [1.0]
     registry.gauge("queue_length", "Waiting.", read=lambda: values[0])
@@ -45,7 +45,7 @@ def test_a_gauge_may_be_read_from_its_owner_and_the_latest_owner_wins():
     assert registry.snapshot() == {"queue_length": 0}
 
 
-def test_a_histogram_counts_values_at_a_bound_into_its_bucket_and_accumulates():
+def test_histogram_buckets_are_inclusive_and_cumulative():
     registry = Registry()
     latency = registry.histogram("latency_seconds", "Time taken.", [0.5, 1, 2.5], {"api": "Fetch"})
     for value in (0.5, 0.75, 2, 9):
@@ -66,7 +66,7 @@ def test_label_values_are_escaped():
     assert registry.snapshot() == {r'odd_total{what="a\"b\\c\nd"}': 1}
 
 
-def test_families_tell_kind_and_description():
+def test_families_expose_kind_and_description():
     registry = Registry()
     registry.gauge("open", "Open now.")
     assert registry.families == {"open": MetricFamily("open", MetricKind.GAUGE, "Open now.")}
@@ -83,7 +83,7 @@ def test_families_tell_kind_and_description():
         (lambda r: r.histogram("used", "Used.", [1, 2, 3]), "has bounds \\[1, 2\\]"),
     ],
 )
-def test_a_mistaken_registration_is_refused(ask, message):
+def test_invalid_registration_is_rejected(ask, message):
     registry = Registry()
     registry.counter("a_total", "A.")
     registry.histogram("used", "Used.", [1, 2])
@@ -91,7 +91,7 @@ def test_a_mistaken_registration_is_refused(ask, message):
         ask(registry)
 
 
-def test_a_label_with_unbounded_values_is_stopped_at_the_limit_and_known_series_stay_usable(monkeypatch):
+def test_series_limit_rejects_new_labels_and_keeps_existing_series(monkeypatch):
     monkeypatch.setattr(metrics, "METRIC_SERIES_MAX", 2)
     registry = Registry()
     registry.counter("by_peer_total", "By peer.", {"peer": "a"})

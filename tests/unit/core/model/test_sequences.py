@@ -14,7 +14,7 @@ from exactlog.core.model.sequences import SEQUENCE_MAX, add_to_sequence, sequenc
         (SEQUENCE_MAX, SEQUENCE_MAX, SEQUENCE_MAX - 1),
     ],
 )
-def test_sequences_go_on_at_zero_behind_the_highest(sequence, count, expected):
+def test_sequence_wraps_around_to_zero(sequence, count, expected):
     assert add_to_sequence(sequence, count) == expected
 
 
@@ -24,12 +24,12 @@ def kafkas_increment_sequence(sequence, increment):
     return sequence + increment
 
 
-def test_the_rule_is_the_one_that_kafka_writes_as_two_cases():
+def test_add_to_sequence_matches_kafkas_increment_sequence():
     for sequence in (0, 1, 5, SEQUENCE_MAX - 5, SEQUENCE_MAX - 1, SEQUENCE_MAX):
         for count in (0, 1, 4, 5, 6, SEQUENCE_MAX):
             assert add_to_sequence(sequence, count) == kafkas_increment_sequence(sequence, count)
 
 
 @pytest.mark.parametrize(("last", "following"), [(-1, 0), (0, 1), (SEQUENCE_MAX - 1, SEQUENCE_MAX), (SEQUENCE_MAX, 0)])
-def test_one_sequence_follows_another(last, following):
+def test_sequence_after_returns_the_next_sequence(last, following):
     assert sequence_after(last) == following

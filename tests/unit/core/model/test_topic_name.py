@@ -8,7 +8,7 @@ from exactlog.core.model.topic_name import collision_key, is_internal, reason_na
 @pytest.mark.parametrize(
     "name", ["a", "Orders", "orders-2026.eu_west", "0", "...", "-", "_", "__consumer_offsets", "x" * 249]
 )
-def test_a_name_of_legal_characters_is_valid(name):
+def test_name_of_legal_characters_is_valid(name):
     assert reason_name_is_invalid(name) is None
 
 
@@ -22,18 +22,18 @@ def test_a_name_of_legal_characters_is_valid(name):
         ("a b", "'a b' .* ASCII"),
     ],
 )
-def test_the_reason_says_what_is_wrong_with_a_name(name, reason):
+def test_invalid_name_is_reported_with_the_cause(name, reason):
     assert re.search(reason, reason_name_is_invalid(name))
 
 
 @pytest.mark.parametrize("character", ["/", "\\", "\x00", "\n", " ", "é", "٣", "名", "$", ":", "*", "\ud800"])
 @pytest.mark.parametrize("pattern", ["{}", "a{}", "{}a", "a{}b"])
-def test_no_other_character_is_legal_anywhere(character, pattern):
+def test_illegal_character_is_rejected_at_any_position(character, pattern):
     assert reason_name_is_invalid(pattern.format(character)) is not None
 
 
 @pytest.mark.parametrize(("one", "other"), [("a.b", "a_b"), ("..a", "__a"), ("a.b_c", "a_b.c")])
-def test_names_that_differ_in_dots_and_underscores_alone_collide(one, other):
+def test_names_that_differ_only_in_dots_and_underscores_collide(one, other):
     assert collision_key(one) == collision_key(other)
 
 
@@ -42,7 +42,7 @@ def test_other_names_do_not_collide(one, other):
     assert collision_key(one) != collision_key(other)
 
 
-def test_the_topics_of_the_coordinators_are_internal_and_no_others():
+def test_only_the_coordinator_topics_are_internal():
     names = ("__consumer_offsets", "__transaction_state", "__consumer.offsets", "__mine", "orders")
 
     assert [is_internal(name) for name in names] == [True, True, False, False, False]

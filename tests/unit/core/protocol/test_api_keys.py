@@ -16,12 +16,12 @@ def basename(name: str) -> str:
     return re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name).lower()
 
 
-def test_every_key_has_its_row():
+def test_every_api_key_is_in_the_table():
     assert set(APIS) == set(ApiKey)
     assert all(api.key == key for key, api in APIS.items())
 
 
-def test_rows_are_found_by_any_int():
+def test_table_is_indexed_by_plain_ints():
     assert APIS[18].name == "ApiVersions"
     assert APIS.get(999) is None
 
@@ -42,10 +42,10 @@ def test_produce_is_advertised_from_0_and_served_from_3():
     assert (produce.advertised, produce.versions) == (Versions(0, 13), Versions(3, 13))
 
 
-def test_everything_else_is_advertised_as_it_is_declared():
+def test_other_apis_advertise_their_declared_versions():
     assert [api.name for api in APIS.values() if api.advertised != api.versions] == ["Produce"]
 
 
-def test_a_request_and_a_response_of_different_apis_make_no_row():
+def test_mismatched_request_and_response_are_rejected():
     with pytest.raises(InvariantError, match="FetchRequest and ProduceResponse"):
         api_keys._api(FetchRequest, ProduceResponse)

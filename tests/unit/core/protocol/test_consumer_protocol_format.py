@@ -1,4 +1,4 @@
-"""Subscriptions and assignments, byte by byte."""
+"""The byte layout of consumer subscriptions and assignments."""
 
 import re
 from pathlib import Path
@@ -24,7 +24,7 @@ topics = st.lists(st.text(max_size=9), max_size=4).map(tuple)
 places = st.lists(st.builds(TopicPartition, st.text(max_size=9), st.integers(0, 2**31 - 1)), max_size=9, unique=True)
 
 
-def test_what_is_written_is_the_example_of_the_page():
+def test_encoding_matches_the_format_page_example():
     (example,) = re.findall(r"^```text\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     subscription, assignment = map(bytes.fromhex, example.splitlines())
 
@@ -55,28 +55,28 @@ def test_every_version_of_an_assignment_is_read(version):
     assert decode_assignment(written) == (TopicPartition("orders", 1),)
 
 
-def test_no_bytes_assign_nothing():
+def test_empty_bytes_are_an_empty_assignment():
     assert decode_assignment(b"") == ()
 
 
 @pytest.mark.parametrize("blob", [b"\0", b"\xff\xff" + ORDERS, b"\0\1\0\0"])
-def test_what_is_malformed_is_refused(blob):
+def test_malformed_bytes_raise_decode_error(blob):
     with pytest.raises(DecodeError):
         decode_subscription(blob)
     with pytest.raises(DecodeError):
         decode_assignment(blob)
 
 
-def test_a_subscription_of_no_bytes_is_malformed():
+def test_empty_subscription_raises_decode_error():
     with pytest.raises(DecodeError, match=r"subscription: .* missing"):
         decode_subscription(b"")
 
 
 @given(topics)
-def test_topics_survive(topics):
+def test_subscription_round_trips(topics):
     assert decode_subscription(encode_subscription(topics)) == Subscription(topics, ())
 
 
 @given(places)
-def test_partitions_survive(places):
+def test_assignment_round_trips(places):
     assert set(decode_assignment(encode_assignment(places))) == set(places)

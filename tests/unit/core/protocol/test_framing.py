@@ -1,4 +1,4 @@
-"""Frames: the size, the header, the message."""
+"""A frame consists of a size, a header and a message."""
 
 from exactlog.core.codec.message_codec import encode_bytes
 from exactlog.core.protocol.framing import FRAME_SIZE, frame_request, frame_response
@@ -8,7 +8,7 @@ from exactlog.core.protocol.messages.fetch import FetchableTopicResponse, FetchR
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 
 
-def test_a_request_frame_is_size_header_and_body():
+def test_request_frame_is_size_header_and_body():
     header = RequestHeader(api_key=12, api_version=3, correlation_id=5, client_id="me")
     request = HeartbeatRequest(group_id="g", generation_id=1, member_id="m")
     content = encode_request_header(header) + encode_bytes(request, 3)
@@ -16,7 +16,7 @@ def test_a_request_frame_is_size_header_and_body():
     assert frame_request(header, request) == [FRAME_SIZE.pack(len(content)) + content]
 
 
-def test_a_response_frame_has_the_header_of_its_version():
+def test_response_frame_has_the_header_of_its_version():
     response = HeartbeatResponse(error_code=27)
 
     assert frame_response(response, api_version=3, correlation_id=5) == [
@@ -27,13 +27,13 @@ def test_a_response_frame_has_the_header_of_its_version():
     ]
 
 
-def test_api_versions_is_answered_without_tagged_fields_in_the_header():
+def test_api_versions_response_header_has_no_tagged_fields():
     (frame,) = frame_response(ApiVersionsResponse(error_code=35), api_version=3, correlation_id=5)
 
     assert frame[4:10] == b"\x00\x00\x00\x05" + b"\x00\x23"
 
 
-def test_api_versions_is_asked_with_them():
+def test_api_versions_request_header_has_tagged_fields():
     header = RequestHeader(api_key=18, api_version=3, correlation_id=5)
 
     (frame,) = frame_request(header, ApiVersionsRequest(client_software_name="x", client_software_version="1"))
@@ -41,7 +41,7 @@ def test_api_versions_is_asked_with_them():
     assert frame[4:] == b"\x00\x12\x00\x03\x00\x00\x00\x05\xff\xff\x00" + b"\x02x\x021\x00"
 
 
-def test_large_records_stay_parts_of_their_own_and_count():
+def test_large_records_stay_separate_parts_and_count_in_the_size():
     records = memoryview(b"x" * 10_000)
     response = FetchResponse(
         responses=(FetchableTopicResponse(topic="t", partitions=(PartitionData(records=records),)),)

@@ -1,4 +1,4 @@
-"""The headers, byte by byte, and which API uses which."""
+"""The byte layout of request and response headers, and the header version of each API."""
 
 from contextlib import suppress
 
@@ -21,7 +21,7 @@ from exactlog.core.protocol.headers import (
 CONTROLLED_SHUTDOWN = 7
 
 
-def test_a_header_of_version_1_ends_with_the_client_id():
+def test_header_v1_ends_with_the_client_id():
     header = RequestHeader(api_key=ApiKey.METADATA, api_version=8, correlation_id=5, client_id="me")
     encoded = b"\x00\x03\x00\x08\x00\x00\x00\x05\x00\x02me"
 
@@ -29,7 +29,7 @@ def test_a_header_of_version_1_ends_with_the_client_id():
     assert decode_request_header(encoded + b"body") == (header, len(encoded))
 
 
-def test_a_header_of_version_2_has_tagged_fields_and_still_no_compact_string():
+def test_header_v2_has_tagged_fields_and_a_non_compact_client_id():
     header = RequestHeader(api_key=ApiKey.METADATA, api_version=9, correlation_id=-1, client_id=None)
     encoded = b"\x00\x03\x00\x09\xff\xff\xff\xff\xff\xff\x00"
 
@@ -46,7 +46,7 @@ def test_tagged_fields_of_a_header_are_skipped():
     )
 
 
-def test_controlled_shutdown_once_had_a_header_without_client_id():
+def test_controlled_shutdown_v0_header_has_no_client_id():
     header = RequestHeader(api_key=CONTROLLED_SHUTDOWN, api_version=0, correlation_id=5)
     encoded = b"\x00\x07\x00\x00\x00\x00\x00\x05"
 
@@ -55,7 +55,7 @@ def test_controlled_shutdown_once_had_a_header_without_client_id():
 
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
-def test_flexible_versions_have_the_longer_headers(api):
+def test_flexible_versions_use_headers_with_tagged_fields(api):
     for version in range(api.versions.lowest, api.versions.highest + 1):
         is_flexible = version >= api.flexible_from
         assert request_header_version(api.key, version) == (2 if is_flexible else 1)
@@ -63,11 +63,11 @@ def test_flexible_versions_have_the_longer_headers(api):
             assert response_header_version(api.key, version) == (1 if is_flexible else 0)
 
 
-def test_the_answer_to_api_versions_never_has_tagged_fields_in_its_header():
+def test_api_versions_response_header_is_always_v0():
     assert {response_header_version(ApiKey.API_VERSIONS, version) for version in range(100)} == {0}
 
 
-def test_the_header_of_a_version_not_known_yet_can_be_read():
+def test_header_of_a_future_api_version_is_decoded():
     encoded = b"\x00\x12\x7f\xff\x00\x00\x00\x01\x00\x02me\x00"
 
     header, end = decode_request_header(encoded)
@@ -75,12 +75,12 @@ def test_the_header_of_a_version_not_known_yet_can_be_read():
     assert (header.api_key, header.api_version, header.client_id, end) == (18, 32_767, "me", len(encoded))
 
 
-def test_an_api_that_never_became_flexible_has_the_shorter_headers_for_ever():
+def test_never_flexible_api_always_uses_header_v1():
     assert request_header_version(ApiKey.OFFSET_DELETE, 32_767) == 1
 
 
 @pytest.mark.parametrize("api_key", [CONTROLLED_SHUTDOWN, 999, -1])
-def test_an_api_that_is_not_in_the_table_is_refused_by_number(api_key):
+def test_unknown_api_key_is_rejected_with_its_number(api_key):
     encoded = api_key.to_bytes(2, "big", signed=True) + b"\x00\x01" + bytes(10)
 
     with pytest.raises(DecodeError, match=f"API key {api_key}$"):
@@ -96,7 +96,7 @@ def test_an_api_that_is_not_in_the_table_is_refused_by_number(api_key):
         (b"\x00\x03\x00\x09\x00\x00\x00\x05\x00\x00" + b"\xff" * 6, "varint .* 32 bits"),
     ],
 )
-def test_a_malformed_header_is_refused_with_the_reason(encoded, reason):
+def test_malformed_header_is_rejected_with_the_cause(encoded, reason):
     with pytest.raises(DecodeError, match=reason):
         decode_request_header(encoded)
 
@@ -112,7 +112,7 @@ def test_a_malformed_header_is_refused_with_the_reason(encoded, reason):
         )
     )
 )
-def test_any_header_is_read_as_it_was_written_and_never_from_less(header):
+def test_any_header_round_trips_and_its_truncations_are_rejected(header):
     encoded = encode_request_header(header)
 
     assert decode_request_header(encoded) == decode_request_header(memoryview(encoded)) == (header, len(encoded))
@@ -122,18 +122,18 @@ def test_any_header_is_read_as_it_was_written_and_never_from_less(header):
 
 
 @given(st.binary(max_size=30))
-def test_no_bytes_raise_anything_else(encoded):
+def test_random_bytes_raise_only_decode_error(encoded):
     for decode in (decode_request_header, lambda buffer: decode_response_header(buffer, header_version=1)):
         with suppress(DecodeError):
             decode(encoded)
 
 
-def test_a_header_with_a_number_out_of_range_cannot_be_encoded():
+def test_out_of_range_correlation_id_is_not_encoded():
     with pytest.raises(EncodeError):
         encode_request_header(RequestHeader(api_key=3, api_version=8, correlation_id=2**31))
 
 
-def test_response_headers_are_a_correlation_id_and_perhaps_tagged_fields():
+def test_response_header_is_a_correlation_id_and_optional_tagged_fields():
     assert encode_response_header(5, header_version=0) == b"\x00\x00\x00\x05"
     assert encode_response_header(5, header_version=1) == b"\x00\x00\x00\x05\x00"
     assert decode_response_header(b"\x00\x00\x00\x05body", header_version=0) == (5, 4)
@@ -143,6 +143,6 @@ def test_response_headers_are_a_correlation_id_and_perhaps_tagged_fields():
 @pytest.mark.parametrize(
     "encoded", [b"", b"\x00\x00\x00", b"\x00\x00\x00\x05", b"\x00\x00\x00\x05\x01", b"\x00" * 4 + b"\xff" * 6]
 )
-def test_a_malformed_response_header_is_refused(encoded):
+def test_malformed_response_header_is_rejected(encoded):
     with pytest.raises(DecodeError):
         decode_response_header(encoded, header_version=1)

@@ -5,7 +5,7 @@ from exactlog.core.record.batch_format import crc_is_valid, decode_header
 from exactlog.core.record.record_format import decode_records
 
 
-def test_a_batch_says_nothing_that_it_was_not_told():
+def test_header_fields_have_defaults():
     header = decode_header(build_batch([NewRecord(b"v")]))
 
     assert (header.base_offset, header.leader_epoch, header.attributes) == (0, -1, 0)
@@ -13,7 +13,7 @@ def test_a_batch_says_nothing_that_it_was_not_told():
     assert (header.base_timestamp, header.max_timestamp, header.record_count) == (-1, -1, 1)
 
 
-def test_a_batch_says_all_that_it_was_told():
+def test_header_carries_all_given_fields():
     batch = build_batch(
         [NewRecord(b"v", timestamp_ms=50), NewRecord(b"w", timestamp_ms=60)],
         base_offset=1000,
@@ -36,17 +36,17 @@ def test_a_batch_says_all_that_it_was_told():
     assert [record.timestamp_ms for record in decode_records(batch)] == [70, 70]
 
 
-def test_the_highest_timestamp_need_not_be_the_last():
+def test_max_timestamp_need_not_be_the_last_records():
     batch = build_batch([NewRecord(b"v", timestamp_ms=at) for at in (20, 90, 10)])
 
     assert (decode_header(batch).base_timestamp, decode_header(batch).max_timestamp) == (20, 90)
 
 
-def test_a_batch_can_be_patched_in_place():
+def test_built_batch_is_mutable():
     assert isinstance(build_batch([NewRecord(b"v")]), bytearray)
 
 
-def test_a_batch_of_no_records_is_not_built():
+def test_empty_batch_is_rejected():
     with pytest.raises(ValueError, match="at least one record"):
         build_batch([])
 
@@ -55,11 +55,11 @@ def test_a_batch_of_no_records_is_not_built():
     "values",
     [{"base_offset": 2**63}, {"producer_epoch": 32768}, {"base_sequence": 2**31}, {"append_time_ms": 2**63}],
 )
-def test_a_value_that_its_field_cannot_hold_is_not_built(values):
+def test_out_of_range_header_value_is_rejected(values):
     with pytest.raises(ValueError, match="does not fit"):
         build_batch([NewRecord(b"v")], **values)
 
 
-def test_times_too_far_apart_for_one_batch_are_not_built():
+def test_timestamp_delta_over_64_bits_is_rejected():
     with pytest.raises(ValueError, match="does not fit"):
         build_batch([NewRecord(b"v", timestamp_ms=-(2**63)), NewRecord(b"w", timestamp_ms=2**63 - 1)])

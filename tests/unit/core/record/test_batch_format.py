@@ -20,15 +20,15 @@ from exactlog.core.record.record_format import decode_records
 TWO_RECORDS = [NewRecord(b"a", timestamp_ms=1000), NewRecord(b"b", timestamp_ms=900)]
 
 
-def test_a_header_has_each_field_where_kafka_puts_it():
-    # A batch of Apache Kafka's protocol guide layout, each field another number.
+def test_header_layout_matches_kafkas():
+    # The layout from Apache Kafka's protocol guide, with a different number in each field.
     encoded = bytes.fromhex(
         "0000000000000101"  # base offset
         "00000102"  # length
         "00000103"  # leader epoch
         "02"  # magic
         "f0000104"  # crc
-        "0035"  # attributes: lz4 would be 3, this is 5; transactional, control
+        "0035"  # attributes: codec 5, transactional, control
         "00000106"  # last offset delta
         "0000000000000107"  # base timestamp
         "0000000000000108"  # max timestamp
@@ -58,7 +58,7 @@ def test_derived_values_follow_from_the_fields():
     assert (header.is_transactional, header.is_control, header.is_log_append_time) == (False, False, False)
 
 
-def test_a_batch_without_a_producer_has_no_last_sequence():
+def test_batch_without_a_producer_has_no_last_sequence():
     header = decode_header(build_batch(TWO_RECORDS))
 
     assert not header.has_producer_id
@@ -67,13 +67,13 @@ def test_a_batch_without_a_producer_has_no_last_sequence():
 
 
 @pytest.mark.parametrize(("base_sequence", "last_sequence"), [(0, 1), (2**31 - 2, 2**31 - 1), (2**31 - 1, 0)])
-def test_sequences_go_on_at_zero_behind_the_highest(base_sequence, last_sequence):
+def test_last_sequence_wraps_around_to_zero(base_sequence, last_sequence):
     batch = build_batch(TWO_RECORDS, producer_id=1, producer_epoch=0, base_sequence=base_sequence)
 
     assert decode_header(batch).last_sequence == last_sequence
 
 
-def test_a_batch_that_gets_its_place_has_the_header_that_is_told():
+def test_assigning_offsets_returns_the_updated_header():
     batch = build_batch(TWO_RECORDS, producer_id=1, producer_epoch=2, base_sequence=3)
 
     told = assign_offset(batch, decode_header(batch), base_offset=1 << 40, leader_epoch=9)
@@ -84,7 +84,7 @@ def test_a_batch_that_gets_its_place_has_the_header_that_is_told():
 
 
 @pytest.mark.parametrize("codec", list(Compression))
-def test_attributes_name_codec_and_kind(codec):
+def test_attributes_hold_the_codec_and_flags(codec):
     batch = build_batch(
         TWO_RECORDS, compression=codec, producer_id=1, producer_epoch=0, is_transactional=True, is_control=True
     )
@@ -95,7 +95,7 @@ def test_attributes_name_codec_and_kind(codec):
     assert (header.is_transactional, header.is_control) == (True, True)
 
 
-def test_an_offset_and_an_epoch_are_assigned_without_a_new_checksum():
+def test_assigning_offset_and_epoch_keeps_the_checksum_valid():
     batch = bytearray(b"before") + build_batch(TWO_RECORDS)
     as_sent = decode_header(batch, 6)
 
@@ -107,7 +107,7 @@ def test_an_offset_and_an_epoch_are_assigned_without_a_new_checksum():
     assert [record.offset for record in decode_records(batch, 6)] == [1 << 40, (1 << 40) + 1]
 
 
-def test_append_time_is_the_time_of_every_record_and_gets_a_new_checksum():
+def test_log_append_time_applies_to_all_records_and_updates_the_checksum():
     batch = bytearray(b"before") + build_batch(TWO_RECORDS)
 
     set_log_append_time(batch, 6, timestamp_ms=5000)
@@ -119,7 +119,7 @@ def test_append_time_is_the_time_of_every_record_and_gets_a_new_checksum():
     assert [record.timestamp_ms for record in decode_records(batch, 6)] == [5000, 5000]
 
 
-def test_the_checksum_covers_everything_from_the_attributes_on():
+def test_checksum_covers_everything_from_the_attributes_on():
     batch = build_batch(TWO_RECORDS)
 
     for position in range(21, len(batch)):
@@ -128,27 +128,27 @@ def test_the_checksum_covers_everything_from_the_attributes_on():
         assert not crc_is_valid(flipped), position
 
 
-def test_a_batch_cut_short_is_not_valid():
+def test_truncated_batch_fails_the_checksum():
     batch = build_batch(TWO_RECORDS)
 
     assert crc_is_valid(batch)
     assert not crc_is_valid(batch[:-1])
 
 
-def test_a_batch_cut_short_is_not_valid_even_if_the_checksum_is_that_of_what_is_left():
+def test_truncated_batch_fails_even_with_a_checksum_of_the_remainder():
     batch = build_batch(TWO_RECORDS)
     batch[17:21] = crc32c(batch[21:-1]).to_bytes(4)
 
     assert not crc_is_valid(batch[:-1])
 
 
-def test_the_size_of_a_batch_is_known_from_its_first_twelve_bytes():
+def test_batch_size_needs_only_the_first_twelve_bytes():
     batch = build_batch(TWO_RECORDS)
 
     assert batch_size(b"before" + batch[:12], 6) == len(batch)
 
 
-def test_headers_of_one_batch_after_the_other_come_with_their_positions():
+def test_iter_headers_yields_each_header_with_its_position():
     first, second = build_batch(TWO_RECORDS, base_offset=5), build_batch(TWO_RECORDS[:1], base_offset=7)
 
     found = list(iter_headers(memoryview(first + second)))
@@ -156,11 +156,11 @@ def test_headers_of_one_batch_after_the_other_come_with_their_positions():
     assert found == [(0, decode_header(first)), (len(first), decode_header(second))]
 
 
-def test_no_bytes_are_no_batches():
+def test_iter_headers_of_empty_bytes_yields_nothing():
     assert list(iter_headers(b"")) == []
 
 
-def test_a_last_batch_that_is_not_whole_may_be_expected_or_is_malformed():
+def test_truncated_last_batch_raises_unless_may_be_cut_is_set():
     first, second = build_batch(TWO_RECORDS), build_batch(TWO_RECORDS)
 
     for size in range(1, len(second)):
@@ -170,7 +170,7 @@ def test_a_last_batch_that_is_not_whole_may_be_expected_or_is_malformed():
             list(iter_headers(cut))
 
 
-def test_an_unwhole_batch_does_not_excuse_a_malformed_header():
+def test_may_be_cut_still_rejects_a_malformed_header():
     first, second = build_batch(TWO_RECORDS), build_batch(TWO_RECORDS)
     second[16] = 1
 
@@ -179,13 +179,13 @@ def test_an_unwhole_batch_does_not_excuse_a_malformed_header():
 
 
 @pytest.mark.parametrize("size", [0, 1, BATCH_OVERHEAD - 1])
-def test_too_few_bytes_hold_no_header(size):
+def test_truncated_header_raises_decode_error(size):
     with pytest.raises(DecodeError, match=f"{size} remain"):
         decode_header(build_batch(TWO_RECORDS)[:size])
 
 
 @pytest.mark.parametrize("magic", [0, 1, 3, 255])
-def test_only_magic_2_is_a_header(magic):
+def test_magic_other_than_2_raises_decode_error(magic):
     batch = build_batch(TWO_RECORDS)
     batch[16] = magic
 
@@ -194,7 +194,7 @@ def test_only_magic_2_is_a_header(magic):
 
 
 @pytest.mark.parametrize("length", [-(2**31), -1, 0, 48])
-def test_a_length_without_room_for_the_header_is_malformed(length):
+def test_length_below_the_header_size_raises_decode_error(length):
     batch = build_batch(TWO_RECORDS)
     batch[8:12] = length.to_bytes(4, signed=True)
 

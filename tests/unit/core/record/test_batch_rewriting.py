@@ -1,4 +1,4 @@
-"""Batches with fewer records: byte for byte what stays, and headers that say so."""
+"""Rewriting a batch with fewer records keeps those records unchanged and updates the header."""
 
 import pytest
 
@@ -47,7 +47,7 @@ def rewritten(batch, keep, *, horizon_ms=None):
 @pytest.mark.parametrize("compression", list(Compression))
 @pytest.mark.parametrize("keep", [(0,), (1, 3), (2,), (0, 1, 2, 3)])
 @pytest.mark.parametrize("horizon_ms", [None, HORIZON_MS])
-def test_records_that_stay_are_those_that_were_there(compression, keep, horizon_ms):
+def test_kept_records_are_unchanged(compression, keep, horizon_ms):
     batch = batch_of(compression=compression)
     before, left = list(decode_records(batch)), rewritten(batch, keep, horizon_ms=horizon_ms)
     assert list(decode_records(left)) == [before[index] for index in keep]
@@ -62,31 +62,31 @@ def test_records_that_stay_are_those_that_were_there(compression, keep, horizon_
         assert getattr(new, name) == getattr(old, name)
 
 
-def test_a_batch_of_which_all_stays_is_the_same_bytes():
+def test_keeping_all_records_gives_identical_bytes():
     batch = batch_of()
     assert rewritten(batch, (0, 1, 2, 3)) == batch
 
 
-def test_a_second_horizon_does_not_move_the_records_in_time():
+def test_second_rewrite_after_a_delete_horizon_keeps_record_timestamps():
     left = rewritten(rewritten(batch_of(), (0, 1), horizon_ms=HORIZON_MS), (1,))
     (record,) = decode_records(left)
     assert (record.offset, record.timestamp_ms) == (401, FIRST_MS + 500)
     assert decode_header(left).base_timestamp == HORIZON_MS
 
 
-def test_a_record_of_no_real_time_gets_no_horizon():
+def test_delete_horizon_is_skipped_if_the_timestamp_delta_would_overflow():
     batch = build_batch([NewRecord(None, b"k", timestamp_ms=-(2**63) + 5)])
     assert rewritten(batch, (0,), horizon_ms=HORIZON_MS) == batch
 
 
-def test_the_time_of_the_append_stays():
+def test_log_append_time_is_preserved():
     left = rewritten(batch_of(append_time_ms=FIRST_MS + 9), (0,), horizon_ms=HORIZON_MS)
     assert decode_header(left).max_timestamp == FIRST_MS + 9
     assert [record.timestamp_ms for record in decode_records(left)] == [FIRST_MS + 9]
 
 
 @pytest.mark.parametrize("compression", [Compression.NONE, Compression.ZSTD])
-def test_an_emptied_batch_has_its_offsets_and_its_producer_and_nothing_else(compression):
+def test_emptied_batch_keeps_its_offsets_and_producer(compression):
     old = decode_header(batch_of(compression=compression))
     left = empty_batch(old)
     new = decode_header(left)
@@ -100,7 +100,7 @@ def test_an_emptied_batch_has_its_offsets_and_its_producer_and_nothing_else(comp
     assert not is_filler(new)
 
 
-def test_a_filler_is_of_nobody_and_stays_what_it_is():
+def test_filler_batch_has_no_producer_and_is_idempotent():
     left = filler_batch(decode_header(batch_of()))
     header = decode_header(left)
     assert is_filler(header)
@@ -111,7 +111,7 @@ def test_a_filler_is_of_nobody_and_stays_what_it_is():
 
 
 @pytest.mark.parametrize("record_count", [3, 5, -1])
-def test_another_number_of_records_than_the_header_says_is_malformed(record_count):
+def test_wrong_record_count_raises_decode_error(record_count):
     batch = bytearray(batch_of())
     fields = list(HEADER.unpack_from(batch))
     fields[-1] = record_count
@@ -121,7 +121,7 @@ def test_another_number_of_records_than_the_header_says_is_malformed(record_coun
 
 
 @pytest.mark.parametrize("position", range(BATCH_OVERHEAD, BATCH_OVERHEAD + 40))
-def test_changed_bytes_are_malformed_or_other_records_and_nothing_worse(position):
+def test_corrupted_records_raise_decode_error_or_stay_in_bounds(position):
     batch = batch_of()
     for value in (0x00, 0x7F, 0x80, 0xFF):
         batch[position] = value

@@ -23,13 +23,13 @@ def assert_invalid(verdict, error_code, fragment, *, batch_index=None):
 
 
 def patched(batch, position, code, value):
-    """The batch with one field changed and a checksum that knows."""
+    """Change one field of the batch in place, and recompute its checksum."""
     struct.pack_into(">" + code, batch, position, value)
     struct.pack_into(">I", batch, 17, checksum(batch, 0, len(batch)))
     return batch
 
 
-def test_a_batch_as_producers_send_it_is_valid():
+def test_ordinary_producer_batch_is_valid():
     batch = build_batch(RECORDS, **IDEMPOTENT)
 
     assert judge(batch) == ValidRecords(decode_header(batch))
@@ -46,7 +46,7 @@ def test_every_codec_and_kind_of_producer_is_accepted(codec, producer, is_compac
     assert isinstance(judge(batch, is_compacted=is_compacted), ValidRecords)
 
 
-def test_a_batch_of_the_largest_size_is_valid_and_one_byte_more_is_too_large():
+def test_batch_at_the_size_limit_is_valid_and_one_byte_more_is_too_large():
     batch = build_batch(RECORDS)
 
     assert isinstance(judge(batch, batch_bytes_max=len(batch)), ValidRecords)
@@ -56,27 +56,27 @@ def test_a_batch_of_the_largest_size_is_valid_and_one_byte_more_is_too_large():
 
 
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 60])
-def test_bytes_too_few_for_a_batch_are_none(size):
+def test_bytes_shorter_than_a_header_are_rejected(size):
     assert judge(build_batch(RECORDS)[:size]).error_code is ErrorCode.INVALID_RECORD
 
 
-def test_a_batch_cut_short_is_none():
+def test_truncated_batch_is_rejected():
     assert judge(build_batch(RECORDS)[:-1]).error_code is ErrorCode.INVALID_RECORD
 
 
-def test_two_batches_are_one_too_many():
+def test_two_batches_are_rejected():
     verdict = judge(build_batch(RECORDS) + build_batch(RECORDS))
 
     assert verdict.error_code is ErrorCode.INVALID_RECORD
     assert "exactly one batch" in verdict.message
 
 
-def test_bytes_behind_the_batch_are_not_dropped_in_silence():
+def test_trailing_bytes_are_rejected():
     assert_invalid(judge(build_batch(RECORDS) + b"x"), ErrorCode.INVALID_RECORD, "1 bytes follow")
 
 
 @pytest.mark.parametrize("length", [-(2**31), -1, 0, 13, 14, 48])
-def test_a_length_without_room_for_the_header_is_corrupt(length):
+def test_length_below_the_header_size_is_corrupt(length):
     batch = build_batch(RECORDS)
     batch[8:12] = length.to_bytes(4, signed=True)
 
@@ -84,7 +84,7 @@ def test_a_length_without_room_for_the_header_is_corrupt(length):
 
 
 @pytest.mark.parametrize(("length_off", "said"), [(1, "were sent"), (1000, "were sent"), (-1, "1 bytes follow")])
-def test_a_length_that_lies_is_invalid(length_off, said):
+def test_wrong_batch_length_is_rejected(length_off, said):
     batch = build_batch(RECORDS)
     batch[8:12] = (len(batch) - 12 + length_off).to_bytes(4)
 
@@ -104,7 +104,7 @@ def test_a_length_that_lies_is_invalid(length_off, said):
     ],
 )
 @pytest.mark.parametrize("size", [17, 26, 61, None])
-def test_another_magic_is_refused_however_long_the_message(magic, error_code, size):
+def test_other_magic_is_rejected_at_any_message_size(magic, error_code, size):
     batch = build_batch(RECORDS)
     batch[16] = magic
 
@@ -114,7 +114,7 @@ def test_another_magic_is_refused_however_long_the_message(magic, error_code, si
     assert f"magic {magic}" in verdict.message
 
 
-def test_a_flipped_bit_is_corrupt():
+def test_flipped_bit_is_corrupt():
     batch = build_batch(RECORDS)
     batch[-1] ^= 0x10
 
@@ -136,7 +136,7 @@ INVALID_FIELDS = [
 
 
 @pytest.mark.parametrize(("position", "code", "value", "said"), INVALID_FIELDS)
-def test_a_header_that_no_producer_may_send_is_invalid(position, code, value, said):
+def test_invalid_header_field_is_rejected(position, code, value, said):
     batch = patched(build_batch(RECORDS, **IDEMPOTENT), position, code, value)
 
     verdict = judge(batch)
@@ -146,48 +146,48 @@ def test_a_header_that_no_producer_may_send_is_invalid(position, code, value, sa
 
 
 @pytest.mark.parametrize("count", [0, -1, -(2**31)])
-def test_no_records_are_invalid_even_if_the_offsets_agree(count):
+def test_non_positive_record_count_is_rejected_even_if_the_offsets_agree(count):
     batch = patched(build_batch(RECORDS), 57, "i", count)
     patched(batch, 23, "i", max(count - 1, -(2**31)))
 
     assert_invalid(judge(batch), ErrorCode.INVALID_RECORD, f" {count} records")
 
 
-def test_a_transactional_batch_needs_a_producer():
+def test_transactional_batch_needs_a_producer_id():
     assert_invalid(judge(build_batch(RECORDS, is_transactional=True)), ErrorCode.INVALID_RECORD, "producer id")
 
 
-def test_only_the_broker_sets_append_time():
+def test_log_append_time_from_a_producer_is_rejected():
     assert judge(build_batch(RECORDS, append_time_ms=5)).error_code is ErrorCode.INVALID_TIMESTAMP
 
 
 @pytest.mark.parametrize("codec", [5, 6, 7])
-def test_an_unknown_codec_is_not_supported(codec):
+def test_unknown_codec_is_unsupported(codec):
     batch = patched(build_batch(RECORDS), 21, "h", codec)
 
     assert_invalid(judge(batch), ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"codec {codec}")
 
 
-def test_zstd_is_not_for_clients_that_do_not_know_it():
+def test_zstd_is_rejected_for_old_clients():
     batch = build_batch(RECORDS, compression=Compression.ZSTD)
 
     assert judge(batch, is_zstd_known=False).error_code is ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
     assert isinstance(judge(build_batch(RECORDS), is_zstd_known=False), ValidRecords)
 
 
-def test_a_compacted_topic_needs_keys_and_the_record_without_one_is_named():
+def test_compacted_topic_rejects_a_null_key_and_names_the_record():
     batch = build_batch([*RECORDS, NewRecord(b"d"), NewRecord(b"e")])
 
     assert_invalid(judge(batch, is_compacted=True), ErrorCode.INVALID_RECORD, "key", batch_index=3)
     assert isinstance(judge(batch), ValidRecords)
 
 
-def test_an_empty_key_is_a_key():
+def test_compacted_topic_accepts_an_empty_key():
     assert isinstance(judge(build_batch([NewRecord(b"v", key=b"")]), is_compacted=True), ValidRecords)
 
 
 @pytest.mark.parametrize("codec", list(Compression))
-def test_records_that_cannot_be_read_do_not_enter_a_compacted_topic(codec):
+def test_compacted_topic_rejects_undecodable_records(codec):
     batch = build_batch(RECORDS, compression=codec)
     batch[-3:] = b"\xff\xff\xff"
     patched(batch, 0, "q", 0)
@@ -198,7 +198,7 @@ def test_records_that_cannot_be_read_do_not_enter_a_compacted_topic(codec):
     assert "cannot be read" in verdict.message
 
 
-def test_the_first_fault_in_kafkas_order_is_the_one_answered():
+def test_first_error_in_kafkas_check_order_is_returned():
     too_large_and_corrupt = build_batch(RECORDS)
     too_large_and_corrupt[-1] ^= 1
     corrupt_and_control = build_batch(RECORDS, is_control=True)

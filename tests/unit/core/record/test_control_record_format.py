@@ -19,7 +19,7 @@ def control_record(key, value):
 
 
 @pytest.mark.parametrize(("is_commit", "key"), [(True, COMMIT_KEY), (False, ABORT_KEY)])
-def test_a_marker_has_the_bytes_that_kafka_gives_it(is_commit, key):
+def test_marker_bytes_match_kafkas(is_commit, key):
     batch = build_marker_batch(
         TransactionMarker(is_commit=is_commit, coordinator_epoch=7),
         producer_id=9,
@@ -40,21 +40,21 @@ def test_a_marker_has_the_bytes_that_kafka_gives_it(is_commit, key):
 
 @pytest.mark.parametrize("is_commit", [True, False])
 @pytest.mark.parametrize("coordinator_epoch", [-1, 0, 2**31 - 1])
-def test_a_marker_comes_back(is_commit, coordinator_epoch):
+def test_marker_round_trips(is_commit, coordinator_epoch):
     marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
     batch = build_marker_batch(marker, producer_id=1, producer_epoch=0, timestamp_ms=0)
 
     assert [decode_marker(record) for record in decode_records(batch)] == [marker]
 
 
-def test_a_marker_of_a_later_version_is_read_as_far_as_it_is_known():
+def test_marker_of_a_newer_version_is_decoded_by_its_known_fields():
     record = control_record(bytes.fromhex("0009 0001 ffff"), bytes.fromhex("0009 00000005 ffff"))
 
     assert decode_marker(record) == TransactionMarker(is_commit=True, coordinator_epoch=5)
 
 
 @pytest.mark.parametrize("control_type", [kind for kind in ControlType if kind > ControlType.COMMIT])
-def test_a_control_record_of_another_type_is_no_marker(control_type):
+def test_other_control_type_is_not_a_marker(control_type):
     key = bytes((0, 0, 0, control_type))
 
     assert decode_control_type(key) is control_type
@@ -62,7 +62,7 @@ def test_a_control_record_of_another_type_is_no_marker(control_type):
 
 
 @pytest.mark.parametrize("type_bytes", ["0007", "7fff", "ffff"])
-def test_a_type_that_is_not_known_is_to_be_ignored(type_bytes):
+def test_unknown_control_type_is_ignored(type_bytes):
     key = bytes.fromhex("0000" + type_bytes)
 
     assert decode_control_type(key) is None
@@ -80,6 +80,6 @@ def test_a_type_that_is_not_known_is_to_be_ignored(type_bytes):
         (COMMIT_KEY, bytes.fromhex("800000000000"), "version -32768"),
     ],
 )
-def test_a_control_record_that_is_not_whole_is_malformed(key, value, message):
+def test_malformed_control_record_raises_decode_error(key, value, message):
     with pytest.raises(DecodeError, match=message):
         decode_marker(control_record(key, value))

@@ -1,4 +1,4 @@
-"""The tables of the format pages and docstrings are those of the code, and the examples are what it writes."""
+"""The layout tables and examples in the format pages and docstrings match the code."""
 
 import re
 import struct
@@ -16,7 +16,7 @@ PAGES = Path(__file__).parents[4] / "docs" / "formats"
 
 
 def layout(codes, names):
-    """(offset, size, name) of each field of a struct format."""
+    """Return the (offset, size, name) of each field of a struct format."""
     rows, offset = [], 0
     for code, name in zip(codes, names, strict=True):
         size = struct.calcsize(f">{code}")
@@ -45,13 +45,13 @@ def example_of_page(page):
     return block
 
 
-def test_the_tables_of_the_header_are_its_layout():
+def test_batch_header_tables_match_the_layout():
     assert table_of_docstring(batch_format.__doc__) == HEADER_LAYOUT
     assert table_of_page("batch_format.md") == HEADER_LAYOUT
     assert sum(size for _, size, _ in HEADER_LAYOUT) == BATCH_OVERHEAD == 61
 
 
-def test_the_positions_that_are_patched_are_those_of_the_layout():
+def test_position_constants_match_the_layout():
     positions = {name: offset for offset, _, name in HEADER_LAYOUT}
 
     assert positions["base_offset"] == 0
@@ -63,12 +63,12 @@ def test_the_positions_that_are_patched_are_those_of_the_layout():
     assert positions["max_timestamp"] == batch_format.MAX_TIMESTAMP_POSITION
 
 
-def test_the_tables_of_the_control_record_are_its_layout():
+def test_control_record_tables_match_the_layout():
     assert table_of_docstring(control_record_format.__doc__) == KEY_LAYOUT + VALUE_LAYOUT
     assert table_of_page("control_record_format.md") == KEY_LAYOUT + VALUE_LAYOUT
 
 
-def test_the_example_of_a_batch_is_what_is_written():
+def test_batch_example_matches_the_encoder():
     batch = build_batch(
         [NewRecord(b"debit", key=b"alice", headers=(("trace", b"\x07"),), timestamp_ms=1_700_000_000_000)],
         base_offset=42,
@@ -84,7 +84,7 @@ def test_the_example_of_a_batch_is_what_is_written():
     assert bytes.fromhex(record) == batch[BATCH_OVERHEAD:]
 
 
-def test_the_example_of_a_control_record_is_what_is_written():
+def test_control_record_example_matches_the_encoder():
     batch = build_marker_batch(
         TransactionMarker(is_commit=True, coordinator_epoch=5),
         producer_id=1000,
@@ -98,7 +98,7 @@ def test_the_example_of_a_control_record_is_what_is_written():
 
 
 @pytest.mark.parametrize("field", [name for _, _, name in HEADER_LAYOUT])
-def test_each_field_is_read_from_where_the_table_says(field):
+def test_each_field_is_read_from_its_documented_position(field):
     offset, size, _ = next(row for row in HEADER_LAYOUT if row[2] == field)
     blank = bytearray(build_batch([NewRecord(b"")])[:BATCH_OVERHEAD])
     changed = bytearray(blank)

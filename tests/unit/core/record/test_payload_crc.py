@@ -1,4 +1,4 @@
-"""The checksum that tells a retry from another payload."""
+"""The payload CRC, which distinguishes a retry from a different payload."""
 
 import re
 from itertools import combinations
@@ -32,14 +32,14 @@ def crc32c_bit_by_bit(content):
     return crc ^ 0xFFFFFFFF
 
 
-def test_it_is_the_crc_of_the_documented_encoding():
+def test_payload_crc_is_the_crc_of_the_documented_encoding():
     record = NewRecord(b"value", key=b"k", headers=(("å", b""), ("n", None)), timestamp_ms=0x0102)
     encoded = b"\0\0\0\1k\0\0\0\5value\0\0\0\0\0\0\1\2\0\0\0\2\0\0\0\2\xc3\xa5\0\0\0\0\0\0\0\1n\xff\xff\xff\xff"
 
     assert payload_crc([record]) == f"{crc32c_bit_by_bit(encoded):08x}"
 
 
-def test_a_record_with_nothing_but_a_value():
+def test_payload_crc_of_value_only_records():
     encoded = b"\xff\xff\xff\xff\0\0\0\1v\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0"
 
     assert payload_crc([NewRecord(b"v"), NewRecord(b"v")]) == f"{crc32c_bit_by_bit(encoded * 2):08x}"
@@ -69,12 +69,12 @@ def test_a_record_with_nothing_but_a_value():
         )
     ],
 )
-def test_whatever_differs_changes_it(one, other):
+def test_different_payloads_have_different_crcs(one, other):
     assert payload_crc(one) != payload_crc(other)
 
 
 @given(record_lists)
-def test_it_is_eight_digits_and_the_same_for_a_copy(records):
+def test_payload_crc_is_eight_hex_digits_and_deterministic(records):
     crc = payload_crc(records)
 
     assert re.fullmatch("[0-9a-f]{8}", crc)

@@ -9,7 +9,7 @@ from exactlog.core.record.record_format import Record, decode_records, encode_re
 
 
 def batch_of(content: bytes, *, count: int, codec: Compression = Compression.NONE) -> bytearray:
-    """A batch of ``content`` as it stands, whatever it is."""
+    """Wrap ``content`` in a batch without validating it."""
     batch = build_batch([NewRecord(b"")])[:BATCH_OVERHEAD] + compress(codec, content)
     batch[8:12] = (len(batch) - 12).to_bytes(4)
     batch[21:23] = codec.to_bytes(2)
@@ -21,7 +21,7 @@ def record_of(body: bytes) -> bytes:
     return encode_varint(len(body)) + body
 
 
-def test_a_record_has_the_bytes_that_kafka_gives_it():
+def test_record_bytes_match_kafkas():
     encoded = encode_record(
         offset_delta=1, timestamp_delta=-2, key=None, value=b"va", headers=[("h", b"x"), ("é", None)]
     )
@@ -39,7 +39,7 @@ def test_a_record_has_the_bytes_that_kafka_gives_it():
     )
 
 
-def test_records_come_back_with_their_offsets_and_times():
+def test_records_round_trip_with_their_offsets_and_timestamps():
     batch = build_batch(
         [
             NewRecord(b"v", key=b"k", timestamp_ms=1000, headers=(("h", b"x"), ("h", None), ("", b""))),
@@ -65,14 +65,14 @@ def test_records_are_decoded_from_the_middle_of_a_buffer(codec):
     assert [record.value for record in records] == [b"value" * 100] * 3
 
 
-def test_nothing_is_decoded_before_the_first_record_is_asked_for():
+def test_decoding_is_lazy():
     records = decode_records(b"no batch at all")
 
     with pytest.raises(DecodeError):
         next(records)
 
 
-def test_gaps_between_offsets_as_the_cleaner_leaves_them_are_kept():
+def test_offset_gaps_left_by_compaction_are_preserved():
     content = b"".join(
         encode_record(offset_delta=delta, timestamp_delta=0, key=b"k", value=None, headers=()) for delta in (0, 5, 7)
     )
@@ -81,7 +81,7 @@ def test_gaps_between_offsets_as_the_cleaner_leaves_them_are_kept():
 
 
 @pytest.mark.parametrize("codec", list(Compression))
-def test_a_batch_that_the_cleaner_has_emptied_has_no_records(codec):
+def test_batch_emptied_by_compaction_has_no_records(codec):
     batch = batch_of(b"", count=0)
     batch[21:23] = codec.to_bytes(2)
 
@@ -94,7 +94,7 @@ def test_any_negative_length_is_read_as_null():
     assert list(decode_records(batch_of(record_of(body), count=1))) == [Record(0, -1, None, None)]
 
 
-def test_a_header_name_that_is_not_utf8_is_read_as_kafka_reads_it():
+def test_invalid_utf8_in_a_header_name_is_replaced_as_in_kafka():
     body = b"\x00\x00\x00\x01\x01\x02\x02\xff\x02x"
 
     (record,) = decode_records(batch_of(record_of(body), count=1))
@@ -131,19 +131,19 @@ WELL_FORMED = encode_record(offset_delta=0, timestamp_delta=0, key=b"key", value
         pytest.param(record_of(b"\x00\x00\x00\x01\x01\x02\x01\x01"), 1, "no name", id="a header without a name"),
     ],
 )
-def test_records_that_lie_are_malformed(codec, content, count, message):
+def test_malformed_records_raise_decode_error(codec, content, count, message):
     with pytest.raises(DecodeError, match=message):
         list(decode_records(batch_of(content, count=count, codec=codec)))
 
 
-def test_a_batch_that_is_not_whole_is_malformed():
+def test_truncated_batch_raises_decode_error():
     batch = build_batch([NewRecord(b"value")])
 
     with pytest.raises(DecodeError, match="remain"):
         list(decode_records(batch[:-1]))
 
 
-def test_records_of_an_unknown_codec_are_malformed():
+def test_unknown_codec_raises_decode_error():
     batch = batch_of(WELL_FORMED, count=1)
     batch[22] = 6
 

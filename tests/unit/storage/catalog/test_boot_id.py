@@ -16,7 +16,7 @@ def catalog():
 
 @pytest.fixture
 def boot(monkeypatch, tmp_path):
-    """Starts the machine: the operating system has another id from then on."""
+    """Return a function that simulates a reboot by changing the boot id."""
     path = tmp_path / "boot_id"
     monkeypatch.setattr(boot_id, "_BOOT_ID", path)
     return lambda name: path.write_text(f"{name}\n")
@@ -35,7 +35,7 @@ def test_boot_epoch_is_none_without_a_boot_id(catalog, boot):
     assert note_boot(catalog, 4) == 4
 
 
-def test_a_crash_between_the_two_settings_does_not_make_an_earlier_epoch_of_this_boot(catalog, boot, monkeypatch):
+def test_crash_between_the_two_writes_does_not_lower_the_boot_epoch(catalog, boot, monkeypatch):
     boot("first")
     note_boot(catalog, 3)
     boot("second")

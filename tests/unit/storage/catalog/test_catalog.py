@@ -26,7 +26,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def open_catalog(path):
-    """Opens the catalog anew each time, as the next start does."""
+    """Return a function that closes and reopens the catalog, as a restart does."""
     opened = []
 
     def open_again():
@@ -44,7 +44,7 @@ def topic(name="orders", *, topic_id=None, state=TopicState.LIVE, **config):
     return CatalogTopic(name, topic_id or uuid4(), 3, config, state, 1_762_539_302_883)
 
 
-def test_settings_outlive_a_restart(open_catalog):
+def test_settings_survive_a_restart(open_catalog):
     catalog = open_catalog()
     assert catalog.get("cluster_id") is None
     catalog.put("cluster_id", "abc")
@@ -53,7 +53,7 @@ def test_settings_outlive_a_restart(open_catalog):
     assert open_catalog().get("cluster_id") == "def"
 
 
-def test_the_owner_epoch_is_one_higher_at_every_start(open_catalog):
+def test_owner_epoch_increases_at_every_startup(open_catalog):
     assert [open_catalog().advance_owner_epoch() for _ in range(4)] == [0, 1, 2, 3]
 
 
@@ -68,7 +68,7 @@ def test_producer_ids_are_never_assigned_twice(open_catalog):
     ]
 
 
-def test_topics_outlive_a_restart_whatever_their_state(open_catalog):
+def test_topics_in_any_state_survive_a_restart(open_catalog):
     topics = [topic(state.value, state=state, **{"retention.ms": "1", "cleanup.policy": "ü"}) for state in TopicState]
     catalog = open_catalog()
     for each in reversed(topics):
@@ -77,7 +77,7 @@ def test_topics_outlive_a_restart_whatever_their_state(open_catalog):
     assert open_catalog().topics() == sorted(topics, key=lambda each: each.name)
 
 
-def test_a_topic_moves_from_state_to_state_and_is_forgotten(open_catalog):
+def test_topic_state_change_and_removal_survive_a_restart(open_catalog):
     orders, others = topic("orders", state=TopicState.CREATING), topic("others")
     catalog = open_catalog()
     catalog.add_topic(orders)
@@ -91,7 +91,7 @@ def test_a_topic_moves_from_state_to_state_and_is_forgotten(open_catalog):
     assert open_catalog().topics() == [others]
 
 
-def test_the_configuration_of_a_topic_is_replaced(open_catalog):
+def test_set_topic_config_replaces_the_whole_config(open_catalog):
     orders, others = topic("orders", **{"retention.ms": "1", "segment.bytes": "2"}), topic("others")
     catalog = open_catalog()
     catalog.add_topic(orders)
@@ -130,7 +130,7 @@ def test_applying_a_missing_plan_fails_and_changes_nothing(open_catalog):
     assert open_catalog().topics() == [orders]
 
 
-def test_a_catalog_from_before_there_were_plans_is_opened(open_catalog, path):
+def test_catalog_without_the_partition_plans_table_opens(open_catalog, path):
     catalog = open_catalog()
     catalog.add_topic(topic("orders"))
     catalog._connection.execute("DROP TABLE partition_plans")
@@ -162,7 +162,7 @@ def test_topic_names_and_ids_are_unique(open_catalog, which):
     assert open_catalog().topics() == [first]
 
 
-def test_a_catalog_in_memory_leaves_nothing(tmp_path):
+def test_in_memory_catalog_creates_no_files(tmp_path):
     catalog = Catalog(None)
     catalog.add_topic(topic())
     assert catalog.advance_owner_epoch() == 0
@@ -186,7 +186,7 @@ def test_catalog_in_a_missing_directory_raises_damage_error(tmp_path):
         Catalog(str(tmp_path / "missing" / "catalog.db"))
 
 
-def test_a_catalog_of_a_newer_format_is_not_touched(open_catalog, path):
+def test_newer_catalog_format_is_rejected_and_left_unchanged(open_catalog, path):
     open_catalog().put("format_version", "2")
     with pytest.raises(DamageError, match="format 2 is newer"):
         open_catalog()
@@ -196,15 +196,15 @@ def test_a_catalog_of_a_newer_format_is_not_touched(open_catalog, path):
     connection.close()
 
 
-def test_a_change_is_durable_when_its_call_returns(open_catalog):
-    """SQLite's rules: below EXTRA the unlinking of the journal, which is what commits, is not synced."""
+def test_catalog_uses_fully_synchronous_commits(open_catalog):
+    """SQLite commits by unlinking its rollback journal, and syncs that unlink only at level EXTRA."""
     catalog = open_catalog()
 
     assert catalog._connection.execute("PRAGMA synchronous").fetchone() == (3,)
     assert catalog._connection.execute("PRAGMA journal_mode").fetchone() == ("delete",)
 
 
-def test_ids_come_back_as_ids(open_catalog):
+def test_topic_id_is_returned_as_a_uuid(open_catalog):
     catalog = open_catalog()
     catalog.add_topic(topic(topic_id=UUID(int=7)))
 
@@ -213,7 +213,7 @@ def test_ids_come_back_as_ids(open_catalog):
 
 def test_disk_error_is_an_os_error_that_names_the_catalog(tmp_path):
     catalog = Catalog(str(tmp_path / "catalog.db"))
-    catalog._connection.execute("PRAGMA max_page_count = 1")  # as good as a full disk
+    catalog._connection.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     big = "x" * 1_000_000
 
     with pytest.raises(CatalogError, match=r"catalog\.db.*full"):

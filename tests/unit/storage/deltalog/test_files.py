@@ -1,4 +1,4 @@
-"""Finding delta commits and checkpoints: in files of their own, in packs, in both, and when some are gone."""
+"""Finding commits and checkpoints that are loose, packed, both or missing."""
 
 import pytest
 from hypothesis import given
@@ -42,7 +42,7 @@ def filesystem(packed):
 
 
 def directory_of(*, commits=(), packed=(), checkpoints=()):
-    """A directory with commits of one history, in files of their own and in packs; checkpoints are names only."""
+    """Return a file system with loose and packed commits of one history. Its checkpoint files are empty."""
     filesystem = MemoryFilesystem()
     filesystem.make_directories(DELTA_LOG)
     for version in commits:
@@ -54,7 +54,7 @@ def directory_of(*, commits=(), packed=(), checkpoints=()):
     return filesystem
 
 
-# --- which versions there are ------------------------------------------------------------------------------------
+# --- listing versions ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,9 @@ def directory_of(*, commits=(), packed=(), checkpoints=()):
         (range(20, 26), [(0, 9), (10, 19)], [20], 0, 25),
         (range(13, 26), [], [20], 13, 25),
         (range(20, 26), [(13, 19)], [], 13, 25),
-        ([2, 3, *range(20, 26)], [], [], 20, 25),  # a vacuum was broken off
-        ([18, *range(20, 26)], [(10, 19)], [], 10, 25),  # a packing was
-        (range(11, 26), [], [10], 10, 25),  # the checkpoint stands in for its commit
+        ([2, 3, *range(20, 26)], [], [], 20, 25),  # an interrupted vacuum
+        ([18, *range(20, 26)], [(10, 19)], [], 10, 25),  # an interrupted packing
+        (range(11, 26), [], [10], 10, 25),  # the checkpoint substitutes for its commit
         ([*range(10), *range(11, 26)], [], [10], 0, 25),
         (range(12, 26), [], [10], 12, 25),
         ([], [], [10], 10, 10),
@@ -109,7 +109,7 @@ def test_temporary_and_foreign_names_are_not_versions(filesystem):
     st.sets(st.integers(0, 30)),
     st.lists(st.tuples(st.integers(0, 30), st.integers(0, 15)).map(lambda found: (found[0], sum(found))), max_size=5),
 )
-def test_a_version_is_found_wherever_it_is_and_however_packs_overlap(commits, packed):
+def test_version_is_found_in_loose_files_and_overlapping_packs(commits, packed):
     if not commits and not packed:
         return
     delta_log = DeltaLogFiles(directory_of(commits=commits, packed=packed), DIRECTORY)
@@ -129,8 +129,8 @@ def test_a_version_is_found_wherever_it_is_and_however_packs_overlap(commits, pa
             assert delta_log.read_copies(version) == {}
 
 
-def test_a_gap_is_named(filesystem):
-    """delta #7052: a gap was not noticed while changes were read."""
+def test_gap_error_names_the_missing_version(filesystem):
+    """In delta #7052, reading changes did not detect a gap."""
     filesystem.remove(commit_path(25))
     delta_log = DeltaLogFiles(filesystem, DIRECTORY)
 
@@ -139,7 +139,7 @@ def test_a_gap_is_named(filesystem):
         read.extend(decoded.commit.version for decoded in delta_log.commits_after(15))
 
 
-def test_packs_that_are_read_are_open_and_never_more_than_a_few():
+def test_open_packs_are_cached_up_to_a_limit():
     packed = [(first, first + 1) for first in range(0, 60, 2)]
     watched = CountingFilesystem(directory_of(packed=packed))
     delta_log = DeltaLogFiles(watched, DIRECTORY)
@@ -178,7 +178,7 @@ def test_read_next_tries_only_the_loose_file(filesystem, packed):
 # --- dropping the newest versions --------------------------------------------------------------------------------
 
 
-def test_versions_that_are_dropped_are_gone_from_files_and_from_packs(filesystem, packed):
+def test_dropped_versions_are_removed_from_loose_files_and_packs(filesystem, packed):
     delta_log = DeltaLogFiles(filesystem, DIRECTORY)
 
     delta_log.remove_from(15)
@@ -192,7 +192,7 @@ def test_versions_that_are_dropped_are_gone_from_files_and_from_packs(filesystem
 
 
 @pytest.mark.parametrize(("version", "left"), [(10, [(0, 9)]), (20, [(0, 9), (10, 19)]), (1, [(0, 0)])])
-def test_a_pack_without_any_version_that_stays_is_removed(filesystem, version, left):
+def test_pack_with_only_dropped_versions_is_removed(filesystem, version, left):
     DeltaLogFiles(filesystem, DIRECTORY).remove_from(version)
 
     assert packs(filesystem) == left

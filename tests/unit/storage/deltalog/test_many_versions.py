@@ -20,14 +20,14 @@ from tests.support.long_tables import checkpoint_path, commit_path, listing, pac
 from tests.support.partitions import DELTA_LOG, DIRECTORY, batch_of, copy_of
 from tests.unit.core.deltalog.histories import FIRST_MS, History, details_of
 
-DIGITS = 100  # bytes: numbers in the documents of a longer log have a digit more
+DIGITS = 100  # bytes of slack per operation, because numbers in a longer log have one more digit
 KEEP = 1_000
 PACK_BYTES_MAX = 1_000 * 500
 SIZES = [(1_000, 10_000), pytest.param((10_000, 100_000), marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
 
 
 def written(versions):
-    """A table of so many versions: a record a version, a second after the one before; a checkpoint a hundred."""
+    """Write a table with one record per version, one second apart, and a checkpoint every hundred versions."""
     filesystem = MemoryFilesystem()
     filesystem.make_directories(DELTA_LOG)
     history, state = History(), TableState(table="orders-0")
@@ -58,7 +58,7 @@ def write(filesystem, path, content):
 
 
 def packed(filesystem):
-    """The same, all packed that may be; in one go."""
+    """Return a copy of the table with every eligible range packed."""
     filesystem = copy_of(filesystem)
     pack(filesystem, DIRECTORY, *plans_of(filesystem))
     return filesystem
@@ -75,12 +75,12 @@ def plans_of(filesystem):
 
 @pytest.fixture(scope="module", params=SIZES, ids=lambda sizes: f"{sizes[1]} versions")
 def tables(request):
-    """Two tables, one with ten times the versions, as written and packed; the newest 50 are behind the checkpoint."""
+    """Two tables, one ten times as long, each loose and packed. The newest 50 versions follow the checkpoint."""
     return [(versions, loose := written(versions + 50), packed(loose)) for versions in request.param]
 
 
 def cost_of(filesystem, work):
-    """The operations that some work takes, and the bytes it reads."""
+    """Return the file operations that `work` performs, and the number of bytes that it reads."""
     watched = CountingFilesystem(filesystem)
     work(watched)
     return watched.names(), watched.bytes_read
@@ -97,7 +97,7 @@ def costs_of(tables, work, *, is_packed):
 both = pytest.mark.parametrize("is_packed", [False, True], ids=["loose", "packed"])
 
 
-# --- the same, however many versions there are -------------------------------------------------------------------
+# --- constant cost ------------------------------------------------------------------------------------------------
 
 
 def open_table(filesystem, newest):
@@ -136,14 +136,14 @@ def test_operation_cost_is_independent_of_the_version_count(tables, is_packed, w
 
 
 def read_as_of_versions(filesystem, newest):
-    """A record as of each of ten versions all over the table; the index is another matter."""
+    """Look up the end offset of ten versions spread over the table. This reads no segment index."""
     table = TableReader(filesystem, DIRECTORY)
     for version in range(newest // 10, newest + 1, newest // 10):
         assert table._versions.bounds(version).end_offset == version
 
 
 @both
-def test_a_version_is_found_by_reading_it_or_its_pack_once(tables, is_packed):
+def test_version_lookup_reads_its_file_or_pack_once(tables, is_packed):
     costs = list(costs_of(tables, read_as_of_versions, is_packed=is_packed))
     opening = [cost for _, *cost in costs_of(tables, open_table, is_packed=is_packed)]
 
@@ -153,7 +153,7 @@ def test_a_version_is_found_by_reading_it_or_its_pack_once(tables, is_packed):
         assert bytes_read - bytes_to_open <= 10 * 500 + packs_read * PACK_BYTES_MAX
 
 
-# --- a search ----------------------------------------------------------------------------------------------------
+# --- logarithmic cost ---------------------------------------------------------------------------------------------
 
 
 def look_up_times(filesystem, newest):
@@ -170,7 +170,7 @@ def look_up_offsets(filesystem, newest):
 
 @both
 @pytest.mark.parametrize("work", [look_up_times, look_up_offsets])
-def test_a_search_reads_about_log2_of_the_versions_and_of_the_packs(tables, is_packed, work):
+def test_search_reads_a_logarithmic_number_of_versions_and_packs(tables, is_packed, work):
     searches = 3
     for versions, operations, bytes_read in costs_of(tables, work, is_packed=is_packed):
         halvings = searches * (2 + math.ceil(math.log2(versions)))
@@ -180,7 +180,7 @@ def test_a_search_reads_about_log2_of_the_versions_and_of_the_packs(tables, is_p
         assert bytes_read <= 500 * (opening + halvings) + PACK_BYTES_MAX * packs_read
 
 
-# --- all of it ---------------------------------------------------------------------------------------------------
+# --- linear cost --------------------------------------------------------------------------------------------------
 
 
 def read_everything(filesystem, newest):
@@ -199,19 +199,19 @@ def list_everything(filesystem, newest):
 
 @both
 @pytest.mark.parametrize("work", [read_everything, read_everything_with_versions, list_everything])
-def test_to_read_everything_costs_ten_times_as_much_with_ten_times_the_versions(tables, is_packed, work):
+def test_full_read_cost_is_linear_in_the_version_count(tables, is_packed, work):
     (few, operations, bytes_read), (many, operations_of_more, bytes_read_of_more) = costs_of(
         tables, work, is_packed=is_packed
     )
 
     assert len(operations_of_more) <= 1.1 * len(operations) * many / few
     assert len(operations_of_more) <= 2.5 * many
-    twice = 2 if is_packed else 1  # a pack is read through to find its lines
+    twice = 2 if is_packed else 1  # a pack is scanned once to find its lines
     assert bytes_read_of_more <= 1.1 * twice * bytes_read * many / few
     assert operations_of_more.count("list_names") == 1
 
 
-def test_to_pack_everything_reads_every_document_once_and_lists_the_names_once(tables):
+def test_packing_reads_every_commit_once_and_lists_the_directory_once(tables):
     for versions, loose, expected in tables:
         filesystem = copy_of(loose)
         plans = list(plans_of(filesystem))
@@ -222,7 +222,9 @@ def test_to_pack_everything_reads_every_document_once_and_lists_the_names_once(t
         count = len(plans)
         assert count == (versions + 50 - KEEP + 1) // 1_000
         assert watched.names("list_names") == ["list_names"]
-        assert len(watched.names("read_file")) == 1_000 * count + count + 2  # the next of each range; two checkpoints
+        assert (
+            len(watched.names("read_file")) == 1_000 * count + count + 2
+        )  # one extra commit per range, and two checkpoints
         assert len(watched.names("remove")) <= (1_000 + 10 + 1) * count
         assert len(watched.names("write_at", "sync", "link", "sync_directory")) == 4 * count
         assert watched.bytes_read <= 500 * len(watched.names("read_file")) + 2_000

@@ -55,14 +55,14 @@ def state(written):
 
 
 def sealed_again(document, **changes):
-    """The document with other values, and the checksum of these."""
+    """Return the commit file with changed values and a recomputed checksum."""
     return seal(json.loads(document) | changes)
 
 
-# --- what comes of it --------------------------------------------------------------------------------------------
+# --- results ------------------------------------------------------------------------------------------------------
 
 
-def test_old_versions_are_packed_and_the_newest_keep_files_of_their_own(filesystem, written):
+def test_old_versions_are_packed_and_the_newest_stay_loose(filesystem, written):
     assert pack_all(filesystem) == [(0, 9), (10, 19)]
 
     assert packs(filesystem) == [(0, 9), (10, 19)]
@@ -73,7 +73,7 @@ def test_old_versions_are_packed_and_the_newest_keep_files_of_their_own(filesyst
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_every_version_reads_as_before_and_a_broker_starts_as_before(flush_mode):
+def test_packing_does_not_change_reads_or_recovery(flush_mode):
     filesystem, state = write_table(versions=VERSIONS, flush_mode=flush_mode)
 
     pack_all(filesystem)
@@ -82,7 +82,7 @@ def test_every_version_reads_as_before_and_a_broker_starts_as_before(flush_mode)
     assert reopened_state(filesystem, flush_mode=flush_mode) == state
 
 
-def test_everything_can_be_replayed_from_packs_alone(filesystem, state):
+def test_full_replay_works_from_packs_alone(filesystem, state):
     pack_all(filesystem, versions_keep=1)
     for version in checkpoints(filesystem):
         filesystem.remove(checkpoint_path(version))
@@ -99,7 +99,7 @@ def test_packing_keeps_each_packs_first_checkpoint_and_later_ones(filesystem):
     assert checkpoints(filesystem) == [4, 12, 20, 24, 28, 32]
 
 
-def test_the_newest_two_good_checkpoints_stay_wherever_they_are(filesystem):
+def test_packing_keeps_the_newest_two_valid_checkpoints(filesystem):
     for version in (12, 20, 24, 28):
         filesystem.remove(checkpoint_path(version))
     replace_file(filesystem, checkpoint_path(16), b"{")
@@ -139,7 +139,7 @@ def test_packing_progress_resumes_from_the_directory_listing(filesystem):
     assert pack_all(filesystem) == []
 
 
-def test_a_range_that_vacuum_has_taken_the_beginning_of_is_packed(filesystem):
+def test_partly_vacuumed_range_is_packed(filesystem):
     for version in range(14):
         filesystem.remove(commit_path(version))
 
@@ -147,7 +147,7 @@ def test_a_range_that_vacuum_has_taken_the_beginning_of_is_packed(filesystem):
     check_versions(filesystem, oldest=14, newest=VERSIONS)
 
 
-def test_a_document_written_by_hand_becomes_a_line_of_the_same_version(filesystem, state):
+def test_reformatted_commit_file_is_packed_as_one_line(filesystem, state):
     spaced = filesystem.read_file(commit_path(5)).replace(b",", b",\n  ")
     replace_file(filesystem, commit_path(5), spaced)
 
@@ -158,7 +158,7 @@ def test_a_document_written_by_hand_becomes_a_line_of_the_same_version(filesyste
     assert reopened_state(filesystem) == state
 
 
-def test_a_pack_of_any_size_is_written_in_portions(filesystem, monkeypatch):
+def test_pack_is_written_in_bounded_chunks(filesystem, monkeypatch):
     whole = copy_of(filesystem)
     pack_all(whole)
     monkeypatch.setattr("exactlog.storage.deltalog.pack_files._WRITE_BYTES", 1_000)
@@ -199,12 +199,12 @@ def test_packing_reaches_its_fault_points_in_order(filesystem):
     ]
 
 
-# --- what must not be packed -------------------------------------------------------------------------------------
+# --- commits that prevent packing ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", [0, 5, 9, 10])
 @pytest.mark.parametrize("content", [b"", b"{", None])
-def test_a_damaged_document_stops_packing_and_is_named(filesystem, version, content):
+def test_corrupt_commit_stops_packing_and_is_named(filesystem, version, content):
     document = bytearray(filesystem.read_file(commit_path(version)))
     document[60] ^= 1
     replace_file(filesystem, commit_path(version), bytes(document) if content is None else content)
@@ -217,7 +217,7 @@ def test_a_damaged_document_stops_packing_and_is_named(filesystem, version, cont
 
 
 @pytest.mark.parametrize("version", [1, 5, 9, 10])
-def test_a_document_that_does_not_follow_from_the_one_before_it_stops_packing(filesystem, version):
+def test_broken_crc_chain_stops_packing(filesystem, version):
     document = filesystem.read_file(commit_path(version))
     replace_file(filesystem, commit_path(version), sealed_again(document, prev_crc="0badcafe"))
     before = listing(filesystem)
@@ -229,7 +229,7 @@ def test_a_document_that_does_not_follow_from_the_one_before_it_stops_packing(fi
 
 
 @pytest.mark.parametrize("version", [0, 5, 9])
-def test_a_missing_document_stops_packing(filesystem, version):
+def test_missing_commit_stops_packing(filesystem, version):
     filesystem.remove(commit_path(version))
     before = listing(filesystem)
 
@@ -239,7 +239,7 @@ def test_a_missing_document_stops_packing(filesystem, version):
     assert listing(filesystem) == before
 
 
-def test_versions_below_a_gap_are_not_taken_for_the_next_to_pack(filesystem):
+def test_pack_plan_starts_above_a_gap(filesystem):
     filesystem.remove(commit_path(5))
 
     assert find_pack(DeltaLogFiles(filesystem, DIRECTORY), versions_keep=1, pack_versions=10) == PackPlan(
@@ -247,11 +247,11 @@ def test_versions_below_a_gap_are_not_taken_for_the_next_to_pack(filesystem):
     )
 
 
-# --- a packing that broke off ------------------------------------------------------------------------------------
+# --- interrupted packing ------------------------------------------------------------------------------------------
 
 
 def broken_off(filesystem, *, unlinked):
-    """A pack of the first range, with some of its commits still in files of their own."""
+    """Write a pack of the first range, and leave some of its commits as loose files too."""
     documents = [filesystem.read_file(commit_path(version)) for version in range(10)]
     replace_file(filesystem, pack_path(0, 9), b"".join(documents))
     for version in unlinked:
@@ -272,7 +272,7 @@ def test_existing_identical_pack_is_reused(filesystem, state, unlinked):
     assert filesystem.read_file(pack_path(0, 9)) == made
 
 
-def test_a_pack_that_differs_from_the_files_it_stands_for_is_damage(filesystem):
+def test_pack_that_differs_from_the_loose_files_raises_damage_error(filesystem):
     documents = broken_off(filesystem, unlinked=[])
     documents[4] = sealed_again(documents[4], txn_id="broker-1:1:1")
     replace_file(filesystem, pack_path(0, 9), b"".join(documents))
@@ -296,11 +296,11 @@ def test_pack_with_a_wrong_line_count_raises_and_removes_nothing(filesystem, dam
     assert listing(filesystem) == before
 
 
-# --- a crash, a power cut ----------------------------------------------------------------------------------------
+# --- crashes and power cuts ---------------------------------------------------------------------------------------
 
 
 def crashed_at(content, step):
-    """The file system as a crash leaves a packing of everything after so many steps; None when it was over by then."""
+    """Pack with a crash after `step` operations. Return the file system, or None if packing finished first."""
     failing = FailingFilesystem(content, sector_bytes=16)
     failing.crash_at(step)
     try:
@@ -317,12 +317,12 @@ def steps_of_packing(content):
 
 
 def check_left(filesystem, finished, state):
-    """Everything is there; the broker starts; the next packing comes to the same end."""
+    """Check that all versions remain, that recovery works, and that packing again gives the same files."""
     check_versions(filesystem, oldest=0, newest=VERSIONS)
     assert reopened_state(filesystem) == state
     pack_all(filesystem)
     for name in filesystem.list_names(DELTA_LOG):
-        if name.startswith("."):  # the next start sweeps them
+        if name.startswith("."):  # startup removes temporary files
             filesystem.remove(f"{DELTA_LOG}/{name}")
     assert listing(filesystem) == finished
 
@@ -350,10 +350,10 @@ def test_packing_power_cut_at_any_operation_loses_nothing_and_can_resume(written
         check_left(crashed_at(content, step).after_power_cut(chance), listing(finished), state)
 
 
-# --- a disk that refuses -----------------------------------------------------------------------------------------
+# --- disk errors --------------------------------------------------------------------------------------------------
 
 
-def test_a_full_disk_leaves_everything_as_it_was(written):
+def test_full_disk_leaves_the_delta_log_unchanged(written):
     failing = FailingFilesystem(written[0])
     failing.capacity_bytes = failing.used_bytes + 100
     before = listing(failing)
@@ -399,11 +399,11 @@ def test_files_that_cannot_be_removed_are_removed_by_the_next_packing(written, a
     check_versions(failing, oldest=0, newest=VERSIONS)
 
 
-# --- beside readers ----------------------------------------------------------------------------------------------
+# --- concurrent readers -------------------------------------------------------------------------------------------
 
 
-def test_a_reader_that_was_opened_before_finds_everything_after(filesystem):
-    """delta-rs #3057: a handle on the table from before a clean-up still works."""
+def test_reader_opened_before_packing_finds_every_version(filesystem):
+    """A table handle from before a cleanup must keep working (delta-rs #3057)."""
     table = TableReader(filesystem, DIRECTORY)
     versions = table.versions()
     assert next(versions).version == 0
@@ -416,7 +416,7 @@ def test_a_reader_that_was_opened_before_finds_everything_after(filesystem):
     assert table.version_of(4).version == 5
 
 
-def test_a_reader_lists_the_names_once_more_however_many_files_have_gone(filesystem):
+def test_reader_relists_the_directory_once_after_packing(filesystem):
     watched = CountingFilesystem(filesystem)
     table = TableReader(watched, DIRECTORY)
     pack_all(filesystem)
@@ -428,7 +428,7 @@ def test_a_reader_lists_the_names_once_more_however_many_files_have_gone(filesys
 
 
 @pytest.mark.parametrize("moment", ["before_rename", "after_rename", "before_unlink"])
-def test_a_reader_that_comes_in_the_middle_sees_the_whole_table(filesystem, moment):
+def test_reader_opened_during_packing_sees_every_version(filesystem, moment):
     points = {
         "before_rename": PACK_BEFORE_RENAME,
         "after_rename": PACK_AFTER_RENAME,
@@ -441,8 +441,8 @@ def test_a_reader_that_comes_in_the_middle_sees_the_whole_table(filesystem, mome
     assert armed.has_fired
 
 
-def test_names_that_were_listed_in_the_middle_of_a_packing_are_listed_again(filesystem):
-    """The first listing misses the pack, and some of the files that it stands for."""
+def test_listing_taken_during_packing_is_repeated(filesystem):
+    """The first listing misses the packs and most of the loose files that they replace."""
     pack_all(filesystem)
     torn = [name for name in filesystem.list_names(DELTA_LOG) if ".compacted." not in name]
     torn.append(f"{4:020d}.json")
@@ -456,7 +456,7 @@ def test_names_that_were_listed_in_the_middle_of_a_packing_are_listed_again(file
 
 
 def test_checkpoint_removed_during_open_triggers_one_relisting(filesystem):
-    """delta #1351: a clean-up takes the checkpoint away between the listing and the reading."""
+    """In delta #1351, a cleanup removed the checkpoint between the listing and the read."""
     watched = CountingFilesystem(filesystem)
 
     def take_away(operation):
@@ -471,10 +471,10 @@ def test_checkpoint_removed_during_open_triggers_one_relisting(filesystem):
     assert not filesystem.exists(checkpoint_path(32))
 
 
-# --- damage in a pack --------------------------------------------------------------------------------------------
+# --- corrupt packs ------------------------------------------------------------------------------------------------
 
 
-def test_a_damaged_line_costs_its_version_only(filesystem, state):
+def test_corrupt_line_loses_only_its_version(filesystem, state):
     pack_all(filesystem)
     content = bytearray(filesystem.read_file(pack_path(0, 9)))
     start = sum(len(line) + 1 for line in bytes(content).split(b"\n")[:5])

@@ -33,14 +33,14 @@ def put_pack(filesystem, first, last):
 
 
 def sources(filesystem):
-    """Of each version, the files that have it."""
+    """Map each version to the files that contain it."""
     return {
         version: [document.file for document in documents]
         for version, documents in DeltaLogListing(filesystem, DIRECTORY).versions()
     }
 
 
-def test_versions_come_in_order_with_every_document_of_each(files):
+def test_scan_yields_versions_in_order_with_all_their_copies(files):
     put_pack(files, 3, 6)
     put_pack(files, 5, 8)
     put_pack(files, 9, 9)
@@ -94,30 +94,30 @@ def test_file_removed_after_listing_raises_immediately(files):
         list(listing.versions())
 
 
-def test_a_pack_that_names_more_versions_than_there_can_be_costs_no_more_than_its_bytes(files):
+def test_pack_name_with_a_huge_range_costs_no_more_than_its_bytes(files):
     put(files, pack_name(100, 2**62), DOCUMENT)
 
     assert list(sources(files))[-2:] == [100, 101]
     assert ("commit-damaged", pack_name(100, 2**62)) in damage(files)
 
 
-# --- half written ----------------------------------------------------------------------------------------------
+# --- half-written files -------------------------------------------------------------------------------------------
 
 
 @given(size=st.integers(0, len(DOCUMENT) - 1))
-def test_the_beginning_of_a_document_is_half_written(size):
+def test_truncated_commit_is_half_written(size):
     assert is_half_written(DOCUMENT[:size])
 
 
 @given(start=st.integers(0, len(DOCUMENT) - 2), size=st.integers(2, 600))
-def test_a_document_with_a_hole_of_zeros_is_half_written(start, size):
+def test_commit_with_a_hole_of_zeros_is_half_written(start, size):
     hole = bytes(min(size, len(DOCUMENT) - start))
 
     assert is_half_written(DOCUMENT[:start] + hole + DOCUMENT[start + len(hole) :])
 
 
 @given(byte=st.integers(0, len(DOCUMENT) - 1), bit=st.integers(0, 7))
-def test_a_document_with_a_bit_turned_over_is_not_half_written_but_damaged(byte, bit):
+def test_commit_with_a_flipped_bit_is_not_half_written(byte, bit):
     changed = bytearray(DOCUMENT)
     changed[byte] ^= 1 << bit
 

@@ -38,13 +38,13 @@ def batch_of_version(version):
 
 @pytest.fixture(scope="module")
 def written():
-    """A table of many versions over several segments; each version with its time and all values up to it."""
+    """A table with many versions and several segments, and the timestamp and values of each version."""
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         model = [(FIRST_MS, [])]
         values = []
         for version in range(1, VERSIONS + 1):
-            disk.clock.time_ms += 1_000 if version % 4 else 0  # every fourth has the time of the one before
+            disk.clock.time_ms += 1_000 if version % 4 else 0  # every fourth version repeats a timestamp
             disk.commit(partition, batch_of_version(version))
             values = values_of(partition)
             model.append((disk.clock.time_ms, values))
@@ -80,7 +80,7 @@ def test_read_as_of_each_version_matches_the_table_at_that_version(filesystem, m
     assert values(table.read()) == model[-1][1]
 
 
-def test_as_of_any_time_it_is_the_newest_version_not_later(filesystem, model):
+def test_read_by_timestamp_uses_the_newest_version_at_or_before_it(filesystem, model):
     table = TableReader(filesystem, DIRECTORY)
 
     for time_ms in sorted({at + delta for at, _ in model for delta in (0, 1, 999)}):
@@ -89,7 +89,7 @@ def test_as_of_any_time_it_is_the_newest_version_not_later(filesystem, model):
         assert values(table.read(as_of_timestamp=time_ms)) == model[version][1]
 
 
-def test_any_range_of_offsets_of_any_version_is_read_exactly(filesystem, model):
+def test_any_offset_range_of_any_version_is_read_exactly(filesystem, model):
     table = TableReader(filesystem, DIRECTORY)
     for version in (0, 1, 13, VERSIONS):
         expected = model[version][1]
@@ -101,7 +101,7 @@ def test_any_range_of_offsets_of_any_version_is_read_exactly(filesystem, model):
                 assert [record.offset for record in records] == list(range(len(expected)))[start:stop]
 
 
-def test_a_time_before_the_table_was_made_and_a_version_that_was_never_made_are_typed_errors(filesystem):
+def test_time_before_creation_and_future_version_raise_typed_errors(filesystem):
     table = TableReader(filesystem, DIRECTORY)
 
     with pytest.raises(VersionExpiredError, match=r"oldest .*version .*\b0\b"):
@@ -113,7 +113,7 @@ def test_a_time_before_the_table_was_made_and_a_version_that_was_never_made_are_
         table.read(as_of_version=-1)
 
 
-def test_a_version_that_was_vacuumed_is_a_typed_error_that_names_the_oldest(filesystem, model):
+def test_vacuumed_version_raises_and_names_the_oldest_version(filesystem, model):
     for version in range(8):
         filesystem.remove(f"{DELTA_LOG}/{version:020d}.json")
     table = TableReader(filesystem, DIRECTORY)
@@ -129,7 +129,7 @@ def test_a_version_that_was_vacuumed_is_a_typed_error_that_names_the_oldest(file
 
 
 def remove_oldest_segment(filesystem):
-    """What retention will do: the next version takes the first segment out and moves the log start behind it."""
+    """Simulate retention: write a version that removes the first segment and moves the log start past it."""
     last = decode_commit(filesystem.read_file(f"{DELTA_LOG}/{VERSIONS:020d}.json"), path_hint="x")
     table = TableReader(filesystem, DIRECTORY).snapshot()
     oldest = table.segments[0]
@@ -163,7 +163,7 @@ def remove_oldest_segment(filesystem):
     return oldest.next_offset
 
 
-def test_records_that_retention_took_are_a_typed_error_never_a_short_read(filesystem, model):
+def test_deleted_records_raise_instead_of_giving_a_short_read(filesystem, model):
     log_start = remove_oldest_segment(filesystem)
     table = TableReader(filesystem, DIRECTORY)
     everything = model[-1][1]
@@ -175,10 +175,10 @@ def test_records_that_retention_took_are_a_typed_error_never_a_short_read(filesy
     assert table.snapshot().log_start_offset == log_start
 
 
-# --- what there is -----------------------------------------------------------------------------------------------
+# --- listing and metadata -----------------------------------------------------------------------------------------
 
 
-def test_the_versions_are_listed_in_either_order_and_the_newest_so_many(filesystem):
+def test_versions_are_listed_in_either_order_with_a_limit(filesystem):
     table = TableReader(filesystem, DIRECTORY)
 
     assert [commit.version for commit in table.versions()] == list(range(VERSIONS + 1))
@@ -196,7 +196,7 @@ def test_reader_exposes_the_table_metadata(filesystem):
     assert table.snapshot().next_offset == len(list(table.read()))
 
 
-def test_a_table_of_no_records_is_read_as_such():
+def test_empty_table_reads_as_empty():
     with DataDirectory() as disk:
         disk.make()
         table = TableReader(disk.filesystem, DIRECTORY)
@@ -205,7 +205,7 @@ def test_a_table_of_no_records_is_read_as_such():
         assert table.snapshot().version == 0
 
 
-def test_only_partitions_are_found_in_a_data_directory(tmp_path):
+def test_find_tables_returns_only_partition_directories(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path)) as disk:
         for key in (TopicPartition("b", 1), TopicPartition("b", 0), TopicPartition("a", 0)):
             disk.create(key)
@@ -219,7 +219,7 @@ def test_only_partitions_are_found_in_a_data_directory(tmp_path):
     ]
 
 
-def test_a_table_of_the_operating_systems_files_opens_by_path(tmp_path):
+def test_open_table_accepts_a_path(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path), config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(15))
@@ -229,7 +229,7 @@ def test_a_table_of_the_operating_systems_files_opens_by_path(tmp_path):
         assert len(list(table.read())) == 15
 
 
-# --- beside a writer ---------------------------------------------------------------------------------------------
+# --- with a concurrent writer -------------------------------------------------------------------------------------
 
 
 def test_reader_sees_the_versions_published_before_it_opened():
@@ -272,13 +272,13 @@ def test_open_reads_only_the_newest_checkpoint_and_later_commits(filesystem):
     assert documents == ["20.checkpoint.json", *(f"{version}.json" for version in range(21, 28))]
 
 
-# --- damage ------------------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
 def test_missing_index_rows_next_to_a_broker_cause_no_warning(caplog):
     with DataDirectory() as disk:
         partition = disk.make()
-        for _ in range(9):  # more bytes than a look-up walks over before it makes an index of its own
+        for _ in range(9):  # more bytes than a lookup scans before it builds its own index
             disk.commit(partition, batch_of(bytes(8_000)))
 
         records = list(TableReader(disk.filesystem, DIRECTORY).read(8))
@@ -293,7 +293,7 @@ def test_corrupt_checkpoint_is_skipped(filesystem, model):
     assert values(TableReader(filesystem, DIRECTORY).read()) == model[-1][1]
 
 
-def test_a_damaged_commit_is_named(filesystem):
+def test_corrupt_commit_error_names_the_file(filesystem):
     replace_file(filesystem, f"{DELTA_LOG}/{24:020d}.json", b"")
 
     with pytest.raises(DamageError, match=f"{24:020d}.json"):
@@ -322,7 +322,7 @@ def test_corrupt_bytes_error_names_the_segment(filesystem, position):
     assert len(list(table.read(0, segment.base))) == segment.base
 
 
-def test_a_segment_that_is_too_short_is_damage(filesystem):
+def test_truncated_segment_raises_damage_error(filesystem):
     table = TableReader(filesystem, DIRECTORY)
     segment = table.snapshot().segments[-1]
     filesystem.open(f"{DIRECTORY}/{segment.name}").truncate(segment.size - 1)
@@ -331,7 +331,7 @@ def test_a_segment_that_is_too_short_is_damage(filesystem):
         list(table.read())
 
 
-def test_records_of_every_kind_come_back_as_they_were_sent():
+def test_records_round_trip_with_null_and_empty_fields():
     records = [
         NewRecord(None, key=b"k", headers=(("h", b"v"), ("n", None)), timestamp_ms=FIRST_MS),
         NewRecord(b"", key=None, timestamp_ms=FIRST_MS + 1),

@@ -33,7 +33,7 @@ def partition(disk):
 
 
 def append(disk, partition, *numbers):
-    """A version for each number, the record's value."""
+    """Append one version per number, with the number as the record's value."""
     for number in numbers:
         disk.commit(partition, batch_of(b"%d" % number))
         disk.publish(partition)
@@ -77,7 +77,7 @@ def test_refresh_ignores_unpublished_records():
         assert numbers_of(table.read()) == [0]
 
 
-def test_records_that_are_being_read_stay_those_of_the_version_they_are_read_as_of(disk, partition):
+def test_started_read_stays_at_its_version_after_a_refresh(disk, partition):
     append(disk, partition, *range(10))
     table = TableReader(disk.filesystem, DIRECTORY)
     reading = table.read()
@@ -108,8 +108,8 @@ def test_refresh_reads_only_the_new_versions():
     disk.close()
 
 
-def test_following_a_segment_that_grows_reads_each_batch_of_it_a_few_times_only(caplog):
-    """Its index is in the writer's memory; the reader's own grows with what it has seen."""
+def test_following_a_growing_segment_has_constant_cost_per_batch(caplog):
+    """The segment's index is in the writer's memory, so the reader extends its own index as it reads."""
     costs = []
     for versions in (300, 1_200):
         disk = DataDirectory(CountingFilesystem(MemoryFilesystem()), config=TopicConfig(index_interval_bytes=200))
@@ -129,7 +129,7 @@ def test_following_a_segment_that_grows_reads_each_batch_of_it_a_few_times_only(
     assert costs[1] <= costs[0] * 1.2
 
 
-# --- beside packing ----------------------------------------------------------------------------------------------
+# --- with concurrent packing --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("behind", [0, 1, 9, 10, 11, 25])
@@ -149,7 +149,7 @@ def test_refresh_continues_over_newly_packed_versions(behind):
         assert numbers_of(table.read()) == list(range(45))
 
 
-def test_a_reader_whose_newest_version_is_packed_finds_that_nothing_is_new():
+def test_refresh_finds_nothing_new_if_the_newest_version_is_packed():
     filesystem, _ = write_table(versions=19, checkpoint_interval=19)
     with DataDirectory(filesystem, config=CONFIG) as disk:
         disk.open()
@@ -162,10 +162,10 @@ def test_a_reader_whose_newest_version_is_packed_finds_that_nothing_is_new():
         assert table.snapshot().version == 19
 
 
-# --- beside removal ----------------------------------------------------------------------------------------------
+# --- with concurrent deletion -------------------------------------------------------------------------------------
 
 
-def test_as_of_a_version_whose_records_were_removed_is_an_error_that_names_the_oldest_whole_one(disk, partition):
+def test_version_with_deleted_records_raises_and_names_the_oldest_complete_one(disk, partition):
     append(disk, partition, *range(20))
     disk.move_log_start(partition, 7)
     append(disk, partition, 20)
@@ -188,7 +188,7 @@ def test_as_of_a_version_whose_records_were_removed_is_an_error_that_names_the_o
     assert numbers_of(table.read()) == list(range(13, 25))
 
 
-def test_a_version_that_had_no_records_has_lost_none(disk, partition):
+def test_empty_version_or_range_is_readable_after_deletion(disk, partition):
     append(disk, partition, *range(5))
     disk.move_log_start(partition, 3)
     table = TableReader(disk.filesystem, DIRECTORY)
@@ -199,7 +199,7 @@ def test_a_version_that_had_no_records_has_lost_none(disk, partition):
         table.read(1, 2, as_of_version=4)
 
 
-def test_a_time_whose_version_has_lost_records_is_the_same_error(disk, partition):
+def test_timestamp_of_a_version_with_deleted_records_raises(disk, partition):
     for number in range(6):
         disk.clock.time_ms += 1_000
         append(disk, partition, number)
@@ -239,7 +239,7 @@ def test_segment_deleted_during_a_read_raises_instead_of_a_short_read(disk, part
     assert numbers_of(table.read()) == list(range(30, 41))
 
 
-def test_a_segment_that_is_missing_and_was_not_removed_is_damage(disk, partition):
+def test_missing_segment_that_was_not_removed_raises_damage_error(disk, partition):
     append(disk, partition, *range(20))
     table = TableReader(disk.filesystem, DIRECTORY)
     disk.filesystem.remove(f"{DIRECTORY}/{table.snapshot().segments[1].name}")
@@ -248,10 +248,10 @@ def test_a_segment_that_is_missing_and_was_not_removed_is_damage(disk, partition
         list(table.read())
 
 
-# --- damage, and what is odd -------------------------------------------------------------------------------------
+# --- corruption and unusual tables --------------------------------------------------------------------------------
 
 
-def test_a_new_version_that_is_damaged_is_named_and_the_table_stays_as_it_was(disk, partition):
+def test_corrupt_new_version_fails_refresh_and_keeps_the_old_state(disk, partition):
     append(disk, partition, *range(10))
     table = TableReader(disk.filesystem, DIRECTORY)
     append(disk, partition, 10, 11, 12)
@@ -280,7 +280,7 @@ def test_corrupt_version_covered_by_a_checkpoint_does_not_block_refresh(disk, pa
     assert numbers_of(table.read()) == list(range(15))
 
 
-def test_a_table_that_lost_its_newest_versions_is_followed_backwards(disk, partition):
+def test_refresh_goes_back_if_the_newest_versions_were_dropped(disk, partition):
     """Recovery may drop versions whose bytes were never synced."""
     append(disk, partition, *range(10))
     earlier = copy_of(disk.filesystem)
@@ -294,8 +294,8 @@ def test_a_table_that_lost_its_newest_versions_is_followed_backwards(disk, parti
     assert numbers_of(table.read()) == list(range(10))
 
 
-def test_a_version_whose_commit_is_gone_is_read_by_its_checkpoint():
-    """delta #255: a table was refused as of a version although its checkpoint and all later commits were there."""
+def test_version_without_its_commit_file_is_read_from_its_checkpoint():
+    """In delta #255, reading a version failed although its checkpoint and all later commits existed."""
     filesystem, _ = write_table(versions=20)
     for version in range(13):
         filesystem.remove(commit_path(version))
@@ -311,7 +311,7 @@ def test_a_version_whose_commit_is_gone_is_read_by_its_checkpoint():
 
 
 def test_expired_versions_raise_and_later_ones_are_readable():
-    """deltalake 1.6.6, live: versions 0 to 2 gone, a checkpoint at 5; the error was "No table metadata"."""
+    """Versions 0 to 2 are deleted and the checkpoint is at 5. deltalake 1.6.6 fails with "No table metadata"."""
     filesystem, _ = write_table(versions=8, checkpoint_interval=5)
     for version in range(3):
         filesystem.remove(commit_path(version))
@@ -325,7 +325,7 @@ def test_expired_versions_raise_and_later_ones_are_readable():
             table.read(as_of_version=version)
 
 
-def test_a_checkpoint_alone_is_a_table_of_one_version():
+def test_lone_checkpoint_is_a_table_of_one_version():
     filesystem, _ = write_table(versions=20)
     for version in range(21):
         filesystem.remove(commit_path(version))
@@ -337,8 +337,8 @@ def test_a_checkpoint_alone_is_a_table_of_one_version():
     assert list(table.versions()) == []
 
 
-def test_a_young_table_without_any_checkpoint_opens():
-    """DeltaLakeReader #41: a table of fewer than ten commits was refused for want of a hint to its checkpoint."""
+def test_table_without_a_checkpoint_opens():
+    """In DeltaLakeReader #41, a table with fewer than ten commits failed because it had no checkpoint hint."""
     filesystem, _ = write_table(versions=3, checkpoint_interval=10)
 
     table = TableReader(filesystem, DIRECTORY)
@@ -347,15 +347,15 @@ def test_a_young_table_without_any_checkpoint_opens():
     assert table.oldest_version == 0
 
 
-def test_as_of_the_version_of_a_checkpoint_it_is_that_version():
-    """delta-rs #1403: the version of a checkpoint was loaded as another one."""
+def test_read_as_of_a_checkpoint_version_returns_that_version():
+    """In delta-rs #1403, the version of a checkpoint was loaded as a different version."""
     filesystem, _ = write_table(versions=20)
     assert filesystem.exists(checkpoint_path(12))
 
     assert numbers_of(TableReader(filesystem, DIRECTORY).read(as_of_version=12)) == list(range(12))
 
 
-def test_a_segment_that_was_rewritten_is_read_by_its_name():
+def test_rewritten_segment_is_read_under_its_new_name():
     filesystem, _ = write_table(versions=20)
     table = TableReader(filesystem, DIRECTORY)
     rewritten = rename_segments(filesystem, table)
@@ -368,7 +368,7 @@ def test_a_segment_that_was_rewritten_is_read_by_its_name():
 
 
 def rename_segments(filesystem, table):
-    """What a rewriting of every segment leaves: other names, with a generation; no index files. The names."""
+    """Give every segment a generation but no index files, as a rewrite does. Return the new names."""
     names = {}
     for segment in table.snapshot().segments:
         names[segment.name] = segment.name.replace(".log", ".g2.log")
@@ -381,7 +381,7 @@ def rename_segments(filesystem, table):
         document = filesystem.read_file(commit_path(version))
         for name, new in names.items():
             document = document.replace(name.encode(), new.encode())
-        # Where bytes lie is not part of the chain; the document's own checksum is made anew.
+        # Byte locations are not part of the chain CRC, so only the file's own checksum changes.
         replace_file(filesystem, commit_path(version), seal(json.loads(document)))
         decoded = decode_commit(filesystem.read_file(commit_path(version)), path_hint="x")
         assert decoded.commit.prev_crc == chain_crc

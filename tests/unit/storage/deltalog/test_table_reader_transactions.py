@@ -33,7 +33,7 @@ def writer(disk):
 
 @pytest.fixture
 def do(writer):
-    """Carries out appends, each in a version of its own."""
+    """Return a function that applies each append in its own version."""
 
     def do(*appends):
         for name, *args in appends:
@@ -50,10 +50,10 @@ def reader_of(disk):
     return TableReader(disk.filesystem, DIRECTORY)
 
 
-# --- what is committed --------------------------------------------------------------------------------------------
+# --- visibility ---------------------------------------------------------------------------------------------------
 
 
-def test_aborted_records_are_left_out_and_committed_ones_are_not(disk, do):
+def test_aborted_records_are_hidden_and_committed_ones_are_visible(disk, do):
     do(("write", 1, b"a"), ("write", 2, b"b"), ("abort", 1), ("commit", 2), ("write", 1, b"c"), ("commit", 1))
 
     assert values(reader_of(disk).read()) == [b"b", b"c"]
@@ -106,7 +106,7 @@ def test_range_read_uses_markers_after_the_range(disk, do):
     assert values(table.read(1, 3, isolation=UNCOMMITTED)) == [b"b", b"c"]
 
 
-def test_a_range_that_begins_inside_a_batch_of_an_aborted_transaction_shows_none_of_it(disk, do):
+def test_range_that_starts_inside_an_aborted_batch_hides_it(disk, do):
     do(("write", 1, b"a", b"b", b"c"), ("abort", 1), ("plain", b"d"))
 
     for start in range(4):
@@ -116,7 +116,7 @@ def test_a_range_that_begins_inside_a_batch_of_an_aborted_transaction_shows_none
 # --- markers ------------------------------------------------------------------------------------------------------
 
 
-def test_markers_come_on_request_only(disk, do):
+def test_markers_are_returned_only_with_include_control(disk, do):
     do(("write", 1, b"a"), ("commit", 1), ("write", 1, b"b"), ("abort", 1))
     found = list(reader_of(disk).read_stored(include_control=True))
 
@@ -137,10 +137,10 @@ def test_markers_after_an_open_transaction_are_hidden(disk, do):
 
 
 class Model:
-    """The log as a list: who wrote what at which offset, and what each version could know."""
+    """The log as a list of writes, with the end offset of each version."""
 
     def __init__(self):
-        self.log = []  # of (producer or None, value or whether it is a commit)
+        self.log = []  # entries are (producer id or None, value or is_commit)
         self.ends = [0]
 
     def visible(self, version, *, is_committed_only):
@@ -188,7 +188,7 @@ def write_at_random(writer, rng, *, versions):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_every_version_shows_what_a_naive_reader_finds(seed):
+def test_every_version_matches_the_model(seed):
     with DataDirectory(config=SMALL) as disk:
         writer = TransactionalWriter(disk, disk.make())
         model = write_at_random(writer, random.Random(seed), versions=40)
@@ -217,10 +217,10 @@ def test_every_range_matches_the_full_read(seed):
                 assert found == [each for each in everything if start <= each[0] < stop]
 
 
-# --- beside a broker, after a crash, in other modes ----------------------------------------------------------------
+# --- concurrent writers, segments and flush modes -----------------------------------------------------------------
 
 
-def test_a_reader_beside_a_writer_sees_a_transaction_once_its_marker_is_published(disk, do):
+def test_reader_sees_a_transaction_after_its_marker_is_published(disk, do):
     table = reader_of(disk)
     do(("write", 1, b"a"))
     table.refresh()
@@ -235,7 +235,7 @@ def test_a_reader_beside_a_writer_sees_a_transaction_once_its_marker_is_publishe
     assert values(table.read()) == [b"a"]
 
 
-def test_no_index_of_aborted_transactions_is_needed(disk, do):
+def test_reader_needs_no_aborted_transaction_index(disk, do):
     do(("write", 1, b"a"), ("abort", 1), ("plain", b"b" * 700), ("plain", b"c"))
     disk.background.run()
     for name in disk.filesystem.list_names(DIRECTORY):
@@ -245,7 +245,7 @@ def test_no_index_of_aborted_transactions_is_needed(disk, do):
     assert values(reader_of(disk).read()) == [b"b" * 700, b"c"]
 
 
-def test_a_transaction_over_several_segments_is_left_out_in_all_of_them(disk, do):
+def test_aborted_transaction_is_hidden_in_all_its_segments(disk, do):
     do(*(("write", 1, b"%d" % number * 300) for number in range(6)), ("abort", 1), ("plain", b"x"))
     assert len(disk.open().segments) > 3
 
@@ -268,11 +268,11 @@ def test_each_version_reports_its_own_last_stable_offset(flush_mode):
         assert values(reader_of(disk).read(as_of_version=1)) == []
 
 
-# --- what is damaged ----------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
 def test_read_examines_nothing_past_the_versions_end(disk, writer):
-    """A version reads all its records though the batch behind its last one is not a batch any more."""
+    """A version is fully readable even if the batch after its last one is corrupt."""
     for value in (b"a", b"b", b"c"):
         writer.in_a_round(writer.plain, value)
     (segment,) = writer.partition.segments
@@ -304,7 +304,7 @@ def test_refreshed_reader_examines_nothing_past_the_versions_end(disk, writer):
     assert values(table.read(as_of_version=2)) == [b"a", b"b"]
 
 
-def test_a_marker_whose_bytes_are_damaged_is_damage_not_a_guess(disk, do, writer):
+def test_corrupt_marker_raises_damage_error(disk, do, writer):
     do(("write", 1, b"a"), ("commit", 1), ("plain", b"b"))
     (segment,) = writer.partition.segments
     positions = [position for position, header in segment.headers_from(0) if header.is_control]
@@ -329,7 +329,7 @@ def test_missing_marker_below_the_stable_offset_raises(disk, do, writer):
     assert values(table.read(isolation=UNCOMMITTED)) == [b"a", b"b"]
 
 
-# --- what it costs ------------------------------------------------------------------------------------------------
+# --- cost ---------------------------------------------------------------------------------------------------------
 
 
 def bytes_read(filesystem, isolation):
@@ -340,7 +340,7 @@ def bytes_read(filesystem, isolation):
     return files.bytes_read
 
 
-def test_a_table_without_transactions_costs_no_second_walk(disk, writer):
+def test_table_without_transactions_needs_no_extra_scan(disk, writer):
     for number in range(30):
         writer.in_a_round(writer.plain, b"%d" % number * 200)
 

@@ -1,4 +1,4 @@
-"""A small file is seen whole or not at all, whatever step fails."""
+"""A small file becomes visible whole or not at all, whichever step fails."""
 
 import errno
 
@@ -20,7 +20,7 @@ def filesystem():
 
 
 def fail_at(filesystem, step):
-    """The step-th operation from now on fails; gives the list of the one that did."""
+    """Make the operation with index `step` fail. Return a list that receives the failed operation."""
     failed = []
     steps = iter(range(1_000))
 
@@ -48,7 +48,7 @@ def test_publish_syncs_the_file_before_linking_and_the_directory_after(filesyste
     assert filesystem.read_file("/d/a.json") == b"new"
 
 
-def test_a_replaced_file_is_synced_before_it_has_its_name(filesystem):
+def test_replace_syncs_the_file_before_renaming(filesystem):
     replace(filesystem, "/d", "a.json", b"old", durable=True)
     filesystem.clear()
     replace(filesystem, "/d", "a.json", b"new", durable=True)
@@ -76,7 +76,7 @@ def test_publish_does_not_overwrite_an_existing_name(filesystem):
 
 
 @pytest.mark.parametrize("write", [publish_new, replace])
-def test_a_leftover_of_an_earlier_try_is_overwritten_whole(filesystem, write):
+def test_leftover_temporary_file_is_fully_overwritten(filesystem, write):
     filesystem.open("/d/.a.json.tmp", create=True).write_at((b"a longer leftover",), 0)
     write(filesystem, "/d", "a.json", b"new", durable=True)
 
@@ -104,7 +104,7 @@ def test_failure_at_any_step_leaves_the_whole_file_or_none(filesystem, write, st
         assert names == [], "nothing is left of a refused file"
 
 
-def test_a_tree_is_removed_whole(filesystem):
+def test_remove_tree_removes_everything_below_a_directory(filesystem):
     filesystem.make_directories("/d/x/y/z")
     for path in ("/d/x/a", "/d/x/y/b", "/d/x/y/z/c"):
         filesystem.open(path, create=True)

@@ -23,7 +23,7 @@ async def background():
     executor.shutdown()
 
 
-async def test_the_work_of_a_lane_is_done_in_order_and_lanes_run_side_by_side(background):
+async def test_tasks_are_ordered_within_a_lane_and_lanes_run_concurrently(background):
     slow, quick = background.lane(), background.lane()
     may_end = threading.Event()
     done = []
@@ -57,7 +57,7 @@ async def test_failed_task_is_abandoned_and_the_next_runs(background, caplog, er
     assert "no room" in caplog.text
 
 
-async def test_a_failed_sync_in_the_background_is_final(background):
+async def test_failed_sync_is_reported_to_the_failure_callback(background):
     def fail():
         raise SyncFailedError(5, "Input/output error")
 
@@ -80,6 +80,6 @@ async def test_task_submitted_after_executor_shutdown_is_dropped(background):
     assert results == []
 
 
-async def test_waiting_for_an_idle_lane_returns_at_once(background):
+async def test_waiting_for_an_idle_lane_returns_immediately(background):
     await background.lane().wait()
     await background.wait()

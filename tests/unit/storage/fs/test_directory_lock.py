@@ -1,4 +1,4 @@
-"""One owner for a data directory, across processes and within one."""
+"""A data directory has one owner, across processes and within a process."""
 
 import json
 import os
@@ -48,7 +48,7 @@ def test_second_process_is_rejected_with_the_owners_pid(tmp_path):
     assert told.strip() == str(os.getpid())
 
 
-def test_a_process_that_is_killed_holds_nothing_any_more(tmp_path):
+def test_lock_is_released_when_its_process_is_killed(tmp_path):
     with python(HOLD, tmp_path) as holder:
         assert holder.stdout.readline() == "held\n"
         with pytest.raises(DirectoryLockedError) as caught:
@@ -63,7 +63,7 @@ def test_a_process_that_is_killed_holds_nothing_any_more(tmp_path):
     DirectoryLock(str(tmp_path)).release()
 
 
-def test_within_one_process_it_is_held_once_too(tmp_path):
+def test_second_lock_in_the_same_process_is_rejected(tmp_path):
     with DirectoryLock(str(tmp_path)), pytest.raises(DirectoryLockedError):
         DirectoryLock(str(tmp_path))
 
@@ -86,13 +86,13 @@ def test_empty_lock_file_is_reported_as_another_process(tmp_path, content):
             DirectoryLock(str(tmp_path))
 
 
-def test_a_directory_that_is_missing_is_made(tmp_path):
+def test_missing_directory_is_created(tmp_path):
     DirectoryLock(str(tmp_path / "a" / "b")).release()
 
     assert (tmp_path / "a" / "b" / "lock").exists()
 
 
-def test_a_refused_lock_leaves_no_descriptor_open(tmp_path):
+def test_failed_lock_attempt_leaks_no_descriptor(tmp_path):
     with DirectoryLock(str(tmp_path)):
         before = open_descriptors(tmp_path)
         for _ in range(3):

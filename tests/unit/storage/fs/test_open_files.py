@@ -25,7 +25,7 @@ def opened(filesystem):
     return [operation.path for operation in filesystem.operations if operation.name in {"open", "create"}]
 
 
-def test_a_file_is_opened_once_while_it_stays(filesystem):
+def test_cached_file_is_opened_once(filesystem):
     files = OpenFiles(filesystem, files_max=3)
 
     assert files.get("/d/a") is files.get("/d/a")
@@ -46,7 +46,7 @@ def test_least_recently_used_file_is_evicted_first(filesystem):
     assert opened(filesystem) == ["/d/b"]
 
 
-def test_a_file_in_use_is_never_closed(tmp_path):
+def test_file_in_use_is_never_closed(tmp_path):
     for name in "abc":
         (tmp_path / name).write_text(name)
     files = OpenFiles(OsFilesystem(), files_max=1)
@@ -102,7 +102,7 @@ def test_forgotten_file_is_reopened(filesystem):
         files.get("/d/a")
 
 
-def test_all_files_below_a_directory_are_forgotten_and_no_others(filesystem):
+def test_forget_directory_evicts_only_the_files_below_it(filesystem):
     files = OpenFiles(filesystem, files_max=9)
     for path in ("/d/e/x", "/d/e/y", "/d/ex"):
         files.get(path, create=True)

@@ -1,4 +1,4 @@
-"""Changes that are kept in memory on top of a file system, which stays as it is."""
+"""An overlay keeps changes in memory and leaves the underlying file system unchanged."""
 
 import pytest
 from hypothesis import given
@@ -35,7 +35,7 @@ def below_of(content):
 
 
 def carry_out(filesystem, operation, name, *arguments):
-    """What came of it: nothing, or the kind of the error."""
+    """Apply the operation, and return None or the type of its error."""
     path = f"/data/{name}"
     try:
         match operation, arguments:
@@ -114,7 +114,7 @@ def test_commit_files_can_be_published_in_the_overlay():
         publish_new(overlay, "/data", "a", b"other", durable=True)
 
 
-def test_a_file_needs_its_directory_and_directories_stay_as_they_are():
+def test_overlay_cannot_create_or_remove_directories():
     overlay = OverlayFilesystem(below_of({}))
 
     with pytest.raises(FileNotFoundError):
@@ -126,7 +126,7 @@ def test_a_file_needs_its_directory_and_directories_stay_as_they_are():
         overlay.remove_directory("/data/sub")
 
 
-def test_syncs_have_nothing_to_do():
+def test_syncs_succeed_on_the_overlay():
     overlay = OverlayFilesystem(below_of({"a": b""}))
     file = overlay.open("/data/a")
     file.write_at((b"x",), 0)

@@ -39,7 +39,7 @@ def written():
 
 @pytest.fixture(scope="module")
 def packed(written):
-    """The same with versions 0 to 19 in packs, and without the checkpoints at 8 and 16."""
+    """The same table with versions 0 to 19 in packs, and without the checkpoints at 8 and 16."""
     filesystem = copy_of(written[0])
     pack_all(filesystem)
     return filesystem, written[1]
@@ -54,12 +54,12 @@ def vacuumed(filesystem, keep, **options):
     return vacuum(filesystem, DIRECTORY, versions_keep=keep, **options)
 
 
-# --- what goes, what stays ---------------------------------------------------------------------------------------
+# --- expired and kept versions ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("keep", range(1, VERSIONS + 3))
 @pytest.mark.parametrize("fixture", ["written", "packed"])
-def test_the_versions_to_keep_read_as_before_and_the_oldest_one_is_stated(request, fixture, keep):
+def test_kept_versions_read_as_before_and_the_oldest_is_reported(request, fixture, keep):
     content, state = request.getfixturevalue(fixture)
     filesystem = copy_of(content)
 
@@ -77,7 +77,7 @@ def test_the_versions_to_keep_read_as_before_and_the_oldest_one_is_stated(reques
         assert expired.value.oldest == report.oldest_version
     newest_two = checkpoints(content)[-2:]
     assert set(newest_two) <= set(checkpoints(filesystem))
-    for version in newest_two:  # one of the two may be damaged
+    for version in newest_two:  # recovery must survive the corruption of either one
         damaged = copy_of(filesystem)
         replace_file(damaged, checkpoint_path(version), b"")
         assert reopened_state(damaged) == state
@@ -85,7 +85,7 @@ def test_the_versions_to_keep_read_as_before_and_the_oldest_one_is_stated(reques
 
 @pytest.mark.parametrize(("keep", "oldest"), [(1, 28), (6, 28), (7, 24), (10, 24), (11, 20), (30, 4), (31, 0), (99, 0)])
 def test_remaining_history_starts_with_a_checkpoint(filesystem, keep, oldest):
-    """delta #7205: what a clean-up expires goes, all of it."""
+    """A cleanup must delete every file of an expired version (delta #7205)."""
     report = vacuumed(filesystem, keep)
 
     assert report.oldest_version == oldest
@@ -128,7 +128,7 @@ def test_dry_run_reports_the_plan_and_changes_nothing(request, fixture, keep):
     assert said == vacuumed(filesystem, keep)
 
 
-def test_a_second_time_there_is_nothing_to_do(filesystem):
+def test_second_vacuum_removes_nothing(filesystem):
     assert vacuumed(filesystem, 11).reason == ""
     before = listing(filesystem)
 
@@ -140,7 +140,7 @@ def test_a_second_time_there_is_nothing_to_do(filesystem):
 
 
 def test_without_a_checkpoint_nothing_expires():
-    """delta-rs #2016: a clean-up of a table without a checkpoint destroyed it."""
+    """In delta-rs #2016, a cleanup destroyed a table that had no checkpoint."""
     filesystem, state = write_table(versions=20, checkpoint_interval=1_000)
     before = listing(filesystem)
 
@@ -152,8 +152,8 @@ def test_without_a_checkpoint_nothing_expires():
     assert reopened_state(filesystem) == state
 
 
-def test_commits_that_a_kept_version_is_rebuilt_from_stay():
-    """delta #606: the first checkpoint is at 10, and version 9 is to be kept: all from 0 to 10 stay, too."""
+def test_commits_needed_to_rebuild_a_kept_version_stay():
+    """The first checkpoint is at 10 and version 9 is kept, so commits 0 to 10 stay too (delta #606)."""
     filesystem, _ = write_table(versions=22, checkpoint_interval=10)
     before = listing(filesystem)
     assert checkpoints(filesystem) == [10, 20]
@@ -164,7 +164,7 @@ def test_commits_that_a_kept_version_is_rebuilt_from_stay():
 
 
 def test_keeping_zero_versions_is_rejected(filesystem):
-    """delta #1470: a vacuum that keeps nothing."""
+    """In delta #1470, a vacuum that kept nothing broke the table."""
     before = listing(filesystem)
 
     with pytest.raises(InvariantError):
@@ -173,8 +173,8 @@ def test_keeping_zero_versions_is_rejected(filesystem):
     assert listing(filesystem) == before
 
 
-def test_a_hundred_expired_versions_leave_no_file_behind():
-    """delta #7205: a clean-up that never ran, or left files of expired versions."""
+def test_expired_versions_leave_no_files():
+    """In delta #7205, a cleanup never ran or left files of expired versions."""
     filesystem, _ = write_table(versions=130, checkpoint_interval=10)
 
     vacuumed(filesystem, 25)
@@ -185,7 +185,7 @@ def test_a_hundred_expired_versions_leave_no_file_behind():
     )
 
 
-def test_the_versions_that_are_left_are_packed_later(filesystem, written):
+def test_remaining_versions_can_be_packed_later(filesystem, written):
     vacuumed(filesystem, 20)
     assert loose(filesystem)[0] == 12
 
@@ -208,11 +208,11 @@ def test_interrupted_packing_does_not_block_vacuum(packed):
     check_versions(filesystem, oldest=10, newest=VERSIONS)
 
 
-# --- damage ------------------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("damaged", "oldest"), [(32, 24), (28, 24), (24, 28), (20, 28)])
-def test_a_damaged_checkpoint_does_not_count(filesystem, written, damaged, oldest):
+def test_corrupt_checkpoint_is_not_counted(filesystem, written, damaged, oldest):
     replace_file(filesystem, checkpoint_path(damaged), b'{"version":')
 
     assert vacuumed(filesystem, 1).oldest_version == oldest
@@ -220,7 +220,7 @@ def test_a_damaged_checkpoint_does_not_count(filesystem, written, damaged, oldes
     assert reopened_state(filesystem) == written[1]
 
 
-def test_with_fewer_than_two_good_checkpoints_nothing_expires(filesystem):
+def test_nothing_expires_with_fewer_than_two_valid_checkpoints(filesystem):
     for version in checkpoints(filesystem)[:-1]:
         replace_file(filesystem, checkpoint_path(version), b"")
     before = listing(filesystem)
@@ -236,7 +236,7 @@ def test_with_fewer_than_two_good_checkpoints_nothing_expires(filesystem):
 def test_missing_kept_version_prevents_any_removal(filesystem, missing):
     filesystem.remove(commit_path(missing))
     before = listing(filesystem)
-    if missing == 28:  # the checkpoint of that version stands in for it
+    if missing == 28:  # the checkpoint of that version substitutes for it
         assert vacuumed(filesystem, 1).oldest_version == 28
         return
 
@@ -250,7 +250,7 @@ def test_missing_kept_version_prevents_any_removal(filesystem, missing):
 def test_checkpoint_without_its_bytes_is_not_counted_for_recovery(flush_mode):
     filesystem, _ = write_table(versions=VERSIONS, flush_mode=flush_mode)
     segment = TableReader(filesystem, DIRECTORY).snapshot().segments[-1]
-    filesystem.remove(f"{DIRECTORY}/{segment.name}")  # what it holds was never synced
+    filesystem.remove(f"{DIRECTORY}/{segment.name}")  # its bytes were never synced
     lost = [version for version in checkpoints(filesystem) if version > segment.base]
     assert lost
 
@@ -262,8 +262,8 @@ def test_checkpoint_without_its_bytes_is_not_counted_for_recovery(flush_mode):
     assert reopened_state(filesystem, flush_mode=flush_mode)[3] == segment.base
 
 
-def test_records_that_were_removed_since_do_not_make_a_checkpoint_a_bad_beginning():
-    """It names segments that are gone; but nothing that is kept needs them."""
+def test_checkpoint_that_names_deleted_segments_is_still_a_valid_base():
+    """The kept versions do not need the deleted segments."""
     config = TopicConfig(segment_bytes=250, file_delete_delay_ms=0)
     with DataDirectory(config=config, checkpoint_interval=2) as disk:
         partition = disk.make()
@@ -283,7 +283,7 @@ def test_records_that_were_removed_since_do_not_make_a_checkpoint_a_bad_beginnin
         assert state_of(disk.open()) == state
 
 
-# --- a crash, a power cut, a disk that refuses -------------------------------------------------------------------
+# --- crashes, power cuts and disk errors --------------------------------------------------------------------------
 
 
 def crashed_at(content, keep, step):
@@ -303,7 +303,7 @@ def steps_of_vacuum(content, keep):
 
 
 def check_left(filesystem, keep, state, finished):
-    """Some versions are gone, from the lowest up; what is left is whole; another vacuum comes to the same end."""
+    """Check that only the oldest versions are missing, that the rest work, and that a rerun gives the same files."""
     oldest = TableReader(filesystem, DIRECTORY).oldest_version
     assert oldest <= VERSIONS - keep + 1
     check_versions(filesystem, oldest=oldest, newest=VERSIONS)
@@ -365,12 +365,12 @@ def test_vacuum_reaches_its_fault_points_in_order(filesystem):
     assert passed == [("storage.vacuum.before_unlink", 0), ("storage.vacuum.after_unlink", 1)]
 
 
-# --- beside readers ----------------------------------------------------------------------------------------------
+# --- concurrent readers -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("fixture", ["written", "packed"])
 def test_existing_reader_continues_after_vacuum(request, fixture):
-    """delta-rs #3057: a handle that is older than a clean-up refers to commits that are gone."""
+    """In delta-rs #3057, a handle from before a cleanup referred to deleted commits."""
     filesystem = copy_of(request.getfixturevalue(fixture)[0])
     table = TableReader(filesystem, DIRECTORY)
     vacuumed(filesystem, 1)
@@ -386,7 +386,7 @@ def test_existing_reader_continues_after_vacuum(request, fixture):
 
 
 def test_read_of_a_vacuumed_version_raises_version_expired():
-    """delta #1515: to read changes from an expired version on was a missing file."""
+    """In delta #1515, reading changes from an expired version failed with a missing file."""
     filesystem, _ = write_table(versions=VERSIONS)
     table = TableReader(filesystem, DIRECTORY)
     versions = table.versions()
@@ -399,7 +399,7 @@ def test_read_of_a_vacuumed_version_raises_version_expired():
         TableReader(filesystem, DIRECTORY).read(as_of_version=3)
 
 
-def test_a_search_by_time_that_meets_expired_versions_finds_those_that_are_left(filesystem):
+def test_search_by_time_skips_expired_versions(filesystem):
     table = TableReader(filesystem, DIRECTORY)
     times = [commit.timestamp for commit in table.versions()]
     assert len(set(times)) == VERSIONS + 1

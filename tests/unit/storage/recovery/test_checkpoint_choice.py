@@ -24,11 +24,11 @@ from tests.support.partitions import (
 LOOSE_MODES = [FlushMode.INTERVAL, FlushMode.NONE]
 SEGMENT = f"{DIRECTORY}/{0:020d}.log"
 VALUES = [b"%04d" % number for number in range(7)]
-SETTINGS = {"checkpoint_interval": 3}  # the newest one is of version 6; version 7 comes behind it
+SETTINGS = {"checkpoint_interval": 3}  # the newest checkpoint is of version 6, and version 7 follows it
 
 
 def filled(flush_mode, filesystem=None, **settings):
-    """A data directory whose partition has a version for each of the values."""
+    """Return a data directory whose partition has one version per value."""
     disk = DataDirectory(filesystem, flush_mode=flush_mode, **SETTINGS, **settings)
     partition = disk.make()
     for number, value in enumerate(VALUES):
@@ -53,7 +53,7 @@ def bytes_read_of_segment(filesystem):
     return sum(operation.size for operation in filesystem.operations if operation.path == SEGMENT)
 
 
-# --- bytes that a power cut took behind a checkpoint -----------------------------------------------------------------
+# --- checkpointed bytes lost in a power cut -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
@@ -74,8 +74,8 @@ def test_checkpoint_with_torn_bytes_is_skipped_after_a_power_cut(flush_mode, bat
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_no_byte_that_a_power_cut_changed_is_ever_served(flush_mode):
-    """Of the offsets and the leader epochs, which no CRC covers, neither."""
+def test_bytes_changed_by_a_power_cut_are_never_served(flush_mode):
+    """This includes the base offsets and leader epochs, which no batch CRC covers."""
     written = filled(flush_mode)
     sizes = sizes_of_batches(written.filesystem)
     whole = state_of(written.open())
@@ -125,7 +125,7 @@ def test_synced_checkpointed_bytes_are_not_read():
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 def test_partition_first_opened_at_a_later_startup_is_still_checked(flush_mode, caplog):
-    """The machine has run on since the last start, and yet its bytes are those that the power cut left."""
+    """The machine has not rebooted since the last startup, but the partition was not checked after the power cut."""
     disk = filled(flush_mode)
     spoil(disk.filesystem, 20, bytes(16))
     disk.restart(leader_epoch=1, boot_epoch=1)
@@ -137,7 +137,7 @@ def test_partition_first_opened_at_a_later_startup_is_still_checked(flush_mode, 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 def test_checkpoint_from_this_boot_is_trusted(flush_mode):
-    """Whoever wrote it had looked at what was there before."""
+    """The broker that wrote the checkpoint had already checked the earlier bytes."""
     filesystem = CountingFilesystem(MemoryFilesystem())
     disk = filled(flush_mode, filesystem)
     disk.restart(leader_epoch=1, boot_epoch=1)
@@ -152,7 +152,7 @@ def test_checkpoint_from_this_boot_is_trusted(flush_mode):
     assert bytes_read_of_segment(filesystem) < sum(sizes_of_batches(filesystem)) // 2
 
 
-def test_the_bytes_of_a_large_segment_are_read_a_bounded_piece_at_a_time():
+def test_large_segment_is_checked_in_bounded_chunks():
     filesystem = CountingFilesystem(MemoryFilesystem())
     disk = DataDirectory(filesystem, flush_mode=FlushMode.NONE, checkpoint_interval=1)
     partition = disk.make()
@@ -168,7 +168,7 @@ def test_the_bytes_of_a_large_segment_are_read_a_bounded_piece_at_a_time():
     assert max(pieces) <= 1024 * 1024
 
 
-# --- checkpoints that do not belong here ---------------------------------------------------------------------------
+# --- foreign checkpoints ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)

@@ -53,7 +53,7 @@ def values_up_to(count):
 
 
 def filled(versions=25, *, config=None, **settings):
-    """A data directory with one partition of so many versions, two producers taking turns."""
+    """Return a data directory and its partition, with this many versions written alternately by two producers."""
     disk = DataDirectory(config=config, **settings)
     partition = disk.make()
     for number in range(versions):
@@ -64,18 +64,18 @@ def filled(versions=25, *, config=None, **settings):
 
 
 def damaged(document):
-    """The document with one digit changed: it still parses, its checksum no longer holds."""
+    """Return the file with one number changed, so that it parses but fails its checksum."""
     text = document.replace(b'"end_offset":', b'"end_offset":1', 1).replace(b'"next_offset":', b'"next_offset":1', 1)
     assert text != document
     return text
 
 
-# --- after a clean end and after a crash -------------------------------------------------------------------------
+# --- after a clean stop and after a crash -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("versions", [0, 1, 9, 10, 11, 25])
-def test_a_partition_opens_as_it_was_left(flush_mode, versions, caplog):
+def test_partition_reopens_with_the_same_state(flush_mode, versions, caplog):
     disk, partition = filled(versions, flush_mode=flush_mode)
     before = state_of(partition)
     disk.restart()
@@ -87,7 +87,7 @@ def test_a_partition_opens_as_it_was_left(flush_mode, versions, caplog):
     assert caplog.text == ""
 
 
-def test_a_partition_opens_the_same_from_a_checkpoint_and_from_a_full_replay():
+def test_checkpoint_and_full_replay_give_the_same_state():
     disk, _ = filled(25, config=TopicConfig(segment_bytes=400))
     other = DataDirectory(copy_of(disk.filesystem), config=disk.config)
     remove_checkpoints(other.filesystem)
@@ -163,7 +163,7 @@ def test_commits_before_the_checkpoint_are_not_needed():
     assert state_of(disk.open()) == before
 
 
-def test_without_any_checkpoint_that_holds_and_without_version_0_nothing_can_be_opened():
+def test_open_fails_without_a_valid_checkpoint_and_version_0():
     disk, _ = filled(25)
     disk.filesystem.remove(commit_path(0))
     for version in (10, 20):
@@ -192,7 +192,7 @@ def test_without_any_checkpoint_that_holds_and_without_version_0_nothing_can_be_
     ids=["missing", "empty", "torn", "without its newline", "CRC broken", "not UTF-8", "twice"],
 )
 @pytest.mark.parametrize("version", [22, 24])
-def test_a_commit_that_is_not_whole_is_damage_that_names_version_and_file(version, damage):
+def test_corrupt_or_missing_commit_fails_and_names_the_file(version, damage):
     disk, _ = filled(25)
     content = damage(disk.filesystem.read_file(commit_path(version)))
     if content is None:
@@ -220,7 +220,7 @@ def test_gap_after_the_checkpoint_names_the_missing_version():
     assert caught.value.hint
 
 
-def test_a_version_of_another_history_does_not_follow():
+def test_commit_of_another_history_is_rejected():
     disk, _ = filled(25)
     other, _ = filled(25, node_id=2)
     replace_file(disk.filesystem, commit_path(24), other.filesystem.read_file(commit_path(24)))
@@ -231,7 +231,7 @@ def test_a_version_of_another_history_does_not_follow():
 
 
 @pytest.mark.parametrize("checkpoints", [True, False])
-def test_missing_bytes_are_damage_that_names_the_segment(checkpoints):
+def test_missing_bytes_fail_and_name_the_segment(checkpoints):
     disk, partition = filled(20)
     if not checkpoints:
         remove_checkpoints(disk.filesystem)
@@ -245,7 +245,7 @@ def test_missing_bytes_are_damage_that_names_the_segment(checkpoints):
 
 
 @pytest.mark.parametrize("checkpoints", [True, False])
-def test_a_missing_segment_is_damage_that_names_it(checkpoints):
+def test_missing_segment_fails_and_is_named(checkpoints):
     disk, _ = filled(20)
     if not checkpoints:
         remove_checkpoints(disk.filesystem)
@@ -275,7 +275,7 @@ def test_invalid_batch_bytes_error_names_the_position():
         disk.open()
 
 
-def test_a_directory_without_a_delta_log_is_damage():
+def test_empty_or_missing_delta_log_raises_damage_error():
     disk, _ = filled(3)
     for name in names(disk):
         disk.filesystem.remove(f"{DELTA_LOG}/{name}")
@@ -290,11 +290,11 @@ def test_a_directory_without_a_delta_log_is_damage():
     assert told.value.hint
 
 
-# --- what is behind the end --------------------------------------------------------------------------------------
+# --- bytes past the committed end ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("surplus", [b"x", bytes(1_000), bytes(batch_of(b"never acknowledged"))])
-def test_in_commit_mode_bytes_of_no_version_are_cut_off(surplus, caplog):
+def test_uncommitted_bytes_are_truncated_in_commit_mode(surplus, caplog):
     disk, partition = filled(7)
     before, size = state_of(partition), partition.segments[0].size
     disk.filesystem.open(SEGMENT).write_at((surplus,), size)
@@ -310,7 +310,7 @@ def test_in_commit_mode_bytes_of_no_version_are_cut_off(surplus, caplog):
 
 
 def test_unpublished_group_commit_is_discarded():
-    """A crash between the bytes and the delta commit."""
+    """The crash comes between the segment write and the delta commit."""
     disk, partition = filled(7)
     before = state_of(partition)
     disk.append(partition, batch_of(b"never acknowledged"))
@@ -321,7 +321,7 @@ def test_unpublished_group_commit_is_discarded():
     assert state_of(disk.open()) == before
 
 
-def test_segments_of_no_version_and_their_indexes_are_removed():
+def test_uncommitted_segments_and_their_indexes_are_removed():
     disk, partition = filled(7)
     before = state_of(partition)
     for name in (f"{7:020d}.log", f"{7:020d}.index", f"{9:020d}.timeindex", f"{12:020d}.g1.log", ".x.tmp"):
@@ -339,11 +339,11 @@ def test_segments_of_no_version_and_their_indexes_are_removed():
     assert not any(name.startswith(".") for name in names(disk))
 
 
-# --- interval and none: what a power cut may have taken ----------------------------------------------------------
+# --- flush modes interval and none: losses in a power cut ---------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_valid_tail_without_a_version_is_adopted_as_one(flush_mode, caplog):
+def test_valid_tail_is_adopted_as_a_new_version(flush_mode, caplog):
     disk, partition = filled(12, flush_mode=flush_mode)
     disk.commit(partition, sequenced(0, 6, value(12)), sequenced(1, 6, value(13)))
     disk.restart()
@@ -361,7 +361,7 @@ def test_a_valid_tail_without_a_version_is_adopted_as_one(flush_mode, caplog):
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_of_a_torn_tail_the_whole_batches_are_adopted_and_the_rest_is_cut_off(flush_mode):
+def test_torn_tail_keeps_its_complete_batches_and_truncates_the_rest(flush_mode):
     disk, partition = filled(3, flush_mode=flush_mode)
     disk.commit(partition, batch_of(b"whole"))
     size = partition.segments[0].size
@@ -385,7 +385,7 @@ def test_of_a_torn_tail_the_whole_batches_are_adopted_and_the_rest_is_cut_off(fl
     ],
     ids=["CRC broken", "of another offset", "zeros", "behind a gap"],
 )
-def test_a_tail_that_is_not_valid_is_not_adopted(make_tail):
+def test_invalid_tail_is_not_adopted(make_tail):
     disk, partition = filled(3, flush_mode=FlushMode.NONE)
     before = state_of(partition)
     tail = make_tail(_at_offset(batch_of(b"x"), 3))
@@ -406,7 +406,7 @@ def _with_byte_changed(batch, position):
     return batch
 
 
-def test_a_tail_over_several_segments_is_adopted_whole():
+def test_tail_over_several_segments_is_adopted_whole():
     disk, partition = filled(2, flush_mode=FlushMode.NONE, config=TopicConfig(segment_bytes=200))
     disk.commit(partition, *batches_of(9, size=40))
     assert len(partition.segments) > 4
@@ -421,7 +421,7 @@ def test_a_tail_over_several_segments_is_adopted_whole():
     assert disk.commit(reopened, batch_of(b"next")) == 11
 
 
-def test_a_tail_with_nothing_before_it_is_adopted():
+def test_tail_of_an_empty_table_is_adopted():
     disk = DataDirectory(flush_mode=FlushMode.NONE)
     disk.commit(disk.make(), *batches_of(3))
     disk.restart()
@@ -456,7 +456,7 @@ def test_trailing_versions_without_their_bytes_are_dropped_with_a_warning(flush_
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_zeros_where_the_bytes_of_trailing_versions_were_are_missing_bytes_too(flush_mode):
+def test_zeroed_bytes_of_trailing_versions_count_as_missing(flush_mode):
     disk, partition = filled(14, flush_mode=flush_mode)
     size = partition.segments[0].size // 14
     disk.filesystem.open(SEGMENT).write_at((bytes(3 * size),), 11 * size)
@@ -469,7 +469,7 @@ def test_zeros_where_the_bytes_of_trailing_versions_were_are_missing_bytes_too(f
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_torn_trailing_version_is_dropped_and_its_bytes_get_a_new_one(flush_mode, caplog):
+def test_torn_trailing_version_is_dropped_and_its_bytes_are_adopted(flush_mode, caplog):
     disk, _ = filled(14, flush_mode=flush_mode)
     replace_file(disk.filesystem, commit_path(14), b"")
     disk.restart()
@@ -563,8 +563,8 @@ def test_temporary_commit_that_does_not_follow_is_discarded(flush_mode, caplog):
     assert not any(name.startswith(".") for name in names(disk))
 
 
-def test_versions_that_were_synced_are_never_dropped():
-    """Those from before the mode was changed to one without syncs."""
+def test_synced_versions_are_never_dropped():
+    """These versions were written before the flush mode changed to one without syncs."""
     disk, partition = filled(8)
     disk.restart(flush_mode=FlushMode.NONE)
     partition = disk.open()
@@ -588,7 +588,7 @@ def recorded_modes(disk):
 
 @pytest.mark.parametrize("after", FlushMode)
 @pytest.mark.parametrize("before", FlushMode)
-def test_a_new_flush_mode_is_recorded_before_the_first_append_under_it(before, after):
+def test_new_flush_mode_is_recorded_before_the_first_append(before, after):
     disk, _ = filled(3, flush_mode=before)
     disk.restart(flush_mode=after)
     reopened = disk.open()
@@ -623,8 +623,8 @@ def test_flush_mode_change_is_durable_before_the_next_append():
     assert ("sync_directory", DELTA_LOG) in done[recorded:]
 
 
-def test_a_restart_without_syncs_costs_no_sync_of_the_whole_history():
-    """Only what is adopted is synced: its version is."""
+def test_restart_in_flush_mode_none_does_not_sync_the_whole_history():
+    """Only the adopted bytes and their new version are synced."""
     filesystem = CountingFilesystem(MemoryFilesystem())
     disk = DataDirectory(filesystem, flush_mode=FlushMode.NONE)
     partition = disk.make()
@@ -640,10 +640,10 @@ def test_a_restart_without_syncs_costs_no_sync_of_the_whole_history():
     assert values_of(disk.open())[-1] == b"not published"
 
 
-# --- a version put in place by hand ------------------------------------------------------------------------------
+# --- externally written versions ----------------------------------------------------------------------------------
 
 
-def test_a_valid_version_put_in_place_by_hand_is_served_after_reopening():
+def test_valid_external_version_is_served_after_reopening():
     disk, _ = filled(7)
     put_version_in_place(disk.filesystem, DIRECTORY, b"by", b"hand")
     disk.restart()
@@ -674,7 +674,7 @@ def test_conflicting_version_stops_only_that_partition():
     assert disk.commit(other, batch_of(b"y")) == 1
 
 
-def test_a_damaged_partition_stays_closed_alone():
+def test_corrupt_partition_does_not_affect_the_others():
     disk, _ = filled(7)
     others = TopicPartition("others", 0)
     disk.commit(disk.make(others), batch_of(b"x"))

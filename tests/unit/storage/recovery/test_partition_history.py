@@ -48,7 +48,7 @@ def filled(versions, *, key=None, **settings):
 
 
 def chosen(filesystem):
-    """The version of the checkpoint a start begins from."""
+    """Return the version of the checkpoint that recovery starts from."""
     files = SegmentFiles(filesystem, OpenFiles(filesystem, files_max=10))
     return recover(filesystem, files, DIRECTORY, name="orders-0", boot_epoch=None).checkpoint_version
 
@@ -69,13 +69,13 @@ def test_full_replay_is_chosen_without_a_checkpoint():
     assert chosen(disk.filesystem) is None
 
 
-# --- of another history --------------------------------------------------------------------------------------------
+# --- foreign checkpoints and commits ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("key", [OTHER_PARTITION, OTHER_TOPIC])
 @pytest.mark.parametrize("versions", [20, 25])
 def test_checkpoint_of_another_partition_is_skipped(versions, key, caplog):
-    """At the end of the log and with commits behind it; its segments are called and sized as ours are."""
+    """The foreign checkpoint has the same segment names and sizes. It is tested with and without later commits."""
     disk, partition = filled(versions)
     other, _ = filled(versions, key=key)
     directory = f"/data/topic={key.topic}-part={key.partition}/_delta_log"
@@ -132,7 +132,7 @@ def test_version_0_of_another_partition_is_rejected(changes):
         chosen(disk.filesystem)
 
 
-def test_a_topic_of_a_long_name_is_known_by_its_metadata():
+def test_long_topic_name_is_matched_by_its_metadata():
     key = TopicPartition("o" * 240, 0)
     disk, partition = filled(12, key=key)
     disk.restart()
@@ -148,7 +148,7 @@ def test_topic_id_mismatch_is_detected_by_the_catalog():
         disk.open()
 
 
-# --- without its bytes ---------------------------------------------------------------------------------------------
+# --- missing checkpointed bytes -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("segment", [0, 1, -1])
@@ -171,11 +171,11 @@ def test_missing_checkpointed_bytes_fail_in_commit_mode(segment, what):
     assert "backup" in told.value.hint
 
 
-# --- what lies below it --------------------------------------------------------------------------------------------
+# --- versions below the checkpoint --------------------------------------------------------------------------------
 
 
 def test_missing_version_below_the_checkpoint_only_warns(caplog):
-    """A gap that is only seen when somebody reads the past, if ever (delta #7052, https://github.com/delta-io/delta)."""
+    """Otherwise only a read of an old version would find the gap (delta #7052, https://github.com/delta-io/delta)."""
     disk, partition = filled(25)
     disk.filesystem.remove(commit_path(7))
     disk.restart()
@@ -184,7 +184,7 @@ def test_missing_version_below_the_checkpoint_only_warns(caplog):
     assert re.search(f"version 7 is missing.*{commit_path(7)}", caplog.text)
 
 
-def test_versions_that_have_expired_are_not_missed(caplog):
+def test_expired_versions_cause_no_warning(caplog):
     disk, partition = filled(25)
     for version in range(12):
         disk.filesystem.remove(commit_path(version))

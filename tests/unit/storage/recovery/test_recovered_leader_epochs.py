@@ -1,7 +1,7 @@
-"""Leader epochs after any recovery are those that the batches themselves tell (KAFKA-10706).
+"""After any recovery, the leader epochs match those in the batches (KAFKA-10706).
 
-Apache Kafka's epoch cache kept entries from behind the point to which the log was truncated
-(https://github.com/apache/kafka/pull/9633); followers and consumers were then told of offsets that were not there.
+Apache Kafka's epoch cache kept entries past the truncation point (https://github.com/apache/kafka/pull/9633), so
+followers and consumers were given offsets that did not exist.
 """
 
 import pytest
@@ -18,7 +18,7 @@ from tests.support.partitions import (
     replace_file,
 )
 
-CONFIG = TopicConfig(segment_bytes=250)  # two batches to a segment
+CONFIG = TopicConfig(segment_bytes=250)  # two batches per segment
 LOOSE_MODES = [FlushMode.INTERVAL, FlushMode.NONE]
 
 
@@ -27,7 +27,7 @@ def epochs_of(partition):
 
 
 def rebuilt(partition):
-    """The epochs of a log as its batches tell them, from the log start on."""
+    """Compute the leader epochs from the batch headers, starting at the log start offset."""
     found = []
     for segment in partition.segments:
         for _, header in segment.headers_from(0):
@@ -49,7 +49,7 @@ def start(disk, leader_epoch):
 
 
 def grown(flush_mode, *, epochs=(0, 2, 3, 7), each=3):
-    """A partition that several leaders have written to; the one of epoch 5 wrote nothing."""
+    """Return a partition written by several leaders. The leader of epoch 5 wrote nothing."""
     disk = DataDirectory(config=CONFIG, flush_mode=flush_mode, checkpoint_interval=4)
     disk.create()
     for epoch in epochs:
@@ -119,7 +119,7 @@ def test_adopted_version_has_the_newest_batchs_epoch(flush_mode, lost):
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_after_an_adoption_under_one_leader_the_batches_and_the_table_agree(flush_mode):
+def test_leader_epochs_match_the_batches_after_adopting_one_leaders_tail(flush_mode):
     disk, partition = grown(flush_mode, epochs=(0, 2, 3))
     disk.commit(partition, batch_of(b"not published"), batch_of(b"nor this"))
     assert partition.table.next_offset == 9
@@ -147,7 +147,7 @@ def test_leader_epochs_are_right_after_record_deletion(flush_mode, log_start, ke
     assert before[0][1] == log_start
 
 
-def test_after_all_records_have_been_removed_the_newest_is_known():
+def test_newest_epoch_survives_deletion_of_all_records():
     disk, partition = grown(FlushMode.COMMIT)
     disk.move_log_start(partition, 12)
 
@@ -160,7 +160,7 @@ def test_after_all_records_have_been_removed_the_newest_is_known():
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 def test_dropped_batches_of_an_older_leader_do_not_reappear(flush_mode):
-    """A power cut may undo the truncation that took it away."""
+    """A power cut can undo the truncation that dropped them."""
     disk, partition = grown(flush_mode, epochs=(0, 2))
     disk.commit(partition, batch_of(b"%040d" % 6))
     dropped = copy_of(disk.filesystem).read_file(f"{DIRECTORY}/{6:020d}.log")

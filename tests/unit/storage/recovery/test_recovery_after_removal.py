@@ -29,7 +29,7 @@ from tests.support.partitions import (
     values_of,
 )
 
-CONFIG = TopicConfig(segment_bytes=250)  # two batches to a segment
+CONFIG = TopicConfig(segment_bytes=250)  # two batches per segment
 LOOSE_MODES = [FlushMode.INTERVAL, FlushMode.NONE]
 
 
@@ -53,7 +53,7 @@ def append(disk, partition, count):
 
 
 def trimmed(*, before, log_start, after, **settings):
-    """A data directory with a partition that was appended to, trimmed and appended to; files of segments stay."""
+    """Append, move the log start, and append again. The files of removed segments remain."""
     disk = DataDirectory(config=CONFIG, **settings)
     partition = disk.make()
     append(disk, partition, before)
@@ -72,7 +72,7 @@ def recovered(filesystem):
     return recover(filesystem, files, DIRECTORY, name="orders-0", boot_epoch=None)
 
 
-# --- the files of removed segments are still there -----------------------------------------------------------------
+# --- the files of removed segments still exist --------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
@@ -91,7 +91,7 @@ def test_every_recovery_path_agrees_after_record_deletion(flush_mode, log_start,
     assert reopened(disk, without_any) == state_of(partition)
 
 
-def test_the_files_of_removed_segments_stay_and_are_named():
+def test_files_of_removed_segments_are_kept_and_reported():
     disk, _ = trimmed(before=9, log_start=5, after=3)
     files = sorted(disk.filesystem.list_names(DIRECTORY))
 
@@ -102,7 +102,7 @@ def test_the_files_of_removed_segments_stay_and_are_named():
     assert sorted(disk.filesystem.list_names(DIRECTORY)) == files
 
 
-def test_once_all_is_removed_the_next_append_begins_a_segment():
+def test_append_after_removal_of_all_segments_starts_a_new_segment():
     disk, partition = trimmed(before=5, log_start=5, after=0)
     assert recovered(copy_of(disk.filesystem)).segments == []
     disk.restart()
@@ -118,7 +118,7 @@ def test_once_all_is_removed_the_next_append_begins_a_segment():
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_a_tail_is_adopted_behind_a_table_without_any_segment(flush_mode):
+def test_tail_is_adopted_by_a_table_without_segments(flush_mode):
     disk, partition = trimmed(before=5, log_start=5, after=0, flush_mode=flush_mode)
     disk.commit(partition, batch_of(b"not published"))
     disk.restart()
@@ -130,7 +130,7 @@ def test_a_tail_is_adopted_behind_a_table_without_any_segment(flush_mode):
 
 
 def put_commit(filesystem, *operations, content=b"", end_offset, log_start_offset):
-    """The next version, as somebody who knows the format would write it."""
+    """Write the next version directly, as an external writer would."""
     before = newest_commit(filesystem)
     commit = DeltaCommit(
         version=before.commit.version + 1,
@@ -149,7 +149,7 @@ def put_commit(filesystem, *operations, content=b"", end_offset, log_start_offse
     replace_file(filesystem, commit_path(commit.version), encode_commit(commit).document)
 
 
-def test_a_version_may_add_to_a_segment_remove_it_and_begin_another():
+def test_version_can_add_to_a_segment_remove_it_and_start_another():
     disk, partition = trimmed(before=1, log_start=0, after=0)
     size = partition.segments[0].size
     first, second = sequenced(1, 0, b"into the first"), sequenced(1, 1, b"into the second")
@@ -198,7 +198,7 @@ def operation(kind, base, position, size, *, offset):
     )
 
 
-def test_a_rewritten_segment_keeps_its_name():
+def test_rewritten_segment_keeps_its_name():
     disk, _ = trimmed(before=2, log_start=0, after=0)
     put_version(disk.filesystem, batch_of(b"rewritten"), segment=f"{2:020d}.g3.log")
     disk.restart()
@@ -212,8 +212,8 @@ def test_a_rewritten_segment_keeps_its_name():
     assert state_of(disk.open()) == before
 
 
-def test_another_generation_of_a_segment_waits_for_its_removal():
-    """What a rewriting leaves that was not committed, or has been replaced since."""
+def test_other_generation_of_a_segment_is_reported_for_later_removal():
+    """An uncommitted or superseded rewrite leaves such files."""
     disk, _ = trimmed(before=3, log_start=0, after=0)
     for name in (f"{0:020d}.g1.log", f"{0:020d}.g1.index"):
         replace_file(disk.filesystem, f"{DIRECTORY}/{name}", b"?")
@@ -222,7 +222,7 @@ def test_another_generation_of_a_segment_waits_for_its_removal():
     assert disk.filesystem.exists(f"{DIRECTORY}/{0:020d}.g1.index")
 
 
-# --- they are gone -------------------------------------------------------------------------------------------------
+# --- the files of removed segments are deleted --------------------------------------------------------------------
 
 
 def without(filesystem, *bases):
@@ -234,7 +234,7 @@ def without(filesystem, *bases):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_removed_bytes_that_an_older_checkpoint_has_counted_already_are_not_missed(flush_mode):
+def test_deleted_segments_covered_by_an_older_checkpoint_are_not_needed(flush_mode):
     disk, partition = trimmed(before=13, log_start=8, after=10, flush_mode=flush_mode)
     assert disk.filesystem.exists(checkpoint_path(10)), "of before the removal by version 14"
     replace_file(disk.filesystem, checkpoint_path(20), b"")
@@ -260,8 +260,8 @@ def test_replay_of_removed_bytes_fails_and_suggests_restoring_a_checkpoint(flush
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
-def test_the_version_that_removed_a_file_which_is_gone_is_not_dropped(flush_mode):
-    """Without it the table would name the file again."""
+def test_version_that_removed_a_deleted_file_is_not_dropped(flush_mode):
+    """Without that version, the table would refer to the deleted file again."""
     disk, _ = trimmed(before=13, log_start=8, after=10, flush_mode=flush_mode)
     replace_file(disk.filesystem, checkpoint_path(20), b"")
     replace_file(disk.filesystem, commit_path(12), b"")

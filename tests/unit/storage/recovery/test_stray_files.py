@@ -13,7 +13,7 @@ END = 10
 
 
 def left_of(*names, filesystem=None, directory=DIRECTORY):
-    """What a sweep leaves of files of these names and of the table's own, and what it tells."""
+    """Run the cleanup on the table's files and these names. Return the names left, and the reported segments."""
     filesystem = filesystem or MemoryFilesystem()
     filesystem.make_directories(directory)
     for name in (*TABLE, *names):
@@ -40,7 +40,7 @@ def test_segments_of_the_table_are_kept():
     assert left_of(*indexes) == (sorted(indexes), [])
 
 
-def test_segments_that_were_removed_stay_with_their_indexes_and_are_named_in_order():
+def test_removed_segments_keep_their_indexes_and_are_reported_in_order():
     removed = [f"{number:020d}.{kind}" for number in (0, 2) for kind in ("index", "log")]
     other_generations = [f"{4:020d}.g1.log", f"{8:020d}.log", f"{8:020d}.g1.timeindex", f"{8:020d}.g1.log"]
 
@@ -53,7 +53,7 @@ def test_segments_that_were_removed_stay_with_their_indexes_and_are_named_in_ord
 @pytest.mark.parametrize("kind", ["index", "timeindex", "txnindex"])
 @pytest.mark.parametrize("base", [f"{0:020d}", f"{2:020d}.g1", f"{4:020d}.g1", f"{8:020d}"])
 def test_index_without_a_segment_is_removed(base, kind):
-    """A power cut between the removal of a segment's files."""
+    """A power cut can come between the deletions of a segment's files."""
     assert left_of(f"{base}.{kind}") == ([], [])
 
 
@@ -65,7 +65,7 @@ def test_unknown_files_are_kept(name):
 
 
 def test_directory_with_a_temporary_name_is_kept(tmp_path, caplog):
-    """Snapshots of a network file system are seen as a directory that begins with a dot."""
+    """A network file system shows its snapshots as a directory whose name starts with a dot."""
     (tmp_path / ".snapshot").mkdir()
 
     assert left_of(filesystem=OsFilesystem(), directory=str(tmp_path)) == ([".snapshot"], [])

@@ -35,7 +35,7 @@ def aborted(rows=ROWS):
 
 
 def write_some(disk):
-    """Two segments, the first one sealed; transactions of each, and one over both of them."""
+    """Write aborted transactions to a sealed and an active segment, and leave one transaction open."""
     writer = TransactionalWriter(disk, disk.make())
     for name, *args in (
         ("write", 1, b"a" * 30),
@@ -104,7 +104,7 @@ def test_aborted_transactions_are_found_in_every_segment(disk):
     assert partition.committed.aborted_transactions(8, 9) == aborted(ROWS[2:])
 
 
-def test_nothing_is_known_of_a_marker_before_it_is_committed(disk):
+def test_abort_marker_is_invisible_until_it_is_committed(disk):
     writer = TransactionalWriter(disk, disk.make())
     writer.in_a_round(writer.write, 1, b"a")
 
@@ -115,7 +115,7 @@ def test_nothing_is_known_of_a_marker_before_it_is_committed(disk):
     assert (found(writer.partition), writer.partition.last_stable_offset) == (aborted([(1, 0, 1, 2)]), 2)
 
 
-def test_a_sealed_segment_keeps_its_rows_in_its_file_alone(disk):
+def test_sealed_segment_keeps_no_rows_in_memory(disk):
     partition = write_some(disk)
 
     content = rows_of(disk, FIRST)
@@ -124,7 +124,7 @@ def test_a_sealed_segment_keeps_its_rows_in_its_file_alone(disk):
     assert (len(sealed.aborted), len(sealed.aborted._memory)) == (2, 0)
 
 
-def test_the_memory_of_a_segment_that_grows_does_not_hold_what_checkpoints_have_written():
+def test_active_segment_drops_checkpointed_rows_from_memory():
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem, config=TopicConfig(segment_bytes=1_000_000), checkpoint_interval=5) as disk:
         writer = TransactionalWriter(disk, disk.make())
@@ -141,7 +141,7 @@ def test_the_memory_of_a_segment_that_grows_does_not_hold_what_checkpoints_have_
         assert reads_of(filesystem) == before
 
 
-def test_a_segment_without_aborted_transactions_has_no_file(disk):
+def test_segment_without_aborted_transactions_has_no_index_file(disk):
     writer = TransactionalWriter(disk, disk.make())
     for _ in range(8):
         writer.in_a_round(writer.write, 1, b"a" * 60)
@@ -159,7 +159,7 @@ def test_index_corrupted_at_run_time_is_rebuilt(disk, how):
     assert found(partition) == aborted()
 
 
-def test_removed_segments_take_their_rows_along(disk):
+def test_removing_a_segment_removes_its_rows(disk):
     partition = write_some(disk)
 
     disk.move_log_start(partition, 6)
@@ -174,7 +174,7 @@ def test_removed_segments_take_their_rows_along(disk):
     assert not [name for name in disk.filesystem.list_names(DIRECTORY) if name.startswith("0" * 20)]
 
 
-# --- after a start --------------------------------------------------------------------------------------------------
+# --- after a restart ----------------------------------------------------------------------------------------------
 
 
 def test_recovery_finds_all_aborted_transactions(disk):
@@ -243,7 +243,7 @@ def test_rebuilt_row_starts_at_the_first_remaining_offset():
         assert found(reopen(disk)) == aborted([(1, 2, 3, 4)])
 
 
-def test_a_marker_in_a_version_that_cannot_be_read_is_damage():
+def test_corrupt_marker_fails_recovery():
     with DataDirectory(config=SMALL, checkpoint_interval=100) as disk:
         write_some(disk)
         path = f"{DIRECTORY}/{0:020d}.log"
@@ -256,7 +256,7 @@ def test_a_marker_in_a_version_that_cannot_be_read_is_damage():
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_rows_that_a_checkpoint_counts_survive_a_power_cut(flush_mode, caplog):
+def test_checkpointed_rows_survive_a_power_cut(flush_mode, caplog):
     filesystem = FailingFilesystem()
     with DataDirectory(filesystem, config=SMALL, checkpoint_interval=1, flush_mode=flush_mode) as disk:
         partition = disk.make()
@@ -302,7 +302,7 @@ def test_checkpoint_counts_aborted_rows_and_lists_open_transactions():
 
 
 def test_long_transaction_lookup_batches_its_row_reads():
-    """While it is open the last stable offset stands, so no row ends the search before that of its own marker."""
+    """An open transaction holds back the last stable offset, so the search runs until that transaction's row."""
     config = TopicConfig(segment_bytes=100_000)
     filesystem = CountingFilesystem(MemoryFilesystem())
     with DataDirectory(filesystem, config=config, checkpoint_interval=1000) as disk:

@@ -29,7 +29,7 @@ PATH = f"{DIRECTORY}/{SEGMENT}"
 
 
 def placed(*batches, offset=0, leader_epoch=0):
-    """Batches as they stand in a segment, one record each."""
+    """Assign consecutive offsets to single-record batches, as in a segment."""
     for number, batch in enumerate(batches):
         assign_offset(batch, decode_header(batch), base_offset=offset + number, leader_epoch=leader_epoch)
     return list(map(bytes, batches))
@@ -49,7 +49,7 @@ def walked(file, start, end):
     ]
 
 
-# --- walking -------------------------------------------------------------------------------------------------------
+# --- scanning -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("sizes", [[10], [10, 20, 30], [600_000] * 5, [3_000_000, 10, 3_000_000], [1_048_515, 10]])
@@ -64,7 +64,7 @@ def test_scan_yields_each_batch_with_its_position_and_bytes(sizes):
     assert [offset for _, offset, _ in found] == list(range(len(batches)))
 
 
-def test_no_more_is_read_at_once_than_a_window_or_a_batch():
+def test_scan_reads_at_most_one_window_or_batch_at_a_time():
     batches = placed(*(batch_of(bytes(100_000)) for _ in range(50)), batch_of(bytes(2_000_000)))
     filesystem = CountingFilesystem(MemoryFilesystem())
     file = file_of(b"".join(batches), filesystem)
@@ -79,7 +79,7 @@ def test_no_more_is_read_at_once_than_a_window_or_a_batch():
 
 
 @pytest.mark.parametrize("missing", [1, 20, 61, 70])
-def test_a_batch_that_is_not_whole_ends_the_walk(missing):
+def test_incomplete_batch_ends_the_scan(missing):
     whole, cut = placed(batch_of(b"whole"), batch_of(b"cut"))
     content = whole + cut
 
@@ -101,7 +101,7 @@ def test_scan_raises_if_the_file_is_shorter_than_expected():
         walked(file_of(content), 0, 10 * len(content))
 
 
-# --- what is committed ---------------------------------------------------------------------------------------------
+# --- committed bytes ----------------------------------------------------------------------------------------------
 
 
 def add_of(content, *, offset=0, records=1, position=0, segment=SEGMENT):
@@ -141,7 +141,7 @@ def check(commit, *contents):
     return check_added_bytes(SegmentFiles(filesystem, OpenFiles(filesystem, files_max=10)), DIRECTORY, commit)
 
 
-def test_the_batches_of_all_adds_are_given_in_order():
+def test_batches_of_all_adds_are_returned_in_order():
     batches = placed(*(batch_of(b"%d" % number) for number in range(3)))
     first, second = batches[0] + batches[1], batches[2]
     adds = add_of(first, records=2), add_of(second, offset=2, segment=f"{2:020d}.log")
@@ -155,7 +155,7 @@ def test_the_batches_of_all_adds_are_given_in_order():
     ]
 
 
-def test_a_version_without_bytes_needs_none():
+def test_version_without_adds_needs_no_bytes():
     remove = Operation(
         type="remove",
         origin_id=1,
@@ -229,7 +229,7 @@ def test_huge_declared_size_is_not_allocated(position, size):
         check(commit_of(add, content=CONTENT), (SEGMENT, CONTENT))
 
 
-# --- what is behind it ---------------------------------------------------------------------------------------------
+# --- the uncommitted tail -----------------------------------------------------------------------------------------
 
 
 def adopted(content, *, next_offset=0, leader_epoch=0, start=0):
@@ -237,19 +237,19 @@ def adopted(content, *, next_offset=0, leader_epoch=0, start=0):
     return [found.header.base_offset for found in tail]
 
 
-def test_a_valid_tail_is_found_whole_from_where_it_begins():
+def test_valid_tail_is_found_from_its_start_position():
     assert adopted(CONTENT) == [0, 1]
     assert adopted(b"?" * 100 + CONTENT, start=100) == [0, 1]
     assert adopted(b"") == []
 
 
 @pytest.mark.parametrize("position", [7, 16, 17, 21, 30, 60, len(BATCHES[1]) - 1])
-def test_the_tail_ends_before_the_first_batch_that_is_not_as_it_was_written(position):
+def test_tail_ends_before_the_first_corrupt_batch(position):
     assert adopted(changed(CONTENT, len(BATCHES[0]) + position)) == [0]
 
 
 @pytest.mark.parametrize("rest", [b"", b"\0", bytes(100), BATCHES[0], b"{" * 200])
-def test_the_tail_ends_where_something_else_begins(rest):
+def test_tail_ends_at_bytes_that_are_not_the_next_batch(rest):
     assert adopted(CONTENT + rest) == [0, 1]
 
 
@@ -258,14 +258,14 @@ def test_tail_with_wrong_offsets_is_not_valid():
 
 
 def test_tail_of_an_earlier_leader_epoch_is_not_valid():
-    """A power cut may undo a truncation; what an older start dropped is not to be had again."""
+    """A power cut can undo a truncation, and batches dropped by an earlier recovery must not return."""
     assert adopted(CONTENT, leader_epoch=1) == []
     older, newer = placed(batch_of(b"older"), leader_epoch=1), placed(batch_of(b"newer"), offset=1, leader_epoch=2)
     assert adopted(b"".join(older + newer), leader_epoch=1) == [0, 1]
     assert adopted(b"".join(placed(batch_of(b"x"), leader_epoch=2) + placed(batch_of(b"y"), offset=1))) == [0]
 
 
-def test_a_batch_without_records_is_not_adopted():
+def test_batch_without_records_is_not_adopted():
     empty = bytearray(BATCHES[0])
     empty[57:61] = bytes(4)
     empty[17:21] = crc32c(bytes(empty[21:])).to_bytes(4, "big")
@@ -273,7 +273,7 @@ def test_a_batch_without_records_is_not_adopted():
     assert adopted(bytes(empty)) == []
 
 
-# --- what a checkpoint counts --------------------------------------------------------------------------------------
+# --- checkpointed bytes -------------------------------------------------------------------------------------------
 
 
 def torn_of(content, *, next_offset=2, newest_epoch=0):
@@ -309,7 +309,7 @@ def test_torn_batch_is_reported_with_its_position(content, told):
     assert re.search(told, torn_of(content))
 
 
-def test_a_gap_that_a_rewriting_left_is_not_torn():
+def test_offset_gap_left_by_a_rewrite_is_not_torn():
     content = BATCHES[0] + placed(batch_of(b"second"), offset=7)[0]
 
     assert torn_of(content, next_offset=8) is None

@@ -1,4 +1,4 @@
-"""Looking things up in segments, and that a damaged index costs a rebuild and never a wrong answer."""
+"""Segment lookups. A corrupt index causes a rebuild and never a wrong result."""
 
 import random
 
@@ -34,7 +34,7 @@ CONFIG_OF_ONE_SEGMENT = TopicConfig(index_interval_bytes=200)
 
 
 def batch_at(number, *, records=2):
-    """Batches whose times rise, but for every seventh, which is late, and every fifth, which repeats the last one."""
+    """Return a batch with a rising timestamp, except that every seventh is late and every fifth repeats one."""
     time_ms = FIRST_MS + number * 10
     if number % 7 == 0:
         time_ms -= 35
@@ -67,7 +67,7 @@ def disk(filled):
 
 
 def all_records(partition):
-    """Every record with its time, found by walking all batches."""
+    """Return the offset and timestamp of every record, by scanning all batches."""
     return [
         (record.offset, record.timestamp_ms)
         for segment in partition.segments
@@ -77,7 +77,7 @@ def all_records(partition):
 
 
 def check_every_look_up(partition):
-    """By offset, by time, by size: all of them against a walk over everything."""
+    """Compare lookups by offset, timestamp and size with a full scan."""
     records = all_records(partition)
     assert [offset for offset, _ in records] == list(range(partition.high_watermark))
     end = partition.high_watermark
@@ -96,10 +96,10 @@ def check_every_look_up(partition):
     assert (found.offset, found.timestamp_ms) == latest
 
 
-# --- looking up --------------------------------------------------------------------------------------------------
+# --- lookups ------------------------------------------------------------------------------------------------------
 
 
-def test_every_offset_and_every_time_is_found_while_rows_are_in_memory():
+def test_lookups_are_correct_with_index_rows_in_memory():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         fill(disk, partition, 97)
@@ -107,13 +107,13 @@ def test_every_offset_and_every_time_is_found_while_rows_are_in_memory():
         check_every_look_up(partition)
 
 
-def test_every_offset_and_every_time_is_found_when_rows_are_read_from_files(disk, caplog):
+def test_lookups_are_correct_with_index_rows_in_files(disk, caplog):
     check_every_look_up(disk.open())
 
     assert "rebuilt" not in caplog.text
 
 
-def test_every_look_up_is_right_when_some_rows_are_in_files_and_some_in_memory(disk, caplog):
+def test_lookups_are_correct_with_index_rows_in_files_and_memory(disk, caplog):
     partition = disk.open()
     fill(disk, partition, 55, first=200)
 
@@ -129,7 +129,7 @@ def test_timestamp_lookup_respects_the_end_offset(disk):
     assert partition.committed.find_by_time(latest.timestamp_ms + 1, end_offset=partition.high_watermark) is None
 
 
-def test_an_empty_log_holds_no_time():
+def test_lookups_in_an_empty_log_find_nothing():
     with DataDirectory() as disk:
         partition = disk.make()
 
@@ -138,7 +138,7 @@ def test_an_empty_log_holds_no_time():
         assert partition.committed.read(0, end_offset=10, bytes_max=100, at_least_one_batch=True) == b""
 
 
-def test_of_several_records_with_the_latest_time_it_is_the_first():
+def test_max_timestamp_lookup_returns_the_first_of_equal_records():
     with DataDirectory() as disk:
         partition = disk.make()
         disk.commit(partition, *(batch_of(b"x", timestamp_ms=at) for at in (5, 9, 9, 3)))
@@ -146,7 +146,7 @@ def test_of_several_records_with_the_latest_time_it_is_the_first():
         assert partition.committed.find_latest_in_time(end_offset=4) == FoundRecord(1, 9, 0)
 
 
-def test_records_without_a_time_are_never_the_latest():
+def test_max_timestamp_lookup_ignores_records_without_a_timestamp():
     with DataDirectory() as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"x", timestamp_ms=-1))
@@ -166,7 +166,7 @@ def test_invalid_batch_bytes_error_names_the_position(disk):
     assert values_of(partition, partition.segments[2].base_offset)
 
 
-# --- the files ---------------------------------------------------------------------------------------------------
+# --- index files --------------------------------------------------------------------------------------------------
 
 
 def index_rows(disk, segment, *, is_sealed):
@@ -178,7 +178,7 @@ def index_rows(disk, segment, *, is_sealed):
 
 
 def check_sealed_files(disk, partition):
-    """The files of every sealed segment are whole, rise strictly, and say what is so."""
+    """Check that each sealed segment's index files are complete, strictly ascending and match its batches."""
     for segment in partition.segments[:-1]:
         offsets, times = index_rows(disk, segment, is_sealed=True)
         assert (len(offsets), len(times)) == segment.index.row_counts
@@ -191,14 +191,14 @@ def check_sealed_files(disk, partition):
             assert (upto[-1].last_offset - segment.base_offset, upto[-1].max_timestamp) == row[::-1]
 
 
-def test_a_sealed_segment_has_whole_index_files(disk):
+def test_sealed_segment_has_complete_index_files(disk):
     partition = disk.open()
 
     check_sealed_files(disk, partition)
     assert len(index_rows(disk, partition.segments[0], is_sealed=True)[0]) > 10
 
 
-def test_the_index_files_of_the_active_segment_hold_what_the_checkpoint_says(disk):
+def test_active_index_files_hold_the_checkpointed_rows(disk):
     partition = disk.open()
     segment = partition.segments[-1]
     offsets, times = index_rows(disk, segment, is_sealed=False)
@@ -207,8 +207,8 @@ def test_the_index_files_of_the_active_segment_hold_what_the_checkpoint_says(dis
     assert len(offsets) > 3
 
 
-def test_a_segment_that_is_sealed_after_a_restart_has_whole_files_too(disk):
-    """Its rows come from three places: the files, the replay behind the checkpoint, and what was appended since."""
+def test_segment_sealed_after_a_restart_has_complete_index_files(disk):
+    """Its rows come from the files, from the replay after the checkpoint, and from later appends."""
     partition = disk.open()
     fill(disk, partition, 5, first=200)
     disk.restart()
@@ -219,7 +219,7 @@ def test_a_segment_that_is_sealed_after_a_restart_has_whole_files_too(disk):
     check_every_look_up(partition)
 
 
-def test_time_rows_rise_over_a_restart_even_when_times_do_not():
+def test_time_index_stays_ascending_across_restarts_with_equal_timestamps():
     with DataDirectory(config=TopicConfig(index_interval_bytes=100, segment_bytes=3_000)) as disk:
         partition = disk.make()
         for part in range(3):
@@ -232,8 +232,8 @@ def test_time_rows_rise_over_a_restart_even_when_times_do_not():
         check_sealed_files(disk, partition)
 
 
-def test_a_checkpoint_and_a_seal_that_meet_leave_whole_files():
-    """The one writes the rows up to itself, the other those behind and the trailer."""
+def test_overlapping_checkpoint_and_seal_leave_complete_index_files():
+    """The checkpoint writes the rows up to its version. The seal writes the later rows and the trailer."""
     with DataDirectory(config=CONFIG_OF_ONE_SEGMENT) as disk:
         partition = disk.make()
         fill(disk, partition, 39)
@@ -248,7 +248,7 @@ def test_a_checkpoint_and_a_seal_that_meet_leave_whole_files():
         assert (len(offsets), len(times)) == partition.segments[0].index.row_counts
 
 
-# --- damage ------------------------------------------------------------------------------------------------------
+# --- corruption ---------------------------------------------------------------------------------------------------
 
 
 def scrambled(content, seed):
@@ -301,8 +301,8 @@ def test_corrupt_index_never_causes_a_wrong_result(disk, damage, kinds):
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_log_with_a_damaged_index_takes_appends_and_opens_again(disk, damage):
-    fill(disk, disk.open(), 7, first=200)  # behind the checkpoint: replayed onto the damaged rows
+def test_log_with_a_corrupt_index_accepts_appends_and_reopens(disk, damage):
+    fill(disk, disk.open(), 7, first=200)  # these follow the checkpoint, and are replayed onto corrupt rows
     for name in disk.filesystem.list_names(DIRECTORY):
         path = f"{DIRECTORY}/{name}"
         if name.endswith("index"):
@@ -324,7 +324,7 @@ def test_a_log_with_a_damaged_index_takes_appends_and_opens_again(disk, damage):
     check_every_look_up(partition)
 
 
-def test_a_damaged_index_is_rebuilt_once_and_says_so(disk, caplog):
+def test_corrupt_index_is_rebuilt_once_with_a_warning(disk, caplog):
     partition = disk.open()
     segment = partition.segments[1]
     replace_file(disk.filesystem, segment.path.replace(".log", ".index"), b"\xff" * 400)
@@ -335,7 +335,7 @@ def test_a_damaged_index_is_rebuilt_once_and_says_so(disk, caplog):
     assert segment.path in caplog.text
 
 
-def test_an_index_with_too_few_rows_is_rebuilt(caplog):
+def test_index_with_too_few_rows_is_rebuilt(caplog):
     with DataDirectory(config=CONFIG_OF_ONE_SEGMENT) as disk:
         partition = disk.make()
         fill(disk, partition, 100)
@@ -349,7 +349,7 @@ def test_an_index_with_too_few_rows_is_rebuilt(caplog):
         check_every_look_up(partition)
 
 
-def test_decoding_a_header_of_what_was_read_finds_the_batch_that_holds_the_offset(disk):
+def test_read_returns_the_batch_that_contains_the_offset(disk):
     partition = disk.open()
     content = partition.committed.read(101, end_offset=102, bytes_max=1, at_least_one_batch=True)
 
@@ -364,7 +364,7 @@ MARKED = TopicConfig(segment_bytes=4_000, index_interval_bytes=300)
 
 
 def filled_with_transactions(disk, rng):
-    """Records of times that rise and fall, in transactions whose markers are younger than all of them."""
+    """Write transactions with unordered record timestamps, and markers that are newer than all records."""
     writer = TransactionalWriter(disk, disk.make())
     disk.clock.time_ms = FIRST_MS + 1_000_000
     for number in range(120):
@@ -377,7 +377,7 @@ def filled_with_transactions(disk, rng):
 
 
 def check_times(partition):
-    """Every search by time, up to several ends, against a walk over all records that are data."""
+    """Compare timestamp lookups, for several end offsets, with a scan of all data records."""
     records = [
         (record.offset, record.timestamp_ms, header.next_offset)
         for segment in partition.segments
@@ -415,7 +415,7 @@ def test_timestamp_lookups_ignore_markers(seed, caplog):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_times_are_found_from_any_log_start_on(seed):
+def test_timestamp_lookups_respect_the_log_start_offset(seed):
     with DataDirectory(config=MARKED) as disk:
         partition = filled_with_transactions(disk, random.Random(10 + seed))
         for start in range(3, partition.high_watermark, 9):
@@ -435,7 +435,7 @@ def test_records_appended_after_a_restart_and_a_marker_are_found_by_time():
 
 
 def test_record_appended_after_a_restart_is_not_mistaken_for_the_newest():
-    """What was in the segment before is not walked through; no row of times may claim what was not looked at."""
+    """Recovery does not scan the earlier batches, so no time index row may ignore their timestamps."""
     with DataDirectory(config=MARKED, checkpoint_interval=1) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"a", timestamp_ms=FIRST_MS + 90))
@@ -447,8 +447,8 @@ def test_record_appended_after_a_restart_is_not_mistaken_for_the_newest():
         check_times(partition)
 
 
-def test_a_marker_keeps_its_segment_as_long_as_a_record_would():
-    """As in Kafka, retention goes by the youngest batch of any kind."""
+def test_marker_counts_toward_the_segments_max_timestamp():
+    """As in Kafka, retention uses the newest batch of any kind."""
     with DataDirectory() as disk:
         writer = TransactionalWriter(disk, disk.make())
         disk.clock.time_ms = FIRST_MS + 77
@@ -469,7 +469,7 @@ def test_end_of_batches_is_the_last_batchs_end_offset(disk, bytes_max):
     assert partition.committed.end_of_batches(end, b"") == end
 
 
-def test_bytes_between_two_offsets_are_those_of_the_batches_there(disk):
+def test_bytes_between_sums_the_batches_in_the_range(disk):
     partition = disk.open()
     sizes = [
         (header.base_offset, header.next_offset, header.size_bytes)

@@ -43,7 +43,7 @@ def journal_path(number=1):
 
 
 def left_behind(filesystem=None, *, unpublished=0, config=None, **settings):
-    """What a killed broker leaves: a partition with three versions and so many rounds without one, and another."""
+    """Return the files of a killed broker: two partitions of three versions, and `unpublished` more group commits."""
     disk = DataDirectory(filesystem, config=config, **(SETTINGS | settings))
     partition, other = disk.make(), disk.make(OTHER)
     for each in (partition, other):
@@ -56,7 +56,7 @@ def left_behind(filesystem=None, *, unpublished=0, config=None, **settings):
 
 
 def audited(filesystem, **options):
-    """The report; nothing is written for it."""
+    """Return the verification report, and check that verification wrote nothing."""
     watched = CountingFilesystem(filesystem)
     report = verify_data_directory(watched, ROOT, **options)
     assert {"write_at", "create", "truncate", "remove", "link", "rename", "sync"}.isdisjoint(watched.names())
@@ -64,7 +64,7 @@ def audited(filesystem, **options):
 
 
 def found(filesystem):
-    """What was found, by kind and file, but for the catalog, which there is none of."""
+    """Return the kind and file of each finding, except the missing catalog that these directories all have."""
     report = audited(filesystem)
     findings = [(finding, "") for finding in report.findings]
     findings += [(finding, f"{table.path}/") for table in report.tables for finding in table.findings]
@@ -77,7 +77,7 @@ def test_fully_applied_commit_journal_has_no_findings():
     assert found(left_behind()) == []
 
 
-def test_an_empty_journal_is_not_mentioned():
+def test_empty_commit_journal_has_no_findings():
     filesystem = left_behind()
     filesystem.remove(journal_path())
 
@@ -109,21 +109,21 @@ def test_journaled_finding_needs_no_action():
 
 
 @pytest.mark.parametrize("size", [0, 1, 100])
-def test_bytes_that_the_journal_has_are_noted_and_no_damage(size):
+def test_missing_bytes_held_by_the_commit_journal_are_a_note(size):
     filesystem = left_behind()
     filesystem.open(SEGMENT).truncate(size)
 
     assert found(filesystem) == [("journaled", SEGMENT)]
 
 
-def test_a_segment_that_the_journal_has_is_noted_and_no_damage():
+def test_missing_segment_held_by_the_commit_journal_is_a_note():
     filesystem = left_behind()
     filesystem.remove(SEGMENT)
 
     assert found(filesystem) == [("journaled", SEGMENT)]
 
 
-def test_committed_bytes_without_a_version_are_noted_as_such():
+def test_committed_bytes_without_a_version_are_a_note():
     filesystem = left_behind(unpublished=2)
     size = filesystem.file_size(SEGMENT)
 
@@ -133,7 +133,7 @@ def test_committed_bytes_without_a_version_are_noted_as_such():
     assert f"bytes {finding.position} to {size}" in finding.message
 
 
-def test_a_committed_segment_without_a_version_is_noted_as_such():
+def test_committed_segment_without_a_version_is_a_note():
     filesystem = left_behind(unpublished=3, config=TopicConfig(segment_bytes=300))
 
     assert found(filesystem) == [("journaled", f"{DIRECTORY}/{3:020d}.log")]
@@ -146,7 +146,7 @@ def test_bytes_outside_the_commit_journal_keep_their_usual_finding():
     assert found(filesystem) == [("bytes-behind", SEGMENT)]
 
 
-def test_damage_that_the_journal_cannot_put_right_is_damage():
+def test_corruption_outside_the_commit_journal_is_damage():
     disk = DataDirectory(**SETTINGS)
     partition = disk.make()
     disk.commit(partition, batch_of(b"settled"))
@@ -162,7 +162,7 @@ def test_damage_that_the_journal_cannot_put_right_is_damage():
 
 @pytest.mark.parametrize("seed", range(20))
 def test_notes_after_a_power_cut_match_the_replayed_files(seed):
-    """The indexes alone may be torn: they are not synced."""
+    """Only the indexes may be torn, because they are not synced."""
     filesystem = FailingFilesystem(sector_bytes=64)
     left_behind(filesystem, unpublished=seed % 3, config=TopicConfig(segment_bytes=300))
     content = filesystem.after_power_cut(Random(seed))
@@ -179,10 +179,10 @@ def test_notes_after_a_power_cut_match_the_replayed_files(seed):
     assert {kind for kind, _ in found(redone)} <= {"journaled", "index-damaged", "index-incomplete"}
 
 
-# --- what is wrong with the journal ------------------------------------------------------------------------------
+# --- a faulty commit journal --------------------------------------------------------------------------------------
 
 
-def test_a_damaged_journal_is_damage_and_the_tables_are_verified_without_it():
+def test_corrupt_commit_journal_is_damage_and_tables_are_verified_without_it():
     filesystem = left_behind(unpublished=1)
     replace_file(filesystem, journal_path(), bytes(1_000))
 
@@ -193,7 +193,7 @@ def test_a_damaged_journal_is_damage_and_the_tables_are_verified_without_it():
     assert finding.is_damage
 
 
-def test_a_journal_with_a_file_missing_is_damage():
+def test_missing_commit_journal_file_is_damage():
     disk = DataDirectory(**SETTINGS)
     partition = disk.make()
     for batch in batches_of(3):
@@ -205,7 +205,7 @@ def test_a_journal_with_a_file_missing_is_damage():
     assert ("journal-damaged", "journal") in found(disk.filesystem)
 
 
-def test_a_journal_that_cannot_be_read_is_damage():
+def test_unreadable_commit_journal_is_damage():
     filesystem = FailingFilesystem(left_behind())
     filesystem.fail("read_at", path_pattern=f"{JOURNAL}/*", times=None)
 
@@ -235,14 +235,14 @@ def test_large_writes_that_differ_from_the_commit_journal_are_damage(monkeypatch
     assert ("journal-differs", f"{DIRECTORY}/") in found(filesystem)
 
 
-def test_foreign_names_beside_the_journal_are_noted():
+def test_foreign_file_in_the_commit_journal_directory_is_a_note():
     filesystem = left_behind()
     replace_file(filesystem, f"{JOURNAL}/notes.txt", b"")
 
     assert found(filesystem) == [("foreign-file", "journal/notes.txt")]
 
 
-# --- beside a broker, and of one partition -----------------------------------------------------------------------
+# --- a running broker, and single partitions ----------------------------------------------------------------------
 
 
 def test_commit_journal_file_removed_during_verification_is_not_damage():
@@ -304,7 +304,7 @@ def test_single_partition_report_includes_a_corrupt_commit_journal():
 
 
 def test_commit_journal_verification_uses_bounded_memory(tmp_path, monkeypatch):
-    """A journal of 24 MB, none of whose bytes are in their places, as after a power cut."""
+    """The commit journal holds 24 MB that are all missing from the segment, as after a power cut."""
     root = str(tmp_path)
     settings = SETTINGS | {"config": TopicConfig(segment_bytes=2**30)}
     with DataDirectory(OsFilesystem(), root=root, **settings) as disk:

@@ -19,7 +19,7 @@ ORDERS = [f"{ROOT}/topic=orders-part={index}" for index in range(2)]
 
 
 def catalog_of(folder, *topics):
-    """The bytes of a catalog with these topics."""
+    """Return the bytes of a catalog with these topics."""
     path = folder / "made.db"
     catalog = Catalog(str(path))
     for topic in topics:
@@ -47,7 +47,7 @@ def files(tmp_path):
 
 
 def found(filesystem):
-    """What an audit finds beside the partitions, as kinds and files."""
+    """Return the kind and file of each finding outside the partitions."""
     return [(str(finding.kind), finding.file) for finding in verify_data_directory(filesystem, ROOT).findings]
 
 
@@ -65,7 +65,7 @@ def test_healthy_data_directory_has_a_report_per_partition(files):
     assert (report.findings, report.damage, report.harmless, report.notes) == ((), 0, 0, 0)
 
 
-def test_damage_in_a_partition_counts_for_the_whole(files):
+def test_partition_findings_count_in_the_totals(files):
     files.remove(f"{ORDERS[0]}/{0:020d}.log")
     replace_file(files, f"{ORDERS[1]}/_delta_log/{1:020d}.checkpoint.json", b"")
     replace_file(files, f"{ROOT}/notes.txt", b"")
@@ -82,7 +82,7 @@ def test_missing_catalog_is_a_note(files):
     assert verify_data_directory(files, ROOT).damage == 0
 
 
-def test_a_catalog_that_cannot_be_read_is_damage(files):
+def test_unreadable_catalog_is_damage(files):
     failing = FailingFilesystem(files)
     failing.fail("read_file", path_pattern="*catalog.db", times=None)
 
@@ -90,13 +90,13 @@ def test_a_catalog_that_cannot_be_read_is_damage(files):
 
 
 @pytest.mark.parametrize("content", [b"", b"no database", b"SQLite format 3\0" + bytes(2000)])
-def test_a_damaged_catalog_is_damage(files, content):
+def test_corrupt_catalog_is_damage(files, content):
     replace_file(files, f"{ROOT}/catalog.db", content)
 
     assert found(files) == [("catalog-damaged", "catalog.db")]
 
 
-def test_a_catalog_cut_short_is_damage(files):
+def test_truncated_catalog_is_damage(files):
     content = files.read_file(f"{ROOT}/catalog.db")
     replace_file(files, f"{ROOT}/catalog.db", content[: len(content) // 2])
 
@@ -111,13 +111,13 @@ def test_catalog_transaction_in_progress_is_a_note(files):
     assert found(files) == [("catalog-unfinished", "catalog.db")]
 
 
-def test_a_missing_partition_of_a_topic_is_damage(files, tmp_path):
+def test_missing_partition_of_a_topic_is_damage(files, tmp_path):
     put_catalog(files, tmp_path, topic_of(partitions=3))
 
     assert found(files) == [("partition-missing", "topic=orders-part=2")]
 
 
-def test_a_topic_that_is_deleted_meanwhile_is_not_missed(files, tmp_path):
+def test_topic_deleted_during_verification_is_not_reported(files, tmp_path):
     put_catalog(files, tmp_path, topic_of(partitions=3))
     counting = CountingFilesystem(files)
     seen = []
@@ -140,7 +140,7 @@ def test_partitions_of_an_unfinished_topic_may_be_missing(files, tmp_path, state
     assert found(files) == [("partition-unfinished", "catalog.db")]
 
 
-def test_a_partition_of_another_topic_of_that_name_is_damage(files, tmp_path):
+def test_partition_with_another_topic_id_is_damage(files, tmp_path):
     put_catalog(files, tmp_path, topic_of(topic_id=OTHER_ID))
 
     assert found(files) == [
@@ -149,7 +149,7 @@ def test_a_partition_of_another_topic_of_that_name_is_damage(files, tmp_path):
     ]
 
 
-def test_a_partition_of_no_topic_is_a_note(files, tmp_path):
+def test_partition_outside_the_catalog_is_a_note(files, tmp_path):
     put_catalog(files, tmp_path, topic_of(partitions=1))
 
     assert found(files) == [("partition-unnamed", "topic=orders-part=1")]
@@ -167,7 +167,7 @@ def test_leftovers_and_foreign_names_are_notes(files):
     ]
 
 
-def test_a_catalog_is_decoded_without_a_file(tmp_path):
+def test_catalog_is_decoded_from_bytes(tmp_path):
     topics = decode_catalog(catalog_of(tmp_path, topic_of(), topic_of("other", OTHER_ID, 5)))
 
     assert [(topic.name, topic.topic_id, topic.partition_count) for topic in topics] == [
@@ -198,7 +198,7 @@ def test_catalog_with_invalid_rows_is_damage(tmp_path, change):
         decode_catalog(path.read_bytes())
 
 
-def test_a_data_directory_without_topics_is_well(tmp_path):
+def test_data_directory_without_topics_passes(tmp_path):
     with DataDirectory(config=TopicConfig()) as disk:
         put_catalog(disk.filesystem, tmp_path)
 

@@ -32,7 +32,7 @@ INDEXES = [name.replace(".log", end) for name in SEGMENTS for end in (".index", 
 
 
 @pytest.mark.parametrize("name", INDEXES)
-def test_a_damaged_index_is_harmless(files, name):
+def test_corrupt_index_is_harmless(files, name):
     flip(files, name, 7)
 
     assert damage(files) == [("index-damaged", name)]
@@ -49,7 +49,7 @@ def test_missing_index_rows_are_a_note(files, name):
 
 
 @pytest.mark.parametrize("name", INDEXES[:4])
-def test_a_missing_trailer_is_a_note_and_a_wrong_one_is_damage(files, name):
+def test_missing_trailer_is_a_note_and_a_wrong_one_is_damage(files, name):
     content = content_of(files, name)
     put(files, name, content[:-3])
     assert found(files) == [("index-incomplete", name)]
@@ -58,7 +58,7 @@ def test_a_missing_trailer_is_a_note_and_a_wrong_one_is_damage(files, name):
     assert damage(files) == [("index-damaged", name)]
 
 
-def test_a_row_that_fits_no_batch_is_damage_though_its_file_is_whole(files):
+def test_row_that_matches_no_batch_is_damage_despite_a_valid_crc(files):
     rows = struct.pack(">II", 2, 149)
     put(files, INDEXES[0], rows + encode_trailer(rows, row_size=8))
 
@@ -78,7 +78,7 @@ def test_index_rows_of_unscannable_bytes_are_not_reported(files):
     assert {kind for kind, _ in found(files)} == {"batch-damaged"}
 
 
-def test_rows_that_no_checkpoint_counts_do_not_matter(files):
+def test_rows_not_covered_by_a_checkpoint_are_ignored(files):
     put(files, INDEXES[4], content_of(files, INDEXES[4]) + b"anything")
     remove(files, *map(checkpoint_name, CHECKPOINTS))
     put(files, INDEXES[0], b"anything")
@@ -86,7 +86,7 @@ def test_rows_that_no_checkpoint_counts_do_not_matter(files):
     assert found(files) == []
 
 
-def test_a_sealed_index_that_no_checkpoint_counts_still_has_its_crc(files):
+def test_sealed_index_crc_is_checked_without_a_checkpoint(files):
     remove(files, *map(checkpoint_name, CHECKPOINTS))
     flip(files, INDEXES[0], 0)
 

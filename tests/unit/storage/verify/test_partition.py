@@ -69,7 +69,7 @@ def packed(filesystem, last=9):
 
 
 def finding(filesystem, kind, **options):
-    """The only finding of a kind."""
+    """Return the only finding of a kind."""
     (only,) = [each for each in audit(filesystem, **options).findings if each.kind == kind]
     return only
 
@@ -80,7 +80,7 @@ def respell_checkpoint(filesystem, version, respell):
     put(filesystem, name, encode_checkpoint(respell(checkpoint)))
 
 
-# --- what is well ----------------------------------------------------------------------------------------------
+# --- healthy partitions -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
@@ -95,7 +95,7 @@ def test_healthy_partition_passes_and_is_counted(flush_mode):
     assert report.bytes == sum(len(content_of(written(flush_mode), name)) for name in SEGMENTS)
 
 
-def test_an_empty_partition_is_well():
+def test_empty_partition_passes():
     with DataDirectory() as disk:
         disk.create()
         report = audit(disk.filesystem)
@@ -115,7 +115,7 @@ def test_conditional_appends_and_deletions_pass():
     assert {str(found.kind) for found in report.findings} == {"segment-removed"}
 
 
-def test_a_partition_whose_removed_segments_are_gone_is_well():
+def test_partition_with_deleted_removed_segments_passes():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *(sequenced(7, number, b"%06d" % number) for number in range(30)))
@@ -132,7 +132,7 @@ def test_a_partition_whose_removed_segments_are_gone_is_well():
     assert audit(files).findings == ()
 
 
-def test_a_partition_reopened_under_later_leader_epochs_is_well():
+def test_partition_with_several_leader_epochs_passes():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         for leader_epoch in range(1, 5):
@@ -180,7 +180,7 @@ def test_partition_with_an_interrupted_vacuum_passes(files):
 # --- the delta log ---------------------------------------------------------------------------------------------
 
 
-def test_a_missing_delta_log_is_damage(files):
+def test_missing_delta_log_is_damage(files):
     for name in files.list_names(DELTA_LOG):
         files.remove(f"{DELTA_LOG}/{name}")
     assert damage(files) == [("delta-log-missing", "_delta_log")]
@@ -192,7 +192,7 @@ def test_a_missing_delta_log_is_damage(files):
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"null\n", b"\xff\xff\n"])
-def test_a_damaged_delta_commit_is_damage_and_the_rest_is_verified_all_the_same(files, content):
+def test_corrupt_commit_is_damage_and_verification_continues(files, content):
     put(files, commit_name(7), content)
     flip(files, SEGMENTS[2], 100)
 
@@ -200,7 +200,7 @@ def test_a_damaged_delta_commit_is_damage_and_the_rest_is_verified_all_the_same(
     assert finding(files, Kind.COMMIT_DAMAGED).version == 7
 
 
-def test_a_damaged_newest_commit_leaves_the_version_before_it(files):
+def test_corrupt_newest_commit_reports_the_previous_version(files):
     flip(files, commit_name(BATCHES), 30)
 
     report = audit(files)
@@ -208,7 +208,7 @@ def test_a_damaged_newest_commit_leaves_the_version_before_it(files):
     assert (report.version, report.oldest_version, report.end_offset) == (BATCHES - 1, None, BATCHES - 1)
 
 
-def test_a_damaged_line_of_a_pack_is_damage_of_its_version(files):
+def test_corrupt_pack_line_is_damage_of_its_version(files):
     packed(files)
     lines = content_of(files, pack_name(0, 9)).splitlines(keepends=True)
     position = sum(map(len, lines[:4]))
@@ -219,7 +219,7 @@ def test_a_damaged_line_of_a_pack_is_damage_of_its_version(files):
     assert len(damage(files)) == 1
 
 
-def test_a_pack_that_lost_the_end_of_a_line_loses_two_versions(files):
+def test_lost_newline_in_a_pack_loses_two_versions(files):
     packed(files)
     lines = content_of(files, pack_name(0, 9)).splitlines(keepends=True)
     flip(files, pack_name(0, 9), sum(map(len, lines[:5])) - 1)
@@ -237,7 +237,7 @@ def test_truncated_pack_names_the_first_missing_version(files):
     assert "versions 7 to 9" in finding(files, Kind.VERSIONS_MISSING).message
 
 
-def test_a_pack_with_lines_too_many_is_damage(files):
+def test_pack_with_extra_lines_is_damage(files):
     packed(files)
     put(files, pack_name(0, 9), content_of(files, pack_name(0, 9)) + b"{}\n")
 
@@ -254,27 +254,27 @@ def test_missing_versions_are_named(files):
     assert "8 to 8" in missing[1].message
 
 
-def test_a_commit_of_another_history_breaks_the_chain(files):
+def test_commit_of_another_history_breaks_the_chain(files):
     respell_commit(files, 15, txn_id="broker-9:0:0")
 
     assert damage(files) == [("chain-broken", commit_name(16))]
 
 
-def test_a_broken_chain_is_seen_where_the_table_is_not_known(files):
+def test_broken_chain_is_detected_without_the_table_state(files):
     remove(files, *map(commit_name, range(3)))
     respell_commit(files, 5, txn_id="broker-9:0:0")
 
     assert damage(files) == [("chain-broken", commit_name(6))]
 
 
-def test_without_version_0_and_checkpoints_the_table_is_not_known(files):
+def test_table_is_unknown_without_version_0_and_checkpoints(files):
     remove(files, commit_name(0), *map(checkpoint_name, CHECKPOINTS))
 
     assert damage(files) == [("table-unknown", "_delta_log")]
     assert audit(files).version is None
 
 
-def test_a_second_document_of_a_version_that_says_something_else_is_damage(files):
+def test_differing_copies_of_a_version_are_damage(files):
     copy = copy_of(files)
     packed(files)
     put(files, commit_name(4), content_of(copy, commit_name(4)))
@@ -294,7 +294,7 @@ def test_interrupted_packing_is_a_note(files):
 
 
 @pytest.mark.parametrize("is_pack_damaged", [True, False])
-def test_one_damaged_copy_of_two_is_harmless(files, is_pack_damaged):
+def test_one_corrupt_copy_of_two_is_harmless(files, is_pack_damaged):
     copy = copy_of(files)
     packed(files)
     for version in range(10):
@@ -311,7 +311,7 @@ def test_one_damaged_copy_of_two_is_harmless(files, is_pack_damaged):
 # --- checkpoints -----------------------------------------------------------------------------------------------
 
 
-def test_a_damaged_checkpoint_is_harmless(files):
+def test_corrupt_checkpoint_is_harmless(files):
     put(files, checkpoint_name(20), content_of(files, checkpoint_name(20))[:-10])
 
     assert damage(files) == [("checkpoint-damaged", checkpoint_name(20))]
@@ -355,7 +355,7 @@ def test_checkpoint_that_differs_from_the_replay_is_damage(files, respell):
     assert finding(files, Kind.CHECKPOINT_DIFFERS).severity is Severity.DAMAGE
 
 
-def test_a_checkpoint_may_know_fewer_batches_of_a_producer_but_no_others(files):
+def test_checkpoint_may_omit_only_a_producers_oldest_batches(files):
     def forget(checkpoint):
         first, *others = checkpoint.producers
         return replace(checkpoint, producers=(replace(first, batches=first.batches[1:]), *others))
@@ -377,7 +377,7 @@ def test_a_checkpoint_may_know_fewer_batches_of_a_producer_but_no_others(files):
     assert damage(files) == [("checkpoint-differs", checkpoint_name(20))]
 
 
-def test_a_checkpoint_newer_than_the_last_commit_is_a_note(files):
+def test_checkpoint_newer_than_the_last_commit_is_a_note(files):
     remove(files, *map(commit_name, range(28, BATCHES + 1)))
 
     assert ("checkpoint-ahead", checkpoint_name(30)) in found(files)
@@ -385,7 +385,7 @@ def test_a_checkpoint_newer_than_the_last_commit_is_a_note(files):
     assert audit(files).version == 30
 
 
-def test_when_no_checkpoint_knows_the_removed_producers_that_is_damage():
+def test_deleted_segment_without_a_valid_checkpoint_is_damage():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *(sequenced(7, number, b"%06d" % number) for number in range(30)))
@@ -419,7 +419,7 @@ def test_missing_bytes_are_reported_once(files):
 
 
 @pytest.mark.parametrize("offset", [8, 16, 17, 21, 40, 57, 65])
-def test_a_changed_byte_of_a_batch_is_damage_at_its_place(files, offset):
+def test_changed_batch_byte_is_reported_with_its_position(files, offset):
     size = len(content_of(files, SEGMENTS[1])) // 12
     flip(files, SEGMENTS[1], 2 * size + offset)
 
@@ -428,27 +428,27 @@ def test_a_changed_byte_of_a_batch_is_damage_at_its_place(files, offset):
     assert (found.position, found.version) == (2 * size, 15)
 
 
-def test_a_changed_offset_is_damage(files):
+def test_changed_base_offset_is_damage(files):
     size = len(content_of(files, SEGMENTS[1])) // 12
     flip(files, SEGMENTS[1], 2 * size + 7)
 
     assert damage(files) == [("offsets-broken", SEGMENTS[1])]
 
 
-def test_a_later_leader_epoch_than_that_of_its_version_is_damage(files):
+def test_batch_epoch_above_its_versions_epoch_is_damage(files):
     change(files, SEGMENTS[0], 12, struct.pack(">i", 5))
 
     assert damage(files) == [("leader-epoch-wrong", SEGMENTS[0])]
 
 
-def test_changed_bytes_that_no_batch_notices_are_damage(files):
+def test_change_outside_the_batch_crc_is_found_by_the_data_crc(files):
     change(files, SEGMENTS[0], 12, struct.pack(">i", -1))
 
     assert damage(files) == [("bytes-changed", SEGMENTS[0])]
     assert finding(files, Kind.BYTES_CHANGED).version == 1
 
 
-def test_bytes_whose_versions_have_expired_are_verified_by_their_batches(files):
+def test_bytes_of_expired_versions_are_verified_by_their_batches(files):
     remove(files, *map(commit_name, range(21)), checkpoint_name(10))
     flip(files, SEGMENTS[0], 70)
     change(files, SEGMENTS[1], 12, struct.pack(">i", 5))
@@ -467,7 +467,7 @@ def test_undecodable_records_are_found_by_deep_verification(files):
     assert damage(files, is_deep=True) == [("records-damaged", SEGMENTS[2])]
 
 
-def test_a_file_that_cannot_be_read_is_damage(files):
+def test_unreadable_file_is_damage(files):
     failing = FailingFilesystem(files)
     failing.fail("read_at", path_pattern=f"*{SEGMENTS[1]}", times=None)
     failing.fail("read_file", path_pattern=f"*{commit_name(33)}", times=None)
@@ -482,7 +482,7 @@ def test_bytes_after_the_last_version_are_a_note(files):
     assert "4 bytes" in finding(files, Kind.BYTES_BEHIND).message
 
 
-def test_segments_and_indexes_of_no_version_are_notes(files):
+def test_uncommitted_segments_and_indexes_are_notes(files):
     names = [f"{40:020d}.log", f"{40:020d}.index", f"{50:020d}.timeindex"]
     for name in names:
         put(files, name, b"something")
@@ -502,7 +502,7 @@ def test_temporary_and_foreign_files_are_notes(files):
     ]
 
 
-# --- what was not synced ---------------------------------------------------------------------------------------
+# --- unsynced data ------------------------------------------------------------------------------------------------
 
 
 def test_unsynced_versions_lost_in_a_power_cut_are_notes(unsynced_files):
@@ -535,11 +535,11 @@ def test_changed_bytes_are_damage_in_every_flush_mode(unsynced_files):
     assert damage(unsynced_files) == [("commit-damaged", commit_name(32)), ("batch-damaged", SEGMENTS[2])]
 
 
-# --- beside a broker, on large logs, on many findings ----------------------------------------------------------
+# --- concurrent changes, large logs and many findings -------------------------------------------------------------
 
 
 class Interfering(CountingFilesystem):
-    """Does something once, at the first operation of a kind on a file."""
+    """Runs an action once, before the first operation of a given kind on a file."""
 
     def __init__(self, filesystem, name, path, action):
         super().__init__(filesystem)
@@ -624,7 +624,7 @@ def test_verification_cost_is_linear():
     assert sum(each.size for each in twice) < 2.6 * sum(each.size for each in operations)
 
 
-def test_a_large_batch_is_read_in_pieces_and_is_well():
+def test_large_batch_is_verified_in_bounded_chunks():
     with DataDirectory() as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(3), batch_of(bytes(3 << 20)), *batches_of(2))
@@ -648,7 +648,7 @@ def test_findings_over_the_limit_are_counted(files):
     assert findings[-1].message.startswith("5 more")
 
 
-def test_another_directory_than_a_partition_has_no_delta_log():
+def test_non_partition_directory_reports_a_missing_delta_log():
     filesystem = MemoryFilesystem()
     filesystem.make_directories("/empty")
 
@@ -657,10 +657,10 @@ def test_another_directory_than_a_partition_has_no_delta_log():
     assert (report.topic, [str(each.kind) for each in report.findings]) == (None, ["delta-log-missing"])
 
 
-# --- the words -------------------------------------------------------------------------------------------------
+# --- documentation and messages -----------------------------------------------------------------------------------
 
 
-def test_every_kind_of_finding_and_of_step_has_its_row_in_the_documentation():
+def test_every_finding_kind_and_repair_step_is_documented():
     rows = (PROJECT / "docs" / "operations.md").read_text().splitlines()
 
     assert list(MEANINGS) == list(Kind)

@@ -43,7 +43,7 @@ def files():
 
 
 def repaired(filesystem, *, dry_run=False):
-    """The repair of the only partition."""
+    """Repair the only partition, and return its report."""
     report = repair(filesystem, summarise((audit(filesystem),)), dry_run=dry_run)
     (table,) = report.tables
     assert report.steps == len(table.steps)
@@ -56,7 +56,7 @@ def steps_of(filesystem, *, dry_run=False):
 
 
 def opened(filesystem, *, flush_mode=FlushMode.COMMIT, is_full_replay=False):
-    """The state a start finds, in a copy; with the records."""
+    """Recover a copy of the partition, and return its state and records."""
     copy = copy_of(filesystem)
     if is_full_replay:
         remove_checkpoints(copy)
@@ -162,7 +162,7 @@ def test_repair_fixes_the_finding_and_preserves_the_state(files, break_it):
 
 
 @pytest.mark.parametrize("break_it", REPAIRABLE, ids=lambda action: action.__name__)
-def test_a_dry_run_plans_the_same_and_changes_no_byte(files, break_it):
+def test_dry_run_plans_the_same_steps_and_changes_nothing(files, break_it):
     break_it(files)
     before = files_below(files)
 
@@ -194,12 +194,12 @@ def test_rebuilt_index_equals_the_original(files, break_it, name):
     break_it(files)
     repaired(files)
 
-    # The active segment's has the rows since the last checkpoint, too: those were in memory.
+    # The active segment's index also gets the rows since the last checkpoint, which were only in memory.
     assert content_of(files, name).startswith(before)
     assert len(content_of(files, name)) == len(before) or name == ACTIVE_INDEX
 
 
-def test_an_index_rebuilt_with_another_interval_than_a_checkpoint_counted_is_fit_for_use(files):
+def test_index_rebuilt_with_a_different_interval_is_usable(files):
     state = opened(files)
     respelled = decode_checkpoint(content_of(files, checkpoint_name(30)), path_hint=checkpoint_name(30))
     remove(files, *map(commit_name, range(30)), checkpoint_name(10), checkpoint_name(20))
@@ -214,7 +214,7 @@ def test_an_index_rebuilt_with_another_interval_than_a_checkpoint_counted_is_fit
     assert opened(files)[1] == state[1]
 
 
-# --- what stays ------------------------------------------------------------------------------------------------
+# --- findings that remain -----------------------------------------------------------------------------------------
 
 
 def lose_commit(filesystem):
@@ -234,7 +234,7 @@ def break_chain(filesystem):
 
 
 @pytest.mark.parametrize("break_it", [lose_commit, lose_bytes, change_batch, break_chain])
-def test_while_records_are_damaged_nothing_is_touched_and_all_damage_is_listed(files, break_it):
+def test_repair_changes_nothing_and_lists_all_damage_if_records_are_corrupt(files, break_it):
     break_it(files)
     for leave in (damage_checkpoint, damage_index, leave_torn_bytes, leave_temporary_files):
         leave(files)
@@ -248,7 +248,7 @@ def test_while_records_are_damaged_nothing_is_touched_and_all_damage_is_listed(f
     assert files_below(files) == before
 
 
-def test_a_pack_stays_while_a_version_is_nowhere_else(files):
+def test_corrupt_pack_is_kept_if_it_has_the_only_copy_of_a_version(files):
     damage_pack(files)
     remove(files, commit_name(0))
 
@@ -257,7 +257,7 @@ def test_a_pack_stays_while_a_version_is_nowhere_else(files):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_without_syncs_leftovers_are_left_to_the_next_start(flush_mode):
+def test_leftovers_in_unsynced_flush_modes_are_left_to_recovery(flush_mode):
     files = written(flush_mode)
     for leave in (leave_torn_bytes, leave_segment, leave_temporary_files):
         leave(files)
@@ -267,7 +267,7 @@ def test_without_syncs_leftovers_are_left_to_the_next_start(flush_mode):
     assert files_below(files) == before
 
 
-def test_damage_beside_the_partitions_remains(files):
+def test_damage_outside_the_partitions_remains(files):
     missing = make_finding("catalog-damaged", "catalog.db", "not a database")
     note = make_finding("foreign-file", "notes.txt", "")
 
@@ -302,7 +302,7 @@ def test_interrupted_repair_can_be_rerun():
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_copy_that_a_power_cut_took_is_removed(flush_mode):
+def test_copy_lost_in_a_power_cut_is_removed(flush_mode):
     files = written(flush_mode)
     state = opened(files, flush_mode=flush_mode)
     break_packing_off(files)

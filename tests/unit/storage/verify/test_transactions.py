@@ -37,7 +37,7 @@ OPEN_SINCE = 16
 
 @pytest.fixture(scope="module")
 def written():
-    """Two segments, of which the first is sealed; three transactions aborted, one committed, one open; a checkpoint."""
+    """A sealed and an active segment with a checkpoint. Three transactions aborted, one committed and one is open."""
     with DataDirectory(config=CONFIG, checkpoint_interval=17) as disk:
         writer = TransactionalWriter(disk, disk.make())
         for name, *args in (
@@ -83,7 +83,7 @@ def respell_checkpoint(files, **changes):
     put(files, checkpoint_name(17), encode_checkpoint(replace(checkpoint_of(files), **changes)))
 
 
-def test_a_partition_with_transactions_of_every_kind_is_sound(files):
+def test_partition_with_aborted_committed_and_open_transactions_passes(files):
     assert found(files, is_deep=True) == []
     assert checkpoint_of(files).segments[0].aborted_entries == 2
     assert checkpoint_of(files).segments[1].aborted_entries == 1
@@ -107,7 +107,7 @@ def test_stable_offset_past_an_open_transaction_is_damage(files, stable_offset, 
     assert damage(files) == ([("stable-offset-wrong", commit_name(version))] if is_wrong else [])
 
 
-def test_a_stable_offset_before_records_that_are_all_decided_is_damage(files):
+def test_stable_offset_below_the_end_without_an_open_transaction_is_damage(files):
     put_version(files, marker(4), segment=f"{SECOND}.log", last_stable_offset=18)
     version = put_version(files, batch_of(b"j"), segment=f"{SECOND}.log", last_stable_offset=18)
 
@@ -117,7 +117,7 @@ def test_a_stable_offset_before_records_that_are_all_decided_is_damage(files):
 
 
 def test_unknown_producer_state_causes_no_finding(files):
-    """The first versions are gone, and there is no checkpoint: nobody can say what was open."""
+    """Without the first versions and a checkpoint, the open transactions cannot be determined."""
     remove(files, checkpoint_name(17), *(commit_name(version) for version in range(3)))
 
     assert "stable-offset-wrong" not in {kind for kind, _ in found(files)}
@@ -126,7 +126,7 @@ def test_unknown_producer_state_causes_no_finding(files):
 # --- markers ------------------------------------------------------------------------------------------------------
 
 
-def test_a_marker_that_does_not_say_how_a_transaction_ended_is_damage(files):
+def test_malformed_marker_is_damage(files):
     broken = sequenced(4, NO_SEQUENCE, b"no marker", is_transactional=True, is_control=True)
     put_version(files, broken, segment=f"{SECOND}.log", last_stable_offset=OPEN_SINCE)
 
@@ -172,7 +172,7 @@ def test_missing_rows_are_a_note(files, name):
     assert found(files) == [("index-incomplete", f"{name}.txnindex")]
 
 
-def test_rows_that_no_checkpoint_counts_do_not_matter(files):
+def test_rows_not_covered_by_a_checkpoint_are_ignored(files):
     content = content_of(files, f"{SECOND}.txnindex")
     put(files, f"{SECOND}.txnindex", content + b"anything")
     assert found(files) == []
@@ -181,14 +181,14 @@ def test_rows_that_no_checkpoint_counts_do_not_matter(files):
     assert found(files) == []
 
 
-def test_a_missing_trailer_of_a_sealed_one_is_a_note(files):
+def test_missing_trailer_of_a_sealed_index_is_a_note(files):
     put(files, f"{FIRST}.txnindex", content_of(files, f"{FIRST}.txnindex")[:-TRAILER_SIZE])
 
     assert found(files) == [("index-incomplete", f"{FIRST}.txnindex")]
 
 
-def test_a_row_of_a_transaction_that_began_before_the_first_segment_may_begin_later(files):
-    """It was made anew from what was left of it."""
+def test_row_of_a_partly_deleted_transaction_may_start_at_the_log_start(files):
+    """Such a row was rebuilt from the remaining records."""
     checkpoint = checkpoint_of(files)
     respell_checkpoint(files, segments=checkpoint.segments[1:], log_start_offset=9)
     row = rows_of(files, SECOND)[0]
@@ -239,7 +239,7 @@ def test_checkpoint_with_wrong_transaction_state_is_damage(files, change):
 
 
 def test_wrong_stable_offset_is_reported_once(files):
-    """What comes behind it cannot be lower: the stable offset never goes back."""
+    """Later versions inherit the wrong value, because the stable offset never decreases."""
     respell_commit(files, 17, last_stable_offset=17)
     remove(files, checkpoint_name(17))
     put_version(files, batch_of(b"j"), segment=f"{SECOND}.log", last_stable_offset=17)
