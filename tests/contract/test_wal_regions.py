@@ -290,7 +290,7 @@ async def test_an_owner_that_was_followed_writes_no_more(backend, namespace, wal
         await b.write(3, payloads(1))
         await b.mark_deleted(3, 5, durable=True)
 
-        with pytest.raises(RegionFenced, match=f"region {REGION} .* has another owner now") as refused:
+        with pytest.raises(RegionFenced, match=f"region {REGION} .*{namespace}") as refused:
             await region.write(3, payloads(1))
         with pytest.raises(RegionFenced):
             await region.clean()

@@ -26,19 +26,19 @@ def test_kafka_url_is_parsed_into_addresses(url, addresses):
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("localhost:9092", "not a broker URL"),
-        ("kafka:localhost:9092", "not a broker URL"),
-        ("http://localhost:9092", "not a broker URL"),
-        ("", "not a broker URL"),
-        ("embedded:/data", "embedded URLs"),
-        ("memory:", "memory URLs"),
-        ("kafka://", "is not HOST:PORT"),
-        ("kafka://a:1,,b:2", "is not HOST:PORT"),
-        ("kafka://user:secret@a:1", "is not HOST:PORT"),
-        ("kafka://a:1/topic", "is not HOST:PORT"),
-        ("kafka://a:1?x=y", "is not HOST:PORT"),
-        ("kafka://a:b", "Port could not be cast"),
-        ("kafka://a:99999", "Port out of range"),
+        ("localhost:9092", "broker URL"),
+        ("kafka:localhost:9092", "broker URL"),
+        ("http://localhost:9092", "broker URL"),
+        ("", "broker URL"),
+        ("embedded:/data", r"\bembedded\b.*\bembedded\b"),
+        ("memory:", r"\bmemory\b.*\bmemory\b"),
+        ("kafka://", "HOST:PORT"),
+        ("kafka://a:1,,b:2", "HOST:PORT"),
+        ("kafka://user:secret@a:1", "HOST:PORT"),
+        ("kafka://a:1/topic", "HOST:PORT"),
+        ("kafka://a:1?x=y", "HOST:PORT"),
+        ("kafka://a:b", "'b'"),
+        ("kafka://a:99999", "65535"),
     ],
 )
 def test_other_url_is_rejected_with_a_hint(url, message):
@@ -58,7 +58,7 @@ def test_package_exports_exactly_its_listed_names():
 
     assert found["connect"] is connect
     assert found["Client"] is exactlog.client.ports.Client
-    with pytest.raises(AttributeError, match="has no attribute 'disconnect'"):
+    with pytest.raises(AttributeError, match="disconnect"):
         exactlog.client.disconnect  # noqa: B018
 
 

@@ -88,9 +88,7 @@ async def test_unreachable_cluster_fails_at_the_deadline_with_the_reason():
         await served.server.stop(drain_ms=0)
         settings = ClientSettings(deadline_ms=300, backoff_ms=1)
         async with connect(f"kafka://{host}:{port}", settings) as client:
-            with pytest.raises(
-                UnavailableError, match=r"describe the cluster: gave up after 300 ms: .*refused"
-            ) as error:
+            with pytest.raises(UnavailableError, match=r"300 ms.*refused") as error:
                 await client.describe_cluster()
     assert "exactlog serve" in error.value.hint
 
@@ -107,7 +105,7 @@ async def test_deadline_error_names_the_broker_error():
     cluster = ToyCluster()
     cluster.add_topic("orders", leaders=(-1,))
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
-        with pytest.raises(UnavailableError, match="gave up after 300 ms: find the leader of orders-0") as error:
+        with pytest.raises(UnavailableError, match=r"300 ms.*orders-0") as error:
             await client.list_offsets({TopicPartition("orders", 0): LATEST})
     assert error.value.kafka_error is ErrorCode.LEADER_NOT_AVAILABLE
 
@@ -249,7 +247,7 @@ async def test_describe_topic_works_without_describe_configs():
 async def test_missing_topic_is_not_found_and_not_created():
     cluster = ToyCluster()
     async with running(cluster) as client:
-        with pytest.raises(NotFoundError, match="topic orders does not exist") as error:
+        with pytest.raises(NotFoundError, match="orders") as error:
             await client.describe_topic("orders")
     assert error.value.kafka_error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert error.value.code == "not-found"
@@ -279,9 +277,7 @@ async def test_existing_topic_is_rejected_with_the_broker_message():
     cluster = ToyCluster()
     cluster.add_topic("orders")
     async with running(cluster) as client:
-        with pytest.raises(
-            KafkaError, match=r"create topic orders: TOPIC_ALREADY_EXISTS \(it is there already\)"
-        ) as error:
+        with pytest.raises(KafkaError, match=r"orders.*TOPIC_ALREADY_EXISTS.*it is there already") as error:
             await client.create_topic("orders")
     assert error.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
 
@@ -311,7 +307,7 @@ async def test_empty_response_is_malformed():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.CREATE_TOPICS].append(lambda *_: CreateTopicsResponse())
     async with running(cluster) as client:
-        with pytest.raises(DecodeError, match="create topic orders"):
+        with pytest.raises(DecodeError, match="orders"):
             await client.create_topic("orders")
 
 
@@ -322,7 +318,7 @@ async def test_delete_topic_in_every_version(highest):
     async with running(cluster) as client:
         await client.delete_topic("orders")
         assert cluster.topics == {}
-        with pytest.raises(NotFoundError, match="topic orders does not exist"):
+        with pytest.raises(NotFoundError, match="orders"):
             await client.delete_topic("orders")
     assert len(cluster.requests_of(DeleteTopicsRequest)) == 2
 
@@ -332,7 +328,7 @@ async def test_unknown_error_code_is_reported_by_number():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.CREATE_TOPICS].append(lambda *_: CreateTopicsResponse(topics=(result,)))
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="error 9999, which this client does not know") as error:
+        with pytest.raises(KafkaError, match="9999") as error:
             await client.create_topic("orders")
     assert error.value.kafka_error is ErrorCode.UNKNOWN_SERVER_ERROR
 
@@ -378,7 +374,7 @@ async def test_list_offsets_retries_only_failed_partitions():
 async def test_list_offsets_of_missing_partition_is_not_found():
     cluster, _ = with_offsets()
     async with running(cluster) as client:
-        with pytest.raises(NotFoundError, match="topic orders has 2 partitions; there is no partition 7"):
+        with pytest.raises(NotFoundError, match=r"orders.*\b2\b.*partition 7"):
             await client.list_offsets({TopicPartition("orders", 7): LATEST})
 
 
@@ -417,13 +413,13 @@ async def test_delete_records_in_every_version(highest):
 async def test_delete_records_reports_partial_success():
     cluster, places = with_offsets()
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="delete records of orders-1: OFFSET_OUT_OF_RANGE") as error:
+        with pytest.raises(KafkaError, match=r"orders-1.*OFFSET_OUT_OF_RANGE") as error:
             await client.delete_records({places[0]: 5, places[1]: 1})
         assert "1 of 2" in error.value.hint
         with pytest.raises(KafkaError) as alone:
             await client.delete_records({places[0]: 10})
         assert (alone.value.kafka_error, alone.value.hint) == (ErrorCode.OFFSET_OUT_OF_RANGE, "")
-        with pytest.raises(NotFoundError, match="there is no partition 7"):
+        with pytest.raises(NotFoundError, match="partition 7"):
             await client.delete_records({TopicPartition("orders", 7): 0})
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from exactlog.client import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.client.ports import ClientSettings
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Versions
 from exactlog.core.model.error_code import ErrorCode
@@ -12,7 +13,6 @@ from exactlog.core.model.errors import (
     EncodeError,
     KafkaError,
     NotFoundError,
-    UnavailableError,
     UnsupportedError,
 )
 from exactlog.core.protocol.api_keys import ApiKey
@@ -118,9 +118,9 @@ async def test_batch_can_be_compressed():
 @pytest.mark.parametrize(
     ("features", "message"),
     [
-        ({}, r"^127\.0\.0\.1:\d+ does not have the feature exactlog\.append$"),
-        ({"transaction.version": Versions(0, 2)}, "does not have the feature exactlog.append"),
-        ({"exactlog.append": Versions(2, 3)}, "exactlog.append at level 2 to 3"),
+        ({}, r"127\.0\.0\.1:\d+ .*exactlog\.append$"),
+        ({"transaction.version": Versions(0, 2)}, r"exactlog\.append$"),
+        ({"exactlog.append": Versions(2, 3)}, r"exactlog\.append .*2 to 3"),
     ],
 )
 async def test_broker_without_the_feature_gets_no_request(features, message):
@@ -154,18 +154,18 @@ async def test_topic_id_is_used_when_available(has_topic_ids, version):
 async def test_append_creates_no_topic():
     cluster = ToyCluster()
     async with running(cluster) as client:
-        with pytest.raises(NotFoundError, match="topic orders does not exist"):
+        with pytest.raises(NotFoundError, match="orders"):
             await client.append("orders", 0, RECORDS)
     assert cluster.topics == {}
 
 
 async def test_invalid_arguments_fail_immediately():
     async with running(cluster_with(1)) as client:
-        with pytest.raises(ValueError, match="at least one record"):
+        with pytest.raises(ValueError, match="record"):
             await client.append("orders", 0, [])
         with pytest.raises(ValueError, match=r"expected_version.*-1"):
             await client.append("orders", 0, RECORDS, expected_version=-1)
-        with pytest.raises(EncodeError, match="longer than 32767"):
+        with pytest.raises(EncodeError, match="32767"):
             await client.append("orders", 0, RECORDS, txn_id="x" * 40_000)
 
 
@@ -189,7 +189,7 @@ async def test_lost_response_with_txn_id_is_retried_without_a_duplicate(lose, ex
 async def test_lost_response_without_txn_id_is_unknown(lose, expected_version):
     cluster = script(cluster_with(1), lose)
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match=r"append to orders-0: outcome unknown: .*connection lost") as error:
+        with pytest.raises(OutcomeUnknownError, match=r"orders-0.*connection") as error:
             await client.append("orders", 0, RECORDS, expected_version=expected_version)
     assert not error.value.retryable
     assert error.value.code == "outcome-unknown"
@@ -199,7 +199,7 @@ async def test_lost_response_without_txn_id_is_unknown(lose, expected_version):
 async def test_timeout_is_an_unknown_outcome():
     cluster = script(cluster_with(1), lambda *_: None)
     async with running(cluster, ClientSettings(request_timeout_ms=20)) as client:
-        with pytest.raises(UnavailableError, match=r"outcome unknown: .*Produce within 20 ms"):
+        with pytest.raises(OutcomeUnknownError, match=r"Produce.*20 ms"):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
@@ -208,7 +208,7 @@ async def test_unknown_outcome_with_txn_id_is_retryable():
     async with running(cluster, ONE_ATTEMPT) as client:
         with (
             impatient(ONE_ATTEMPT, deadline_ms=300),
-            pytest.raises(UnavailableError, match="outcome unknown: append to orders-0: gave up") as error,
+            pytest.raises(OutcomeUnknownError, match=r"orders-0.*300 ms") as error,
         ):
             await client.append("orders", 0, RECORDS, txn_id="t")
         assert error.value.retryable
@@ -220,7 +220,7 @@ async def test_unknown_outcome_with_txn_id_is_retryable():
 async def test_error_after_append_is_an_unknown_outcome(code):
     cluster = script(cluster_with(1), refuse(code), refuse(code))
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match=f"outcome unknown: append to orders-0: {code.name}"):
+        with pytest.raises(OutcomeUnknownError, match=f"orders-0.*{code.name}"):
             await client.append("orders", 0, RECORDS, expected_version=0)
         assert await client.append("orders", 0, RECORDS, txn_id="t") == Committed(1, 0, 1)
 
@@ -228,7 +228,7 @@ async def test_error_after_append_is_an_unknown_outcome(code):
 async def test_response_without_version_is_an_unknown_outcome():
     cluster = script(cluster_with(1), lambda broker, request, version: produced(request, base_offset=0))
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match=r"outcome unknown: .*delta version") as error:
+        with pytest.raises(OutcomeUnknownError, match="delta version") as error:
             await client.append("orders", 0, RECORDS)
     assert isinstance(error.value.__cause__, DecodeError)
 
@@ -255,7 +255,7 @@ async def test_persistent_storage_error_returns_unavailable():
 async def test_lost_response_after_storage_error_is_unknown():
     cluster = script(cluster_with(1), refuse(ErrorCode.KAFKA_STORAGE_ERROR), carry_out_and_hang_up)
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match="outcome unknown"):
+        with pytest.raises(OutcomeUnknownError):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
@@ -263,7 +263,7 @@ async def test_invalid_conditions_are_rejected_with_the_broker_message():
     refusal = refuse(ErrorCode.INVALID_REQUEST, error_message="a txn_id has 1 to 256 characters")
     cluster = script(cluster_with(1), refusal)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"append to orders-0: INVALID_REQUEST \(a txn_id has") as error:
+        with pytest.raises(KafkaError, match=r"orders-0.*INVALID_REQUEST.*a txn_id has 1 to 256") as error:
             await client.append("orders", 0, RECORDS, txn_id="")
     assert not error.value.retryable
 

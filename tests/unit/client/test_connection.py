@@ -65,7 +65,7 @@ async def test_handshake_reports_features():
     async with connected(cluster) as connection:
         assert connection.versions.features == {"transaction.version": Versions(0, 2)}
         connection.versions.check_feature("transaction.version", level=2)
-        with pytest.raises(UnsupportedError, match="level 0 to 2"):
+        with pytest.raises(UnsupportedError, match="0 to 2"):
             connection.versions.check_feature("transaction.version", level=3)
 
 
@@ -118,7 +118,7 @@ async def test_request_timeout_closes_the_connection():
         cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
         with (
             impatient(SETTINGS, request_timeout_ms=20),
-            pytest.raises(UnavailableError, match=r"127\.0\.0\.1:\d+: .*Metadata within 20 ms"),
+            pytest.raises(UnavailableError, match=r"127\.0\.0\.1:\d+: .*Metadata.*20 ms"),
         ):
             await ask_metadata(connection)
         assert connection.is_closed
@@ -147,7 +147,7 @@ async def test_lost_connection_fails_all_pending_requests():
     async with connected(cluster) as connection:
         endings = await asyncio.gather(ask_metadata(connection), ask_metadata(connection), return_exceptions=True)
     assert [type(ending) for ending in endings] == [UnavailableError] * 2
-    assert "connection lost" in str(endings[0])
+    assert "lost" in str(endings[0])
 
 
 async def test_malformed_response_names_its_api():
@@ -164,8 +164,8 @@ async def test_malformed_response_names_its_api():
         (struct.pack(">ii", 4, 77), "77"),
         (struct.pack(">i", -1), "-1 bytes"),
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", r"\d+ bytes"),
-        (b"\x00\x00", "the broker closed the connection"),
-        (b"", "the broker closed the connection"),
+        (b"\x00\x00", "closed"),
+        (b"", "closed"),
     ],
 )
 async def test_invalid_frame_fails_immediately(raw, message):
@@ -182,7 +182,7 @@ async def test_invalid_frame_fails_immediately(raw, message):
 
 async def test_silent_broker_times_out_the_handshake():
     async with serving(answer_later) as served:
-        with pytest.raises(UnavailableError, match="ApiVersions within 20 ms"):
+        with pytest.raises(UnavailableError, match=r"ApiVersions.*20 ms"):
             await WireConnection.open(Address(*served.address), HASTY)
 
 

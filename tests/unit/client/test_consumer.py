@@ -154,7 +154,7 @@ async def test_reconnect_delivers_no_duplicates():
 
 async def test_missing_topic_is_not_found():
     async with running(ToyCluster()) as client:
-        with pytest.raises(NotFoundError, match="topic orders does not exist"):
+        with pytest.raises(NotFoundError, match="orders"):
             await values_of(client.consume({PLACE: 0}))
 
 
@@ -162,9 +162,7 @@ async def test_deleted_offset_error_has_the_log_start():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].log_start = 2
     async with running(cluster) as client:
-        with pytest.raises(
-            OffsetOutOfRangeError, match=r"orders-0 at offset 1: .*; the first remaining offset is 2"
-        ) as error:
+        with pytest.raises(OffsetOutOfRangeError, match=r"orders-0.*offset 1\b.*\b2\b") as error:
             await values_of(client.consume({PLACE: 1}, ends={PLACE: 3}))
     assert error.value.oldest == 2
 
@@ -186,7 +184,7 @@ async def test_permanent_error_in_one_partition_ends_the_read():
     cluster = cluster_with(1, 1)
     cluster.scripts[ApiKey.FETCH].append(forbid_one)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="fetch from orders-1: TOPIC_AUTHORIZATION_FAILED"):
+        with pytest.raises(KafkaError, match=r"orders-1.*TOPIC_AUTHORIZATION_FAILED"):
             await values_of(client.consume({PLACE: 0, OTHER: 0}, ends={PLACE: 3, OTHER: 3}))
 
 
@@ -196,7 +194,7 @@ async def test_leaderless_partition_fails_the_read_only_at_the_deadline():
     async with running(cluster, settings) as client:
         records = client.consume({PLACE: 0, OTHER: 0})
         assert [(await anext(records)).record.value for _ in range(3)] == [b"00", b"01", b"02"]
-        with pytest.raises(UnavailableError, match=r"orders-1: gave up after 300 ms: .*LEADER_NOT_AVAILABLE"):
+        with pytest.raises(UnavailableError, match=r"orders-1.*300 ms.*LEADER_NOT_AVAILABLE"):
             await anext(records)
 
 
@@ -206,7 +204,7 @@ async def test_corrupt_batch_error_names_the_partition():
     async with running(cluster) as client:
         records = client.consume({PLACE: 0}, ends={PLACE: 3})
         assert [(await anext(records)).record.value for _ in range(2)] == [b"00", b"01"]
-        with pytest.raises(DecodeError, match="orders-0: the batch at offset 2 fails its checksum"):
+        with pytest.raises(DecodeError, match=r"orders-0.*offset 2\b.*checksum"):
             await anext(records)
 
 

@@ -142,7 +142,7 @@ def test_truncated_last_batch_is_left_for_the_next_fetch(steps, cut):
         log.batches[:size], (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED
     )
     if size and not whole:
-        with pytest.raises(DecodeError, match=r"orders-0: .* fetched from offset 0"):
+        with pytest.raises(DecodeError, match=r"orders-0.*offset 0\b"):
             list(found)
     else:
         assert sum(header.size_bytes for header, _ in found) == whole
@@ -154,5 +154,5 @@ def test_corrupt_batch_error_names_the_partition():
     found = visible_batches(log.batches, (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED)
     header, _ = next(found)
     assert header.base_offset == 0
-    with pytest.raises(DecodeError, match="orders-0: the batch at offset 1 fails its checksum"):
+    with pytest.raises(DecodeError, match=r"orders-0.*offset 1\b.*checksum"):
         next(found)

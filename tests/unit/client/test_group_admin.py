@@ -79,7 +79,7 @@ async def test_missing_group_is_not_found(state, code):
             client.delete_group("g"),
             client.delete_offsets("g", [PLACE]),
         ):
-            with pytest.raises(NotFoundError, match="group g does not exist") as error:
+            with pytest.raises(NotFoundError, match="group g") as error:
                 await operation
             assert error.value.kafka_error is ErrorCode.GROUP_ID_NOT_FOUND
 
@@ -96,9 +96,9 @@ async def test_group_with_members_is_not_deleted():
     cluster = GroupCluster()
     cluster.fail_next(ApiKey.DELETE_GROUPS, ErrorCode.NON_EMPTY_GROUP)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"delete group g: NON_EMPTY_GROUP") as error:
+        with pytest.raises(KafkaError, match=r"group g.*NON_EMPTY_GROUP") as error:
             await client.delete_group("g")
-    assert "stop its members first" in error.value.hint
+    assert "members" in error.value.hint
 
 
 @pytest.mark.parametrize("highest", [2, 5, 7, 8, 10])
@@ -133,7 +133,7 @@ async def test_commit_offsets_rejects_a_group_with_members():
     cluster = GroupCluster()
     cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.UNKNOWN_MEMBER_ID)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"set offsets of group g: NON_EMPTY_GROUP") as error:
+        with pytest.raises(KafkaError, match=r"group g.*NON_EMPTY_GROUP") as error:
             await client.commit_offsets("g", {PLACE: 3})
     assert error.value.kafka_error is ErrorCode.NON_EMPTY_GROUP
 

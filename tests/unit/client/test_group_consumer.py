@@ -95,7 +95,7 @@ async def test_failed_final_commit_does_not_hide_the_original_error(caplog):
         with pytest.raises(asyncio.CancelledError):
             await read_one_and_go(client)
     assert len(of_kind(cluster, LeaveGroupRequest)) == 1
-    assert "commit failed" in caplog.text
+    assert "GROUP_AUTHORIZATION_FAILED" in caplog.text
 
 
 async def test_find_start_overrides_committed_offsets():
@@ -275,7 +275,7 @@ async def test_late_commit_is_logged_and_the_member_rejoins(code, caplog):
     cluster.fail_next(ApiKey.OFFSET_COMMIT, code)
     async with running(cluster) as client:
         assert len(await read(client)) == 12
-    assert "delivered again" in caplog.text
+    assert any(record.levelname == "WARNING" and record.args == (PLACES[0],) for record in caplog.records)
     assert [request.member_id for request in of_kind(cluster, JoinGroupRequest)] == ["", "member-0", "member-0"]
 
 
@@ -383,7 +383,7 @@ async def test_group_with_another_protocol_is_not_joined():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="join group g: INCONSISTENT_GROUP_PROTOCOL") as error:
+        with pytest.raises(KafkaError, match=r"group g.*INCONSISTENT_GROUP_PROTOCOL") as error:
             await read(client)
     assert "range" in error.value.hint
     assert of_kind(cluster, LeaveGroupRequest) == []
@@ -393,7 +393,7 @@ async def test_permanent_join_error_is_raised():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, ErrorCode.UNKNOWN_MEMBER_ID)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="join group g: UNKNOWN_MEMBER_ID"):
+        with pytest.raises(KafkaError, match=r"group g.*UNKNOWN_MEMBER_ID"):
             await read(client)
 
 
@@ -412,7 +412,7 @@ async def test_missing_coordinator_fails_at_the_deadline():
     cluster = cluster_with()
     cluster.fail_next(ApiKey.JOIN_GROUP, *[ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 10_000)
     async with running(cluster, ClientSettings(deadline_ms=50, backoff_ms=1, backoff_ms_max=1)) as client:
-        with pytest.raises(UnavailableError, match=r"join group g: gave up after 50 ms: .*LOAD_IN_PROGRESS") as error:
+        with pytest.raises(UnavailableError, match=r"group g.*50 ms.*LOAD_IN_PROGRESS") as error:
             await read(client)
     assert error.value.kafka_error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
@@ -423,5 +423,5 @@ async def test_unreachable_coordinator_is_named():
     settings = ClientSettings(deadline_ms=200, backoff_ms=1, backoff_ms_max=5)
     async with running(cluster, settings) as client:
         await cluster.brokers[1].server.stop(drain_ms=0)
-        with pytest.raises(UnavailableError, match=r"join group g: gave up .*: coordinator of group g: 127\.0\.0\.1"):
+        with pytest.raises(UnavailableError, match=r"coordinator.*group g.*127\.0\.0\.1"):
             await read(client)

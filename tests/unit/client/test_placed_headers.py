@@ -72,14 +72,14 @@ def test_batch_ending_before_the_fetch_offset_is_corrupt(batches):
 
 @pytest.mark.parametrize(("at", "change"), [(MAGIC, b"\x01"), (LENGTH, bytes(4)), (LENGTH, b"\xff" * 4)])
 def test_malformed_batch_still_reports_its_extent(batches, at, change):
-    with pytest.raises(DamagedBatchError, match="orders-0: the batch at offset 13: ") as told:
+    with pytest.raises(DamagedBatchError, match=r"orders-0.*offset 13\b") as told:
         offsets(answer(batches, 1, at, change))
     assert (told.value.offset, told.value.next_offset) == (13, 16)
     assert isinstance(told.value, DecodeError)
 
 
 def test_batch_longer_than_the_response_is_corrupt(batches):
-    with pytest.raises(DamagedBatchError, match="no whole batch") as told:
+    with pytest.raises(DamagedBatchError, match="whole batch") as told:
         offsets(answer(batches, 0, LENGTH, b"\x7f\x00\x00\x00"))
     assert (told.value.offset, told.value.next_offset) == (10, 13)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from exactlog.client.ports import ACKS_LEADER, ACKS_NONE, ClientSettings, ProducedRecord, ProducerIdentity
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Versions
@@ -100,7 +101,7 @@ async def test_explicit_partition_must_exist():
     cluster = cluster_with(1, 1)
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a", key=b"k")], partition=1) == (ProducedRecord(1, 0),)
-        with pytest.raises(NotFoundError, match="topic orders has 2 partitions; there is no partition 2"):
+        with pytest.raises(NotFoundError, match=r"orders.*\b2\b.*partition 2"):
             await client.produce("orders", [NewRecord(b"a")], partition=2)
 
 
@@ -110,7 +111,7 @@ async def test_topic_is_auto_created_if_the_broker_allows():
         await client.produce("new", [NewRecord(b"a")])
         assert contents(cluster, "new") == [[b"a"]]
         cluster.may_create = False
-        with pytest.raises(NotFoundError, match="topic newer does not exist"):
+        with pytest.raises(NotFoundError, match="newer"):
             await client.produce("newer", [NewRecord(b"a")])
 
 
@@ -144,7 +145,7 @@ async def test_oversized_record_is_rejected_with_the_broker_message():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.MESSAGE_TOO_LARGE, "at most 10 bytes"))
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"produce to orders-0: MESSAGE_TOO_LARGE \(at most 10 bytes\)"):
+        with pytest.raises(KafkaError, match=r"orders-0.*MESSAGE_TOO_LARGE.*at most 10 bytes"):
             await client.produce("orders", [NewRecord(b"a")])
 
 
@@ -206,7 +207,7 @@ async def test_unknown_outcome_replaces_the_producer_id():
     async with running(cluster) as client:
         with (
             impatient(SETTINGS, deadline_ms=300),
-            pytest.raises(UnavailableError, match="produce to orders-0: gave up after 300 ms") as error,
+            pytest.raises(OutcomeUnknownError, match=r"orders-0.*300 ms") as error,
         ):
             await client.produce("orders", [NewRecord(b"a")])
         assert not error.value.retryable
@@ -231,7 +232,7 @@ async def test_lost_connection_with_acks_1_is_an_unknown_outcome():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(hang_up)
     async with running(cluster) as client:
-        with pytest.raises(UnavailableError, match="connection lost") as error:
+        with pytest.raises(OutcomeUnknownError, match="connection") as error:
             await client.produce("orders", [NewRecord(b"a")], acks=ACKS_LEADER)
         assert not error.value.retryable
         assert error.value.code == "outcome-unknown"
@@ -291,7 +292,7 @@ async def test_unknown_leader_is_an_error():
     cluster = cluster_with(1)
     cluster.topics["orders"].logs[0].leader_id = 9
     async with running(cluster, ClientSettings(deadline_ms=300, backoff_ms=1)) as client:
-        with pytest.raises(UnavailableError, match="broker 9 is not a member of the cluster"):
+        with pytest.raises(UnavailableError, match=r"broker 9\b.*member"):
             await client.produce("orders", [NewRecord(b"a")])
 
 
@@ -347,7 +348,7 @@ async def test_partition_count_auto_creates_the_topic():
         assert await client.partition_count("orders") == 3
         assert await client.partition_count("made on demand") == 1
         cluster.may_create = False
-        with pytest.raises(NotFoundError, match="topic nowhere does not exist"):
+        with pytest.raises(NotFoundError, match="nowhere"):
             await client.partition_count("nowhere")
 
 

@@ -6,6 +6,7 @@ from confluent_kafka import Producer as ConfluentProducer
 from exactlog.broker.request_context import RequestContext
 from exactlog.client.adapters import connect
 from exactlog.client.ports import EARLIEST, HIGH_WATERMARK, LATEST, ClientSettings, IsolationLevel
+from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
 from exactlog.core.model.error_code import ErrorCode
@@ -13,7 +14,6 @@ from exactlog.core.model.errors import (
     KafkaError,
     NotFoundError,
     OffsetOutOfRangeError,
-    UnavailableError,
     UnsupportedError,
 )
 from exactlog.core.model.ids import TopicPartition
@@ -124,7 +124,7 @@ async def test_appends_on_terms_go_to_our_broker_alone(bootstrap, topic, our_bro
         await client.create_topic(topic, partition_count=1)
         appending = client.append(topic, 0, [NewRecord(b"a"), NewRecord(b"b")], expected_version=0, txn_id="t")
         if bootstrap != our_broker:
-            with pytest.raises(UnsupportedError, match=r"does not have the feature exactlog\.append"):
+            with pytest.raises(UnsupportedError, match=r"exactlog\.append"):
                 await appending
             assert await read_all(client, topic, 1) == []
             return
@@ -167,7 +167,7 @@ async def test_an_append_without_an_id_whose_answer_is_lost_does_not_meet_itself
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         lose_answer()
-        with pytest.raises(UnavailableError, match="outcome unknown") as error:
+        with pytest.raises(OutcomeUnknownError) as error:
             await client.append(topic, 0, [NewRecord(b"a")], expected_version=0)
         assert not error.value.retryable
         assert await read_all(client, topic, 1) == [(0, 0, b"a")]

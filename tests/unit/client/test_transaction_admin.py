@@ -167,5 +167,5 @@ async def test_a_marker_that_is_refused_says_why():
     cluster = cluster_with_transactions()
     cluster.fail(ApiKey.WRITE_TXN_MARKERS, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match="producer 9 in orders-1: TRANSACTION_COORDINATOR_FENCED"):
+        with pytest.raises(KafkaError, match=r"producer 9\b.*orders-1.*TRANSACTION_COORDINATOR_FENCED"):
             await client.write_abort_marker(B, producer_id=9, producer_epoch=1, coordinator_epoch=0)

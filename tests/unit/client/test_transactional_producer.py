@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import re
 
 import msgspec
 import pytest
@@ -188,7 +189,7 @@ async def test_add_partitions_retries_and_names_the_failed_partition():
         await producer.begin()
         await write(producer)
         cluster.fail(ApiKey.ADD_PARTITIONS_TO_TXN, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        with pytest.raises(KafkaError, match="add orders-1") as caught:
+        with pytest.raises(KafkaError, match="orders-1") as caught:
             await write(producer, partition=1)
     assert caught.value.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
@@ -201,7 +202,7 @@ async def test_unattempted_partition_is_not_blamed():
     )
     async with running(cluster) as client, client.transactional_producer("pay") as producer:
         await producer.begin()
-        with pytest.raises(KafkaError, match="add orders-1"):
+        with pytest.raises(KafkaError, match="orders-1"):
             await producer.produce("orders", [NewRecord(b"x", key=keys[0]), NewRecord(b"x", key=keys[1])])
 
 
@@ -346,7 +347,7 @@ async def test_unconfirmed_end_txn_is_unknown_and_repeatable(level):
         with impatient(SETTINGS, deadline_ms=300), pytest.raises(OutcomeUnknownError) as caught:
             await producer.commit()
         for call in (producer.abort, producer.begin, lambda: write(producer)):
-            with pytest.raises(TransactionStateError, match="commit again"):
+            with pytest.raises(TransactionStateError, match=r"unknown.*commit"):
                 await call()
         cluster.scripts[ApiKey.END_TXN].clear()
         await producer.commit()
@@ -404,7 +405,7 @@ async def test_context_exit_succeeds_without_a_coordinator(level, caplog):
         await producer.begin()
         await write(producer)
         cluster.fail(ApiKey.END_TXN, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    assert "transaction pay was left open" in caplog.text
+    assert re.search(r"pay.*TRANSACTIONAL_ID_AUTHORIZATION_FAILED", caplog.text)
 
 
 @both_levels

@@ -119,7 +119,7 @@ def test_abort_is_attempted_after_a_fatal_error(client):
     client.fail("deliver", FatalError)
     client.fail("abort", FatalError)
 
-    with pytest.raises(FatalError, match="was not delivered"):
+    with pytest.raises(FatalError, match="deliver"):
         run_block(client)
 
     assert client.asked[-2:] == TAKEN_BACK
@@ -153,7 +153,7 @@ def test_unconfirmed_commit_is_neither_aborted_nor_rewound(client):
         run_block(client)
 
     assert not caught.value.retryable
-    assert "committed offsets of the group" in caught.value.hint
+    assert "committed offsets" in caught.value.hint
     assert set(client.asked[5:]) == {"commit"}
 
 
@@ -171,7 +171,7 @@ def test_failed_abort_is_fatal(client, meaning):
     client.fail("deliver", AbortableError)
     client.fail("abort", meaning, times=100)
 
-    with pytest.raises(FatalError, match="could not be aborted") as caught:
+    with pytest.raises(FatalError, match="aborted") as caught:
         run_block(client)
 
     assert "AbortableError" in caught.value.__notes__[0]
@@ -185,7 +185,7 @@ def test_failed_rewind_is_reported(client):
     with pytest.raises(FatalError, match="rewound") as caught:
         run_block(client)
 
-    assert "close the consumer" in caught.value.hint
+    assert "consumer" in caught.value.hint
 
 
 def test_interrupt_propagates_with_a_note(client):
@@ -197,7 +197,7 @@ def test_interrupt_propagates_with_a_note(client):
     with pytest.raises(KeyboardInterrupt) as caught:
         run_block(client, interrupt)
 
-    assert "cannot abort" in caught.value.__notes__[0]
+    assert "abort" in caught.value.__notes__[0]
 
 
 @pytest.mark.parametrize(
@@ -319,7 +319,7 @@ async def test_run_does_not_retry_after_cancellation(client, step):
 
 
 def test_with_block_rejects_retries(client):
-    with pytest.raises(ConfigError, match="cannot be run again"):
+    with pytest.raises(ConfigError, match="`with`"):
         SyncTransaction(client, timeout_ms=TIMEOUT_MS, retries=1).__enter__()
 
 

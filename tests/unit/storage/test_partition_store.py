@@ -299,7 +299,7 @@ def test_open_rejects_the_directory_of_another_topic(disk):
     disk.commit(disk.make(), batch_of(b"x"))
     disk.restart()
 
-    with pytest.raises(DamageError, match=f"belongs to topic id {TOPIC_ID}, not to {OTHER_ID}"):
+    with pytest.raises(DamageError, match=f"{TOPIC_ID}.*{OTHER_ID}"):
         disk.store.open(ORDERS, OTHER_ID, disk.config)
 
 

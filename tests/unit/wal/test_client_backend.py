@@ -192,7 +192,7 @@ async def test_topic_with_two_partitions_is_rejected(exactlog_broker, namespace,
     exactlog_broker.create_topic(f"{namespace}_data_1", partitions=2)
     exactlog_broker.create_topic(f"{namespace}_meta_1")
 
-    with pytest.raises(RegionTopicsError, match="has 2 partitions"):
+    with pytest.raises(RegionTopicsError, match="2 partitions"):
         await wal.open_region(1)
 
 
@@ -202,4 +202,6 @@ async def test_retention_of_an_existing_topic_is_reported(exactlog_broker, names
 
     region = await wal.open_region(1)
 
-    assert [finding.split(":")[0] for finding in region.findings] == [f"topic {namespace}_data_1 has retention.ms=1000"]
+    (finding,) = region.findings
+    assert f"{namespace}_data_1" in finding
+    assert "retention.ms=1000" in finding

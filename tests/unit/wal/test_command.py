@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import sys
 
 import pytest
@@ -151,7 +152,7 @@ def test_foreign_record_is_reported_and_can_be_skipped(run, namespace, log, regi
 
     refused = run("wal", "scan", 7, "-n", namespace)
     assert refused.code == 7
-    offset = int(refused.err.split("the record at offset ")[1].split()[0])
+    offset = int(re.search(r"--skip (\d+)", refused.err)[1])
 
     assert len(run("wal", "scan", 7, "-n", namespace, "--skip", offset).rows) == 2
     assert run("wal", "clean", 7, "-n", namespace, "--skip", offset, "--yes").code == 0

@@ -148,7 +148,7 @@ async def test_a_batch_that_fails_its_checksum_is_passed_over_as_one_and_for_goo
     first, last = batch.base_offset, batch.next_offset - 1
     async with opened() as wal:
         for _ in range(2):
-            with pytest.raises(UnreadableRecordError, match=f"region 1: the records from offset {first} to {last}"):
+            with pytest.raises(UnreadableRecordError, match=f"region 1.*offset {first} to {last}"):
                 await wal.open_region(REGION)
         region = await wal.open_region(REGION, skip_offsets=[first])
         assert await region.write(3, [b"behind"]) == 19
@@ -171,7 +171,7 @@ async def test_damage_that_comes_while_a_region_is_open_is_named_and_it_can_be_c
         await region.write(3, [b"a"])
         await region.write(3, [b"b"])
         damage[topics.data, 0] = (BATCH_OVERHEAD + 2, 0)
-        with pytest.raises(UnreadableRecordError, match="region 1: the records from offset 0 to 0") as refused:
+        with pytest.raises(UnreadableRecordError, match=r"region 1.*offset 0 to 0") as refused:
             await told(region)
         assert refused.value.offset == 0
         region._is_closed = False

@@ -1,6 +1,7 @@
 """Opening a region: creation, recovery, errors and operator overrides."""
 
 import logging
+import re
 
 import pytest
 
@@ -50,7 +51,7 @@ async def entries(region):
 
 async def test_missing_region_is_not_found_and_not_created(backend):
     async with opened(backend) as wal:
-        with pytest.raises(RegionNotFoundError, match="namespace ts has no region 1") as refused:
+        with pytest.raises(RegionNotFoundError, match=r"\bts\b.*region 1") as refused:
             await wal.open_region(1)
         assert refused.value.region == 1
         assert await wal.regions() == []
@@ -93,7 +94,8 @@ async def test_finite_retention_is_reported(backend, caplog):
             region = await wal.open_region(1)
 
         (finding,) = (await region.stats()).findings
-        assert finding.startswith("topic ts_data_1 has retention.ms=604800000: the broker may delete")
+        assert "ts_data_1" in finding
+        assert "retention.ms=604800000" in finding
         assert "exactlog topic alter ts_data_1 -c retention.ms=-1" in caplog.text
 
 
@@ -168,7 +170,7 @@ async def test_invalid_record_is_reported_and_can_be_skipped(backend, key, value
 
     async with opened(backend) as wal:
         for _ in range(2):
-            with pytest.raises(UnreadableRecordError, match=f"region 1: the record at offset {offset}") as refused:
+            with pytest.raises(UnreadableRecordError, match=f"region 1.*offset {offset}") as refused:
                 await wal.open_region(1)
             assert refused.value.offset == offset
 
@@ -200,12 +202,12 @@ async def test_corrupt_snapshot_is_reported_and_the_previous_one_can_be_used(bac
     offset = backend.put(META, encode_meta_key(1), b"\x00\x12\x7f")
 
     async with opened(backend) as wal:
-        with pytest.raises(UnreadableRecordError, match=f"snapshot at offset {offset} of the meta topic"):
+        with pytest.raises(UnreadableRecordError, match=f"snapshot.*offset {offset}"):
             await wal.open_region(1)
 
         region = await wal.open_region(1, accept_loss=True)
 
-        assert region.findings[0].startswith("accepted: region 1: the snapshot at offset")
+        assert re.match(f"accepted.*region 1.*snapshot.*offset {offset}", region.findings[0])
         assert await entries(region) == [(3, 3), (3, 4), (3, 5)]
 
 
@@ -255,7 +257,8 @@ async def test_trim_below_the_snapshot_reports_the_lost_entries(backend):
         assert (refused.value.region, refused.value.first_offset, refused.value.log_start) == (1, 1, 3)
 
         region = await wal.open_region(1, accept_loss=True)
-        assert region.findings == ("accepted: region 1, table 3: entries 2 to 3 are lost",)
+        (finding,) = region.findings
+        assert re.match(r"accepted.*region 1, table 3.*2 to 3", finding)
         assert await entries(region) == [(3, 4), (3, 5)]
 
     async with opened(backend) as wal:

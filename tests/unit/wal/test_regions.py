@@ -67,7 +67,7 @@ async def test_oversized_entry_is_rejected(region):
 
 
 async def test_unknown_table_is_rejected(region):
-    with pytest.raises(TableNotFoundError, match="region 1 has no table 9"):
+    with pytest.raises(TableNotFoundError, match=r"region 1.*table 9"):
         await region.mark_deleted(9, 1)
     with pytest.raises(TableNotFoundError):
         await region.drop_table(9)
@@ -80,7 +80,7 @@ async def test_out_of_range_mark_is_rejected(region):
     await region.write(3, [b"a", b"b", b"c"])
     await region.mark_deleted(3, 2)
 
-    with pytest.raises(MarkOutOfRangeError, match="the last entry is 3"):
+    with pytest.raises(MarkOutOfRangeError, match=r"\b4\b.*\b3\b"):
         await region.mark_deleted(3, 4)
     with pytest.raises(MarkOutOfRangeError, match="up to 2"):
         await region.mark_deleted(3, 1)
@@ -108,7 +108,7 @@ async def test_dropped_table_rejects_writes(region):
 async def test_wrong_expected_last_is_rejected(region):
     assert await region.write(3, [b"a"], expected_last=0) == 1
 
-    with pytest.raises(SequenceConflictError, match="the last sequence is 1, not 0") as refused:
+    with pytest.raises(SequenceConflictError, match=r"sequence.*\b1\b.*\b0\b") as refused:
         await region.write(3, [b"a"], expected_last=0)
     assert refused.value.sequence == 1
 
@@ -121,7 +121,7 @@ async def test_negative_skip_offset_is_rejected(backend, offsets):
 
 
 async def test_scan_batch_size_must_be_positive(region):
-    with pytest.raises(ValueError, match="at least 1"):
+    with pytest.raises(ValueError, match="batch_size"):
         region.scan(batch_size=0)
 
 

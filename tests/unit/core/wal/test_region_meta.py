@@ -70,9 +70,7 @@ def test_mark_must_increase_and_stay_within_the_entries():
 
     assert table.decide_mark(3, region=REGION) == 4
     assert table.decide_mark(5, region=REGION) == 6
-    with pytest.raises(
-        MarkOutOfRangeError, match=r"region 7, table 3: cannot mark up to 6; the last entry is 5"
-    ) as high:
+    with pytest.raises(MarkOutOfRangeError, match=r"region 7, table 3\b.*\b6\b.*\b5\b") as high:
         table.decide_mark(6, region=REGION)
     with pytest.raises(MarkOutOfRangeError, match=r"up to 2.*up to 3") as low:
         table.decide_mark(2, region=REGION)

@@ -457,7 +457,7 @@ def test_failed_sync_at_any_step_fails_all_partitions(monkeypatch):
         if not fail.met:
             break
         assert [type(outcome) for outcome in outcomes] == [SyncFailed] * 2
-        assert all("the commit journal: " in outcome.reason for outcome in outcomes)
+        assert all("commit journal" in outcome.reason for outcome in outcomes)
         assert [name for name in filesystem.list_names(DELTA_LOG) if not name.startswith(".")] == []
         engine.close()
     assert step == 5, "the segment, its directory, the header of the journal, its directory, the record"

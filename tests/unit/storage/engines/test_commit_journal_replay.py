@@ -249,7 +249,7 @@ def test_unrestorable_data_keeps_the_partition_offline():
     disk.close()
     disk.filesystem.remove(SEGMENT)
 
-    with journaled(disk.filesystem) as again, pytest.raises(DamageError, match=r"version 1.*is missing"):
+    with journaled(disk.filesystem) as again, pytest.raises(DamageError, match=r"version 1.*missing"):
         again.open()
 
 
@@ -263,7 +263,7 @@ def test_incomplete_data_keeps_the_partition_offline():
     replace_file(disk.filesystem, SEGMENT, b"")
     disk.filesystem.remove(commit_path(1))
 
-    with journaled(disk.filesystem) as again, pytest.raises(DamageError, match="commit journal has acknowledged"):
+    with journaled(disk.filesystem) as again, pytest.raises(DamageError, match=r"commit journal.*acknowledged"):
         again.open()
 
 
@@ -537,7 +537,7 @@ def test_corrupt_record_before_intact_ones_is_reported_with_its_file():
     filesystem = FailingFilesystem(written())
     filesystem.flip_bit(journal_path(1), HEADER_BYTES + 25, 3)
 
-    with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: record 1 at byte 32 is corrupt"):
+    with pytest.raises(DamageError, match=r"/data/journal/0+1\.journal: record 1.*byte 32"):
         replay_commit_journal(filesystem, ROOT)
 
 

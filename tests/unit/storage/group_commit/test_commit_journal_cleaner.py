@@ -209,7 +209,7 @@ async def test_failed_sync_is_reported_and_never_retried(upkept):
     await upkept.upkeep.finish()
 
     assert len(upkept.failed_syncs) == 1
-    assert "the commit journal" in upkept.failed_syncs[0]
+    assert "commit journal" in upkept.failed_syncs[0]
     assert upkept.filesystem.names("sync", "sync_data", "sync_directory", "remove") == []
     assert upkept.files[:1] == names(1)
     assert upkept.left() == VALUES

@@ -356,7 +356,7 @@ def test_a_version_with_a_marker_that_cannot_be_read_is_refused():
         put_version(disk.filesystem, control_batch(b"\0", base_offset=1), segment=partition.segments[0].name)
         disk.restart()
 
-        with pytest.raises(DamageError, match=r"version 2: .*the batch at byte .* key of a control record"):
+        with pytest.raises(DamageError, match=r"version 2.*byte .*control record"):
             disk.open()
 
 
