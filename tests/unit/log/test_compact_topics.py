@@ -158,7 +158,7 @@ def test_readers_finish_their_version_and_see_compaction_after_a_refresh(data_di
     compact_topics(data_dir)
 
     assert begun + list(reading) == before
-    assert list(table.read()) == before, "it has not looked"
+    assert list(table.read()) == before, "the reader has not refreshed"
     table.refresh()
     assert len(list(table.read())) < len(before)
     assert list(table.read(as_of_version=version)) == before

@@ -56,7 +56,7 @@ def filesystem():
 def test_writer_sees_all_records_acknowledged_by_the_broker(filesystem):
     with open_partition(DIRECTORY, filesystem=filesystem) as partition:
         assert values(partition) == ALL
-        assert partition.append([b"fourth"]) == Committed(4, 3, 3), "the third record has got version 3"
+        assert partition.append([b"fourth"]) == Committed(4, 3, 3), "the third record became version 3"
         assert values(partition) == [*ALL, b"fourth"]
 
 

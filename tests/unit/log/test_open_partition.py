@@ -330,7 +330,7 @@ def test_reads_by_version_and_time_work_and_deleted_data_raises(path):
         with pytest.raises(OffsetOutOfRangeError, match="3") as gone:
             values(table, as_of_version=1)
         assert (gone.value.oldest, gone.value.oldest_version) == (1, 3)
-        assert values(table, as_of_version=0) == [], "it had none"
+        assert values(table, as_of_version=0) == [], "version 0 had no records"
         assert values(table, 1, as_of_version=2) == values(table) == values(table, 0) == [b"b"]
         assert first.next_offset == 1, "a state never changes"
 
@@ -350,7 +350,7 @@ def test_delete_records_before_is_permanent(path):
         table.append([b"c"])
         moved = table.delete_records_before(1)
         assert (moved.version, moved.log_start_offset) == (3, 1)
-        assert table.delete_records_before(1) == table.delete_records_before(0) == moved, "nothing more to take"
+        assert table.delete_records_before(1) == table.delete_records_before(0) == moved, "no further change"
         assert values(table) == [b"b", b"c"]
         for beyond in (4, -1, 2**63):
             with pytest.raises(InvalidArgumentError):
@@ -618,7 +618,7 @@ def test_interrupted_append_stops_the_partition_until_reopened(path, point):
             table.append([b"a"], txn_id="t")
         with pytest.raises(PartitionStoppedError, match="Interrupted"):
             table.append([b"a"], txn_id="t")
-        assert another.append([b"b"]) == Committed(1, 0, 0), "no sync failed, so the others go on"
+        assert another.append([b"b"]) == Committed(1, 0, 0), "other partitions keep working"
     with open_partition(path) as again:
         assert again.append([b"a"], txn_id="t") == Committed(1, 0, 0)
         assert values(again) == [b"a"]

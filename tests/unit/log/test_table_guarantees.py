@@ -237,7 +237,7 @@ def test_kill_between_data_write_and_commit_is_truncated_by_recovery(path, point
     expected = [b"acknowledged"] + [b"lost"] * is_there
 
     with open_partition(path, read_only=True) as reader:
-        assert values(reader) == expected, "a reader beside it sees only what has a delta commit"
+        assert values(reader) == expected, "a reader sees only published records"
     with open_partition(path) as orders:
         assert values(orders) == expected
         (segment,) = path.glob("*.log")

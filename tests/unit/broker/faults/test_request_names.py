@@ -37,7 +37,7 @@ CASES = {
         ProduceRequest(transactional_id="t", topic_data=(TopicProduceData(name="a", partition_data=PRODUCED),)),
         RequestNames(topics={"a"}, partitions={("a", 0), ("a", 2)}, transactional_ids={"t"}),
     ),
-    "partitions by id, without what is forgotten": (
+    "partitions by id, without forgotten topics": (
         FetchRequest(
             topics=(FetchTopic(topic_id=ID, partitions=(FetchPartition(partition=1),)),),
             forgotten_topics_data=(ForgottenTopic(topic="gone", partitions=(0,)),),
@@ -69,7 +69,7 @@ CASES = {
     ),
     "groups as plain names": (DescribeGroupsRequest(groups=("g", "h")), RequestNames(groups={"g", "h"})),
     "groups to delete": (DeleteGroupsRequest(groups_names=("g",)), RequestNames(groups={"g"})),
-    "groups and what they ask for": (
+    "groups with their partitions": (
         OffsetFetchRequest(
             groups=(
                 OffsetFetchRequestGroup(
@@ -86,7 +86,7 @@ CASES = {
         RequestNames(transactional_ids={"t", "u"}),
     ),
     "a transaction": (EndTxnRequest(transactional_id="t"), RequestNames(transactional_ids={"t"})),
-    "a transaction's partitions, as there were few": (
+    "a transaction's partitions, version 3 and below": (
         AddPartitionsToTxnRequest(
             v3_and_below_transactional_id="t",
             v3_and_below_topics=(AddPartitionsToTxnTopic(name="a", partitions=(5,)),),

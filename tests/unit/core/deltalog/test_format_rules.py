@@ -28,7 +28,7 @@ from exactlog.core.model.errors import DamageError
 from tests.unit.core.deltalog.histories import History, details_of, history_of, replayed, spell
 
 # The core keys of a commit and a checkpoint. They come first in the files, in this order.
-SEED_COMMIT = """{
+EXAMPLE_COMMIT = """{
   "version": 11,
   "timestamp": "2025-11-07T18:15:02.883Z",
   "txn_id": "broker-1:1730993702883:42",
@@ -46,9 +46,9 @@ SEED_COMMIT = """{
   ],
   "checkpoint_hint": false
 }"""
-SEED_CHECKPOINT_KEYS = ["version", "timestamp", "last_offset", "segments", "origins"]
-SEED_SEGMENT_KEYS = ["name", "base", "next_offset", "size"]
-SEED_ORIGIN_KEYS = ["origin_id", "last_seq"]
+CORE_CHECKPOINT_KEYS = ["version", "timestamp", "last_offset", "segments", "origins"]
+CORE_SEGMENT_KEYS = ["name", "base", "next_offset", "size"]
+CORE_ORIGIN_KEYS = ["origin_id", "last_seq"]
 
 
 def checkpoint_of(history: History) -> Checkpoint:
@@ -56,7 +56,7 @@ def checkpoint_of(history: History) -> Checkpoint:
     return snapshot.to_checkpoint(segment_details=details_of(snapshot))
 
 
-def partition_at_the_seeds_commit() -> History:
+def history_before_the_example_commit() -> History:
     """Return a history whose next version, 11, can be the example commit."""
     history = History()
     history.commit()
@@ -84,8 +84,8 @@ def test_partition_file_names_follow_the_layout():
 
 
 def test_commit_starts_with_the_core_keys_in_order():
-    shown = json.loads(SEED_COMMIT)
-    history = partition_at_the_seeds_commit()
+    shown = json.loads(EXAMPLE_COMMIT)
+    history = history_before_the_example_commit()
     operation = history.add(records=8, size=384)
 
     commit = history.build(operation, txn_id=shown["txn_id"])
@@ -160,9 +160,9 @@ def test_checkpoint_starts_with_the_core_keys_in_order():
 
     document = json.loads(encode_checkpoint(checkpoint_of(history)))
 
-    assert list(document)[: len(SEED_CHECKPOINT_KEYS)] == SEED_CHECKPOINT_KEYS
-    assert list(document["segments"][0])[: len(SEED_SEGMENT_KEYS)] == SEED_SEGMENT_KEYS
-    assert list(document["origins"][0])[: len(SEED_ORIGIN_KEYS)] == SEED_ORIGIN_KEYS
+    assert list(document)[: len(CORE_CHECKPOINT_KEYS)] == CORE_CHECKPOINT_KEYS
+    assert list(document["segments"][0])[: len(CORE_SEGMENT_KEYS)] == CORE_SEGMENT_KEYS
+    assert list(document["origins"][0])[: len(CORE_ORIGIN_KEYS)] == CORE_ORIGIN_KEYS
     assert document["last_offset"] == 2
     assert [(origin["origin_id"], origin["last_seq"]) for origin in document["origins"]] == [(1, 2), (2, 1)]
 

@@ -86,7 +86,7 @@ def test_repeated_packing_keeps_the_newest_versions_and_leaves_no_gap(oldest, co
     assert [plan.first_version for plan in packs] == edges[:-1]
     assert all((plan.last_version + 1) % pack_versions == 0 for plan in packs)
     assert newest - (edges[-1] - 1) >= versions_keep or not packs
-    assert newest - edges[-1] + 1 < versions_keep + pack_versions, "all that may be packed is"
+    assert newest - edges[-1] + 1 < versions_keep + pack_versions, "every eligible range is packed"
 
 
 def test_packing_keeps_the_ranges_first_checkpoint_and_the_newest_two():
@@ -225,7 +225,7 @@ def test_vacuum_plan_keeps_the_required_files_for_any_listing(table, keep):
     left_packs = [found for found in packs if found not in plan.packs]
     left_checkpoints = [version for version in checkpoints if version not in plan.checkpoints]
     left = VersionRanges(left_loose, left_packs)
-    assert left.runs == [VersionRun(plan.oldest_version, newest)], "what is left has no gap, and begins where it says"
+    assert left.runs == [VersionRun(plan.oldest_version, newest)], "the remaining versions are contiguous"
     assert plan.oldest_version <= max(oldest, cutoff)
     assert bases[-1] in left_checkpoints
     assert set(usable[-2:]) <= set(left_checkpoints)

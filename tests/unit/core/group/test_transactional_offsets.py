@@ -155,7 +155,7 @@ def test_later_plain_commit_supersedes_a_pending_offset(after):
     group.commit_in_transaction(42)
     group.commit_offset(5)
     after(group)
-    assert (group.offset(), group.unstable()) == (5, {"cal"}), "unstable until the transaction ends all the same"
+    assert (group.offset(), group.unstable()) == (5, {"cal"}), "unstable until the transaction ends"
     group.end_transaction()
     after(group)
     assert (group.offset(), group.unstable()) == (5, set())
@@ -222,7 +222,7 @@ def test_rewrite_interrupted_at_any_record_changes_nothing():
         group.commit_offset(6, topic="c")
         length = len(group.log)
         rewrite(group)
-        assert len(group.log) == length + 7, "but for what is superseded"
+        assert len(group.log) == length + 7, "superseded offsets are omitted"
         del group.log[length + told_anew :]
         group.crash()
         group.end_transaction(2)
@@ -418,7 +418,7 @@ def test_pending_offset_bytes_are_limited(monkeypatch):
     assert taken == [(ErrorCode.NONE,)] * 5 + [(ErrorCode.COORDINATOR_NOT_AVAILABLE,)]
     group.end_transaction(0)
     text = (NewOffset(CAL, 1, -1, "!"),)
-    assert errors_of(group.commit_in_transaction(text)) == (ErrorCode.COORDINATOR_NOT_AVAILABLE,), "texts count"
+    assert errors_of(group.commit_in_transaction(text)) == (ErrorCode.COORDINATOR_NOT_AVAILABLE,), "metadata counts"
     assert errors_of(group.commit_in_transaction(1)) == (ErrorCode.NONE,)
 
 

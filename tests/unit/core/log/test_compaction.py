@@ -88,7 +88,7 @@ def test_aborted_batch_past_the_mapped_range_is_still_removed():
     judge = judge_of(keys_of(batch(b"a")), aborted=aborted)
     assert fate(judge, transactional(b"a", base_offset=5)) is Fate.GONE
     assert fate(judge, transactional(b"a", base_offset=6, producer_id=2)) is Fate.AS_IS
-    assert fate(judge, transactional(b"a", base_offset=8)) is Fate.AS_IS, "it is of the next transaction"
+    assert fate(judge, transactional(b"a", base_offset=8)) is Fate.AS_IS, "the next transaction"
 
 
 def test_only_transaction_markers_and_emptied_control_batches_are_removed():

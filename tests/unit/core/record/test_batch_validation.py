@@ -122,7 +122,7 @@ def test_flipped_bit_is_corrupt():
 
 
 INVALID_FIELDS = [
-    pytest.param(0, "q", 1, "base offset", id="an offset of its own"),
+    pytest.param(0, "q", 1, "base offset", id="a nonzero base offset"),
     pytest.param(57, "i", 0, "0 records", id="no records"),
     pytest.param(57, "i", -3, "-3 records", id="a negative count"),
     pytest.param(57, "i", 4, "last offset delta of 2", id="a count above the offsets"),

@@ -232,7 +232,7 @@ def test_segment_deleted_during_a_read_raises_instead_of_a_short_read(disk, part
     with pytest.raises(OffsetOutOfRangeError) as removed:
         rest.extend(reading)
 
-    assert numbers_of(rest) == list(range(1, len(rest) + 1)), "what its open file still holds"
+    assert numbers_of(rest) == list(range(1, len(rest) + 1)), "the rest of the open file"
     assert len(rest) < 29
     assert removed.value.oldest == 30
     table.refresh()

@@ -99,9 +99,9 @@ def test_failure_at_any_step_leaves_the_whole_file_or_none(filesystem, write, st
     assert isinstance(caught.value, SyncFailedError) == is_final
     if "a.json" in names:
         assert filesystem.read_file("/d/a.json") == b"new"
-        assert is_final, "a refused file is not there"
+        assert is_final, "a failed write publishes no file"
     if not is_final:
-        assert names == [], "nothing is left of a refused file"
+        assert names == [], "a failed write leaves no file"
 
 
 def test_remove_tree_removes_everything_below_a_directory(filesystem):

@@ -58,7 +58,7 @@ def test_file_in_use_is_never_closed(tmp_path):
     assert in_use.read_at(1, 0) == b"a"
     in_use.write_at((b"A",), 0)
     in_use.sync_data()
-    assert open_descriptors(tmp_path) == before + 1, "what nobody uses is closed"
+    assert open_descriptors(tmp_path) == before + 1, "unused files are closed"
     del in_use
     assert open_descriptors(tmp_path) == before
 

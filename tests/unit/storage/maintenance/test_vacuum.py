@@ -65,7 +65,7 @@ def test_kept_versions_read_as_before_and_the_oldest_is_reported(request, fixtur
 
     report = vacuumed(filesystem, keep)
 
-    assert report.oldest_version <= max(0, VERSIONS - keep + 1), "as many as asked for, at least"
+    assert report.oldest_version <= max(0, VERSIONS - keep + 1), "at least `keep` versions remain"
     assert report.newest_version == VERSIONS
     assert report.versions_expired == report.oldest_version
     check_versions(filesystem, oldest=report.oldest_version, newest=VERSIONS)

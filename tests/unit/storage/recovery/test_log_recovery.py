@@ -383,7 +383,7 @@ def test_torn_tail_keeps_its_complete_batches_and_truncates_the_rest(flush_mode)
         lambda batch: bytes(200),
         lambda batch: bytes(61) + batch,
     ],
-    ids=["CRC broken", "of another offset", "zeros", "behind a gap"],
+    ids=["CRC broken", "of another offset", "zeros", "after a gap"],
 )
 def test_invalid_tail_is_not_adopted(make_tail):
     disk, partition = filled(3, flush_mode=FlushMode.NONE)

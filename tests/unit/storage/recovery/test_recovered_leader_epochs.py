@@ -128,7 +128,7 @@ def test_leader_epochs_match_the_batches_after_adopting_one_leaders_tail(flush_m
 
     assert again.table.next_offset == 11
     assert epochs_of(again) == rebuilt(again) == [(0, 0), (2, 3), (3, 6)]
-    assert again.table.end_offset_for_epoch(3) == (3, 11), "a consumer that has read them is not told of a truncation"
+    assert again.table.end_offset_for_epoch(3) == (3, 11), "a consumer must see no truncation"
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)

@@ -236,7 +236,7 @@ def without(filesystem, *bases):
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_deleted_segments_covered_by_an_older_checkpoint_are_not_needed(flush_mode):
     disk, partition = trimmed(before=13, log_start=8, after=10, flush_mode=flush_mode)
-    assert disk.filesystem.exists(checkpoint_path(10)), "of before the removal by version 14"
+    assert disk.filesystem.exists(checkpoint_path(10)), "it predates the removal in version 14"
     replace_file(disk.filesystem, checkpoint_path(20), b"")
     without(disk.filesystem, 0, 2, 4, 6)
 
