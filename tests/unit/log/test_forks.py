@@ -31,7 +31,7 @@ def in_a_fork(attempt):
         signal.alarm(20)
         try:
             attempt()
-        except Exception as error:  # noqa: BLE001  whatever it is, it is told
+        except Exception as error:  # noqa: BLE001  the parent receives its name
             os.write(sender, type(error).__name__.encode())
         os._exit(0)
     os.close(sender)

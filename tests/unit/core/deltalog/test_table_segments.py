@@ -48,7 +48,7 @@ def test_rewrite_replaces_one_segment():
     assert rewrite_segments(SEGMENTS, operations) == [FIRST, smaller, THIRD, ACTIVE]
     assert is_rewritten(smaller.name)
     assert not is_rewritten(SECOND.name)
-    assert not is_rewritten("a file of somebody's")
+    assert not is_rewritten("notes.txt")
 
 
 def test_rewrite_merges_adjacent_segments_and_replaces_others():
