@@ -258,7 +258,7 @@ async def test_create_topic_makes_it_usable():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].extend(
         [
-            cluster.answer_metadata,  # who is the controller
+            cluster.answer_metadata,  # finds the controller
             lambda broker, request, version: MetadataResponse(
                 topics=(cluster._topic_metadata("not yet", version),), controller_id=1
             ),
@@ -395,7 +395,7 @@ async def test_list_offsets_on_old_broker_is_unsupported(highest, isolation, mes
             await client.list_offsets({places[0]: LATEST}, isolation=IsolationLevel(isolation))
 
 
-# --- where logs begin -------------------------------------------------------------------------------------------
+# --- deleting records -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("highest", [0, 1, 2])

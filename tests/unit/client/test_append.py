@@ -35,7 +35,7 @@ def cluster_with(*leaders: int, **options) -> ToyCluster:
 
 
 def sent_parts(cluster: ToyCluster) -> list:
-    """What was sent to append, request by request."""
+    """Return the partition data of each Produce request, in order."""
     return [request.topic_data[0].partition_data[0] for request in cluster.requests_of(ProduceRequest)]
 
 
@@ -44,7 +44,7 @@ def hang_up(*_):
 
 
 def carry_out_and_hang_up(broker, request, version):
-    """The request is carried out and its answer is lost."""
+    """Apply the request, then close the connection without responding."""
     broker.cluster.answer_produce(broker, request, version)
     raise HangUpError
 
@@ -169,7 +169,7 @@ async def test_invalid_arguments_fail_immediately():
             await client.append("orders", 0, RECORDS, txn_id="x" * 40_000)
 
 
-# --- answers that are lost --------------------------------------------------------------------------------------
+# --- lost responses ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("lose", [hang_up, carry_out_and_hang_up])
@@ -233,7 +233,7 @@ async def test_response_without_version_is_an_unknown_outcome():
     assert isinstance(error.value.__cause__, DecodeError)
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------
+# --- rejections -------------------------------------------------------------------------------------------------
 
 
 async def test_transient_rejection_is_retried_without_txn_id():

@@ -1,4 +1,4 @@
-"""A loop in a thread of its own: whoever hands it work waits, and nothing is left running when it is over."""
+"""The blocking loop runs coroutines in its own thread. Callers wait for them, and no task outlives the loop."""
 
 import asyncio
 import signal
@@ -54,13 +54,13 @@ class WaitingCounter(BlockingWrapper[Counter]):
     interrupt = blocking_method(Counter.interrupt)
 
 
-def test_a_method_of_a_twin_gives_what_the_originals_gives_in_the_thread_of_the_loop(loop):
+def test_blocking_method_runs_on_the_loop_thread_and_keeps_its_docstring(loop):
     twin = WaitingCounter(Counter(), loop)
     assert twin.thread_name("!", prefix="in ") == "in loop-under-test!"
     assert twin.thread_name.__doc__ == "The thread it runs in."
 
 
-def test_what_the_work_raises_reaches_whoever_waits(loop):
+def test_coroutine_exception_reaches_the_caller(loop):
     async def fail():
         raise LookupError("x")
 
@@ -69,13 +69,13 @@ def test_what_the_work_raises_reaches_whoever_waits(loop):
 
 
 @pytest.mark.parametrize("items_at_a_time", [1, 3, 100])
-def test_a_stream_comes_whole_however_many_are_fetched_at_once(loop, items_at_a_time):
+def test_iterate_yields_every_item_for_any_chunk_size(loop, items_at_a_time):
     counter = Counter()
     assert list(loop.iterate(counter.numbers(7), items_at_a_time=items_at_a_time)) == list(range(7))
     assert counter.is_closed
 
 
-def test_a_stream_that_nobody_reads_on_is_closed(loop):
+def test_abandoned_iterator_closes_its_generator(loop):
     counter = Counter()
     items = loop.iterate(counter.numbers(7), items_at_a_time=2)
     assert next(items) == 0
@@ -83,7 +83,7 @@ def test_a_stream_that_nobody_reads_on_is_closed(loop):
     assert counter.is_closed
 
 
-def test_work_whose_waiting_is_interrupted_is_cancelled(loop):
+def test_interrupted_wait_cancels_the_coroutine(loop):
     counter = Counter()
     with pytest.raises(KeyboardInterrupt):
         WaitingCounter(counter, loop).interrupt()
@@ -91,7 +91,7 @@ def test_work_whose_waiting_is_interrupted_is_cancelled(loop):
 
 
 class Ending:
-    """Work that goes on until it is cancelled, and then takes a while to end."""
+    """Work that runs until it is cancelled, and then needs several loop iterations to clean up."""
 
     def __init__(self):
         self.begun, self.story = threading.Event(), []
@@ -106,7 +106,7 @@ class Ending:
 
 
 def interrupt_handing_over(monkeypatch, *, is_handed_over):
-    """The interrupt comes within the hand-over, once: before the loop has the work, or behind that."""
+    """Raise one interrupt during submission, either before or after the loop has received the coroutine."""
     hand_over = asyncio.run_coroutine_threadsafe
 
     def interrupted(work, loop):
@@ -118,7 +118,7 @@ def interrupt_handing_over(monkeypatch, *, is_handed_over):
     monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", interrupted)
 
 
-def test_an_interrupt_while_work_is_handed_over_waits_until_that_work_has_ended(loop, monkeypatch):
+def test_interrupt_just_after_submission_waits_for_cleanup(loop, monkeypatch):
     work = Ending()
     interrupt_handing_over(monkeypatch, is_handed_over=True)
     with pytest.raises(KeyboardInterrupt):
@@ -127,7 +127,7 @@ def test_an_interrupt_while_work_is_handed_over_waits_until_that_work_has_ended(
     assert loop.wait(others()) == 0
 
 
-def test_an_interrupt_before_work_is_handed_over_leaves_nothing_that_could_begin(loop, monkeypatch):
+def test_interrupt_just_before_submission_starts_no_task(loop, monkeypatch):
     work = Ending()
     interrupt_handing_over(monkeypatch, is_handed_over=False)
     with pytest.raises(KeyboardInterrupt):
@@ -137,7 +137,7 @@ def test_an_interrupt_before_work_is_handed_over_leaves_nothing_that_could_begin
 
 
 class InterruptedFuture:
-    """Its result is waited for until something has happened; then the interrupt comes, and no result."""
+    """A future whose `result` waits for `happened` to return, and then raises an interrupt."""
 
     def __init__(self, future, happened):
         self._future, self._happened = future, happened
@@ -158,7 +158,7 @@ def interrupt_waiting(monkeypatch, loop, happened):
     monkeypatch.setattr(loop, "submit", interrupted)
 
 
-def test_an_interrupt_while_work_runs_waits_until_it_has_ended(loop, monkeypatch):
+def test_interrupt_while_the_coroutine_runs_waits_for_cleanup(loop, monkeypatch):
     work = Ending()
     interrupt_waiting(monkeypatch, loop, lambda _: work.begun.wait(10))
     with pytest.raises(KeyboardInterrupt):
@@ -168,7 +168,7 @@ def test_an_interrupt_while_work_runs_waits_until_it_has_ended(loop, monkeypatch
 
 
 class Block:
-    """A context that notes how it was left."""
+    """A context manager that records the exception type of each exit."""
 
     def __init__(self):
         self.left = []
@@ -180,7 +180,7 @@ class Block:
         self.left.append(kind)
 
 
-def test_a_context_that_was_entered_as_the_interrupt_came_is_left(loop, monkeypatch):
+def test_context_entered_just_before_an_interrupt_is_exited(loop, monkeypatch):
     block = Block()
     interrupt_waiting(monkeypatch, loop, lambda future: future.result(10))
     with pytest.raises(KeyboardInterrupt), loop.within(block):
@@ -189,11 +189,11 @@ def test_a_context_that_was_entered_as_the_interrupt_came_is_left(loop, monkeypa
 
 
 async def others():
-    """How many tasks there are beside this one."""
+    """Return the number of other tasks on the loop."""
     return len(asyncio.all_tasks()) - 1
 
 
-def test_a_stream_whose_reading_is_interrupted_is_closed_and_says_no_more_than_that(loop):
+def test_interrupted_iteration_finishes_the_generator_and_raises_the_interrupt(loop):
     counter = Counter()
 
     async def interrupted():
@@ -202,7 +202,7 @@ def test_a_stream_whose_reading_is_interrupted_is_closed_and_says_no_more_than_t
         try:
             await counter.interrupt()
         finally:
-            await asyncio.sleep(0.01)  # to end takes it a while
+            await asyncio.sleep(0.01)  # the cleanup takes time
             counter.is_over = True
 
     with pytest.raises(KeyboardInterrupt):
@@ -210,7 +210,7 @@ def test_a_stream_whose_reading_is_interrupted_is_closed_and_says_no_more_than_t
     assert counter.is_over
 
 
-def test_work_that_still_runs_at_the_end_is_given_up():
+def test_close_cancels_running_coroutines():
     loop = BlockingLoop("loop-under-test", closed=lambda: ClosedError("it is closed"))
     outcomes = []
 
@@ -233,7 +233,7 @@ def test_work_that_still_runs_at_the_end_is_given_up():
     assert outcomes == ["CancelledError"]
 
 
-def test_a_closed_one_refuses_work_in_its_owners_words():
+def test_closed_loop_raises_the_error_supplied_by_its_owner():
     loop = BlockingLoop("loop-under-test", closed=lambda: ClosedError("it is closed"))
     loop.close()
     with pytest.raises(ClosedError, match="it is closed"):

@@ -1,4 +1,4 @@
-"""Whenever a use of the client is cancelled, it ends as cancelled: whoever uses it in a loop can be stopped."""
+"""A client call that is cancelled at any point raises `CancelledError`, so a loop around it can be stopped."""
 
 import asyncio
 import itertools
@@ -29,7 +29,7 @@ async def with_a_client(cluster, use):
 
 
 @pytest.mark.parametrize("use", [produce, connect_again, read])
-async def test_a_cancellation_is_lost_at_no_turn_of_the_event_loop(use):
+async def test_cancellation_propagates_at_every_loop_iteration(use):
     for turns in itertools.count():
         cluster = cluster_with()
         async with running(cluster):
@@ -39,7 +39,7 @@ async def test_a_cancellation_is_lost_at_no_turn_of_the_event_loop(use):
 
 
 @pytest.mark.parametrize("turns", range(1, 6))
-async def test_an_error_of_one_of_several_does_not_take_the_place_of_a_cancellation(turns):
+async def test_all_of_does_not_replace_a_cancellation_with_a_child_error(turns):
     async def fail():
         raise UnavailableError("away")
 

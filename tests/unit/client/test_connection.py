@@ -196,12 +196,12 @@ async def test_refused_connection_has_a_hint():
     assert refused.value.retryable
 
 
-# --- closing with bytes on their way --------------------------------------------------------------------------
+# --- closing with unsent data ---------------------------------------------------------------------------------
 
 
 @contextlib.asynccontextmanager
 async def narrow_connection():
-    """One whose socket holds a few kilobytes, and the other end, where nobody reads."""
+    """Yield a connection with a send buffer of a few kilobytes, and its peer socket, which is not being read."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
     with theirs:

@@ -32,7 +32,7 @@ OTHER = TopicPartition("orders", 1)
 
 
 def fill(log: ToyLog, *values: bytes) -> None:
-    """A batch of these values."""
+    """Append one batch with these values."""
     log.append(build_batch([NewRecord(value, timestamp_ms=0) for value in values]))
 
 
@@ -129,7 +129,7 @@ async def test_topic_id_is_used_when_available(has_topic_ids, highest, version):
     assert cluster.versions_of(FetchRequest) == [version]
 
 
-# --- what goes wrong ------------------------------------------------------------------------------------------
+# --- failures -------------------------------------------------------------------------------------------------
 
 
 async def test_leader_change_is_followed():

@@ -21,7 +21,7 @@ PLACE = TopicPartition("orders", 0)
 
 @dataclass
 class WrittenLog:
-    """A partition, and what is known of it by construction."""
+    """A partition log, and the offsets that each kind of reader must see."""
 
     batches: bytearray = field(default_factory=bytearray)
     next_offset: int = 0
@@ -69,7 +69,7 @@ class WrittenLog:
         return min((offsets[0] for offsets in self.open.values()), default=self.next_offset)
 
     def fetch(self, offset: int, *, end: int) -> tuple[bytes, list[AbortedTransaction]]:
-        """As a broker answers: from the batch of that offset on, and the aborted transactions that reach into it."""
+        """Return the batches from `offset` on and the aborted transactions that overlap them, as a broker does."""
         batches = b"".join(
             bytes(self.batches[position : position + header.size_bytes])
             for position, header in iter_headers(self.batches)
@@ -94,7 +94,7 @@ def write(steps) -> WrittenLog:
                 log.end(number, is_commit=step == "commit")
             case "plain":
                 log.append(-1, number, is_transactional=False)
-            case "idempotent":  # the producer of a transaction may also write outside of one
+            case "idempotent":  # a producer id without a transaction
                 log.append(number + 10, 1, is_transactional=False)
     return log
 

@@ -24,12 +24,12 @@ from tests.unit.client.toy_broker import HangUpError, running
 from tests.unit.client.toy_groups import GroupCluster
 
 PLACES = [TopicPartition("orders", partition) for partition in range(2)]
-EAGER = MemberSettings(heartbeat_interval_ms=1)  # a beat between any two records
+EAGER = MemberSettings(heartbeat_interval_ms=1)  # heartbeats arrive between records
 ENDS = dict.fromkeys(PLACES, 3)
 
 
 def cluster_with(**options):
-    """Two partitions of three records each."""
+    """Build a cluster with two partitions of three records each."""
     cluster = GroupCluster(**options)
     topic = cluster.add_topic("orders", leaders=(1, 1))
     for partition, log in enumerate(topic.logs):
@@ -39,17 +39,17 @@ def cluster_with(**options):
 
 
 async def read(client, **options):
-    """All records up to the ends, as a member of `g`."""
+    """Join group `g` and return all values up to the end offsets."""
     async with client.join_group("g", "orders", ends=ENDS, **options) as member:
         return [found.record.value async for found in member.records()]
 
 
 def of_kind(cluster, *kinds):
-    """The requests of these kinds in the order in which they came."""
+    """Return the requests of these types, in arrival order for each broker."""
     return [request for broker in cluster.brokers for _, request in broker.requests if isinstance(request, kinds)]
 
 
-# --- a life ---------------------------------------------------------------------------------------------------
+# --- lifecycle ------------------------------------------------------------------------------------------------
 
 
 async def test_member_joins_reads_commits_and_leaves():
@@ -100,7 +100,7 @@ async def test_failed_final_commit_does_not_hide_the_original_error(caplog):
 
 async def test_find_start_overrides_committed_offsets():
     cluster = cluster_with()
-    cluster.group.committed = {PLACES[0]: 3, PLACES[1]: 0}  # a member before it had read more of one than it had done
+    cluster.group.committed = {PLACES[0]: 3, PLACES[1]: 0}  # both differ from the stored progress
     done = {PLACES[0]: 1, PLACES[1]: 2}
 
     async def find_start(place):
@@ -152,7 +152,7 @@ async def test_membership_in_every_version(step):
     assert cluster.group.committed == ENDS
 
 
-# --- what is done ---------------------------------------------------------------------------------------------
+# --- processed records ----------------------------------------------------------------------------------------
 
 
 async def test_record_is_processed_when_the_next_is_requested():
@@ -170,7 +170,7 @@ async def test_done_marks_the_last_record_as_processed():
     cluster = cluster_with()
     async with running(cluster) as client:
         async with client.join_group("g", "orders") as member:
-            member.done()  # nothing came yet
+            member.done()  # no record has been delivered yet
             await anext(member.records())
             member.done()
         assert cluster.group.committed == {PLACES[0]: 1, PLACES[1]: 0}
@@ -251,7 +251,7 @@ async def test_revoked_partition_is_not_committed():
         cluster.fail_next(ApiKey.HEARTBEAT, ErrorCode.REBALANCE_IN_PROGRESS)
         await cluster.until(lambda: len(of_kind(cluster, HeartbeatRequest)) > beats + 2)
         assert [found async for found in records] == []
-        cluster.group.committed = {PLACES[0]: 2}  # by whom they belong to now
+        cluster.group.committed = {PLACES[0]: 2}  # committed by the new owner
         member.done()
     assert cluster.group.committed == {PLACES[0]: 2}
 
@@ -299,7 +299,7 @@ async def test_member_without_partitions_waits_for_a_rebalance():
         assert (await reading).record.value == b"00"
 
 
-# --- leading --------------------------------------------------------------------------------------------------
+# --- group leader ---------------------------------------------------------------------------------------------
 
 
 async def test_leader_assigns_all_members():
@@ -341,7 +341,7 @@ async def test_leader_detects_new_partitions():
         assert (await anext(records)).record.value == b"20"
 
 
-# --- what goes wrong ------------------------------------------------------------------------------------------
+# --- failures -------------------------------------------------------------------------------------------------
 
 
 async def test_loading_coordinator_is_retried():

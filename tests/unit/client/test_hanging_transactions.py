@@ -1,4 +1,4 @@
-"""Which transactions hang, against a toy cluster."""
+"""Detection of hanging transactions, against a toy cluster."""
 
 import pytest
 
@@ -40,30 +40,30 @@ async def starts_of_hanging(cluster):
         return [(found.place, found.start_offset) for found in await find_hanging(client, [A, B])]
 
 
-async def test_a_transaction_that_no_coordinator_knows_hangs():
+async def test_transaction_unknown_to_all_coordinators_is_hanging():
     cluster = cluster_with((B, open_at(4, producer_id=7)), (A, open_at(2, producer_id=6)))
     assert await starts_of_hanging(cluster) == [(A, 2), (B, 4)]
 
 
-async def test_a_transaction_of_which_its_coordinator_knows_the_partition_does_not_hang():
+async def test_transaction_whose_coordinator_lists_the_partition_is_not_hanging():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     cluster.transactions["pay"] = ToyTransaction(7, 3, "Ongoing", {A})
     assert await starts_of_hanging(cluster) == []
 
 
-async def test_a_transaction_of_which_its_coordinator_knows_other_partitions_hangs_there():
+async def test_transaction_is_hanging_only_in_partitions_its_coordinator_does_not_list():
     cluster = cluster_with((A, open_at(2, producer_id=7)), (B, open_at(5, producer_id=7)))
     cluster.transactions["pay"] = ToyTransaction(7, 3, "Ongoing", {A})
     assert await starts_of_hanging(cluster) == [(B, 5)]
 
 
-async def test_producers_without_an_open_transaction_are_no_affair_of_the_coordinator():
+async def test_producer_without_an_open_transaction_is_not_hanging():
     cluster = cluster_with((A, ActiveProducer(producer_id=7)))
     assert await starts_of_hanging(cluster) == []
     assert len(cluster.requests_of(DescribeProducersRequest)) == 2
 
 
-async def test_what_ended_while_others_were_asked_does_not_hang():
+async def test_transaction_that_ends_during_the_check_is_not_hanging():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     usual = cluster.answer_list_transactions
 
@@ -75,7 +75,7 @@ async def test_what_ended_while_others_were_asked_does_not_hang():
     assert await starts_of_hanging(cluster) == []
 
 
-async def test_one_that_began_after_another_had_ended_is_another_one():
+async def test_transaction_that_begins_during_the_check_is_not_hanging():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     usual = cluster.answer_list_transactions
 
@@ -87,7 +87,7 @@ async def test_one_that_began_after_another_had_ended_is_another_one():
     assert await starts_of_hanging(cluster) == []
 
 
-async def test_the_coordinator_is_told_with_an_open_transaction():
+async def test_open_transaction_includes_its_coordinator_state():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     cluster.transactions["pay"] = ToyTransaction(7, 3, "Ongoing", {A})
     async with running(cluster) as client:
@@ -98,7 +98,7 @@ async def test_the_coordinator_is_told_with_an_open_transaction():
 @pytest.mark.parametrize(
     "refusal", [ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR]
 )
-async def test_while_no_coordinator_can_be_asked_nothing_is_said_to_hang_and_all_is_shown(refusal):
+async def test_transaction_is_reported_as_undecided_while_coordinators_are_unavailable(refusal):
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     cluster.answer_list_transactions = lambda *_: ListTransactionsResponse(error_code=refusal)
 
@@ -108,7 +108,7 @@ async def test_while_no_coordinator_can_be_asked_nothing_is_said_to_hang_and_all
     assert (found.place, found.start_offset, found.is_undecided, found.hangs) == (A, 2, True, False)
 
 
-async def test_another_refusal_of_the_coordinator_is_an_error():
+async def test_permanent_coordinator_error_is_raised():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
     refused = ListTransactionsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR)
     cluster.answer_list_transactions = lambda *_: refused
@@ -118,13 +118,13 @@ async def test_another_refusal_of_the_coordinator_is_an_error():
             await find_hanging(client, [A])
 
 
-async def test_groups_that_have_come_to_the_last_stable_offset_wait():
+async def test_held_partition_lists_groups_waiting_at_the_last_stable_offset():
     cluster = cluster_with()
     cluster.topics["orders"].logs[0].last_stable_offset = 1
     async with running(cluster) as client:
         await client.produce("orders", [NewRecord(b"a"), NewRecord(b"b")], partition=0)
         cluster.group.committed[A] = 1
-        # The toy's every group has the same offsets; one of them is listed by each broker.
+        # Each toy broker lists one group, and all groups have the same offsets.
         assert await held_partitions(client, [A, B]) == {
             A: HeldPartition(1, 2, ("g1", "g2")),
             B: HeldPartition(0, 0, ()),
@@ -133,13 +133,13 @@ async def test_groups_that_have_come_to_the_last_stable_offset_wait():
         assert (await held_partitions(client, [A]))[A].waiting_groups == ()
 
 
-async def test_partitions_that_are_gone_hold_nobody():
+async def test_held_partitions_skips_missing_partitions():
     async with running(cluster_with()) as client:
         gone = [TopicPartition("orders", 2), TopicPartition("other", 0)]
         assert await held_partitions(client, gone) == {}
 
 
-async def test_a_transaction_began_with_its_first_record_if_that_is_still_there():
+async def test_start_time_is_the_first_record_timestamp_or_none_if_deleted():
     cluster = cluster_with()
     async with running(cluster) as client:
         await client.produce("orders", [NewRecord(b"a", timestamp_ms=5), NewRecord(b"b", timestamp_ms=9)], partition=0)

@@ -1,4 +1,4 @@
-"""Keys go where Kafka's Java client sends them."""
+"""The partitioner maps keys to the same partitions as Kafka's Java client."""
 
 from collections import Counter
 
@@ -22,24 +22,24 @@ from exactlog.core.model.errors import InvariantError
         (b"abc", 479470107),
     ],
 )
-def test_the_hash_is_that_of_the_java_client(key, signed_hash):
+def test_murmur2_matches_the_java_client(key, signed_hash):
     assert murmur2(key) == signed_hash & 0xFFFFFFFF
 
 
 @given(st.binary(max_size=100), st.integers(1, 1_000))
-def test_the_hash_is_that_of_aiokafka(key, partition_count):
+def test_murmur2_matches_aiokafka(key, partition_count):
     assert murmur2(key) == aiokafka_murmur2(key)
     assert partition_of_key(key, partition_count=partition_count) < partition_count
 
 
-def test_records_without_a_key_stay_together_and_then_move_on():
+def test_sticky_partitioner_moves_on_after_a_fixed_number_of_bytes():
     partitioner = StickyPartitioner(start=4)
     chosen = [partitioner.choose([0, 1, 2], record_bytes=STICKY_BYTES // 4) for _ in range(16)]
     assert chosen == [1] * 4 + [2] * 4 + [0] * 4 + [1] * 4
     assert Counter(chosen)[1] == 8
 
 
-def test_only_partitions_that_have_a_leader_are_chosen():
+def test_sticky_partitioner_chooses_only_from_the_given_partitions():
     partitioner = StickyPartitioner(start=0)
     assert {partitioner.choose([1, 3], record_bytes=STICKY_BYTES) for _ in range(10)} == {1, 3}
     with pytest.raises(InvariantError):

@@ -9,7 +9,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 
 PLACE = TopicPartition("orders", 0)
-BASE, LENGTH, MAGIC, LAST_DELTA = 0, 8, 16, 23  # where the fields of a header begin
+BASE, LENGTH, MAGIC, LAST_DELTA = 0, 8, 16, 23  # byte positions of the header fields
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def test_batch_past_a_stale_high_watermark_is_left_for_the_next_fetch(batches, e
 def test_batch_past_a_fresh_high_watermark_is_corrupt(batches):
     records = answer(batches, 2, BASE, (1_000).to_bytes(8, "big"))
 
-    assert offsets(records) == [10, 13]  # as if it had been committed since
+    assert offsets(records) == [10, 13]  # the last batch may just be newer
     with pytest.raises(DamagedBatchError, match=r"offset 16 .* 1000 to"):
         offsets(records[len(batches[0]) + len(batches[1]) :], 16)
 
@@ -87,4 +87,4 @@ def test_batch_longer_than_the_response_is_corrupt(batches):
 def test_read_resumes_after_a_batch_with_wrong_offsets(batches):
     records = answer(batches, 0, LAST_DELTA, b"\x00\x00\x10\x00")
     assert offset_after(records, 0, begin=10) == 13
-    assert offset_after(records[: len(batches[0])], 0, begin=10) == 11  # nothing tells
+    assert offset_after(records[: len(batches[0])], 0, begin=10) == 11  # no following batch shows where it ends

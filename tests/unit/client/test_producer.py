@@ -30,7 +30,7 @@ def refuse(error_code: ErrorCode, message: str | None = None):
 
 
 def contents(cluster: ToyCluster, topic: str = "orders") -> list[list[bytes]]:
-    """The values in each partition, in order."""
+    """Return the values in each partition, in order."""
     return [
         [record.value for position, _ in iter_headers(log.batches) for record in decode_records(log.batches, position)]
         for log in cluster.topics[topic].logs
@@ -38,7 +38,7 @@ def contents(cluster: ToyCluster, topic: str = "orders") -> list[list[bytes]]:
 
 
 def sent_headers(cluster: ToyCluster) -> list:
-    """The header of every batch sent, in order."""
+    """Return the header of every batch sent, in order."""
     requests = cluster.requests_of(ProduceRequest)
     return [decode_header(request.topic_data[0].partition_data[0].records) for request in requests]
 
@@ -149,7 +149,7 @@ async def test_oversized_record_is_rejected_with_the_broker_message():
             await client.produce("orders", [NewRecord(b"a")])
 
 
-# --- once each ------------------------------------------------------------------------------------------------
+# --- idempotence ----------------------------------------------------------------------------------------------
 
 
 async def test_retry_after_lost_response_keeps_the_sequence():

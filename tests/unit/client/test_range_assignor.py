@@ -1,4 +1,4 @@
-"""The assignor `range`, as Kafka's consumer has it."""
+"""The `range` assignor behaves like that of Kafka's consumer."""
 
 from collections import Counter
 
@@ -19,20 +19,20 @@ def partitions(assigned, member_id, topic):
     return [place.partition for place in assigned[member_id] if place.topic == topic]
 
 
-def test_each_member_gets_a_stretch_and_the_first_ones_one_more():
+def test_members_get_contiguous_ranges_and_the_first_get_the_remainder():
     assigned = assign_ranges([candidate("y", "a"), candidate("x", "a"), candidate("z", "a")], {"a": 7})
 
     assert [partitions(assigned, member, "a") for member in "xyz"] == [[0, 1, 2], [3, 4], [5, 6]]
 
 
-def test_every_topic_is_dealt_out_to_those_who_want_it():
+def test_topic_is_assigned_only_to_its_subscribers():
     assigned = assign_ranges([candidate("x", "a", "b"), candidate("y", "b")], {"a": 2, "b": 3})
 
     assert assigned["x"] == (*(TopicPartition("a", n) for n in (0, 1)), *(TopicPartition("b", n) for n in (0, 1)))
     assert assigned["y"] == (TopicPartition("b", 2),)
 
 
-def test_static_members_come_first_in_the_order_of_their_names():
+def test_static_members_come_first_in_instance_id_order():
     members = [candidate("a-dynamic", "a"), candidate("b", "a", instance="2"), candidate("c", "a", instance="1")]
 
     assigned = assign_ranges(members, {"a": 3})
@@ -40,11 +40,11 @@ def test_static_members_come_first_in_the_order_of_their_names():
     assert [assigned[member][0].partition for member in ("c", "b", "a-dynamic")] == [0, 1, 2]
 
 
-def test_who_comes_late_gets_nothing_when_there_is_no_more():
+def test_surplus_member_gets_no_partition():
     assert assign_ranges([candidate("x", "a"), candidate("y", "a")], {"a": 1})["y"] == ()
 
 
-def test_a_topic_nobody_has_gives_nothing():
+def test_topic_without_partitions_assigns_nothing():
     assert assign_ranges([candidate("x", "gone")], {"gone": 0}) == {"x": ()}
 
 
@@ -56,7 +56,7 @@ members = st.lists(
 
 
 @given(members, st.fixed_dictionaries({topic: st.integers(0, 9) for topic in TOPICS}))
-def test_every_partition_that_is_wanted_has_one_reader_and_nobody_much_more_than_another(members, counts):
+def test_assignment_is_balanced_and_covers_each_subscribed_partition_once(members, counts):
     assigned = assign_ranges(members, counts)
 
     wanted = {topic for member in members for topic in member.topics}

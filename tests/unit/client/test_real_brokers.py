@@ -1,4 +1,4 @@
-"""The same stories against our own broker and against Apache Kafka."""
+"""The client against exactlog and against Apache Kafka."""
 
 import pytest
 from confluent_kafka import Producer as ConfluentProducer
@@ -60,7 +60,7 @@ async def read_all(client, topic, partition_count, **options) -> list[tuple[int,
     ]
 
 
-async def test_a_topic_lives_and_dies(bootstrap, topic):
+async def test_topic_can_be_created_described_and_deleted(bootstrap, topic):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         cluster = await client.describe_cluster()
         assert f"{cluster.brokers[0].host}:{cluster.brokers[0].port}" == bootstrap
@@ -79,7 +79,7 @@ async def test_a_topic_lives_and_dies(bootstrap, topic):
 
 
 @pytest.mark.parametrize("compression", Compression)
-async def test_what_is_produced_is_consumed(bootstrap, topic, compression):
+async def test_produced_records_are_consumed_with_every_compression(bootstrap, topic, compression):
     records = [NewRecord(b"%d" % index, key=b"%d" % (index % 5), headers=(("h", b"x"),)) for index in range(40)]
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=2)
@@ -93,7 +93,7 @@ async def test_what_is_produced_is_consumed(bootstrap, topic, compression):
     assert all(placed[partition, offset].value == value for partition, offset, value in read)
 
 
-async def test_times_and_offsets_are_told(bootstrap, topic):
+async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topic):
     place = TopicPartition(topic, 0)
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
@@ -105,7 +105,7 @@ async def test_times_and_offsets_are_told(bootstrap, topic):
         assert refused.value.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-async def test_records_are_deleted(bootstrap, topic):
+async def test_delete_records_moves_the_log_start(bootstrap, topic):
     places = [TopicPartition(topic, partition) for partition in (0, 1)]
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=2)
@@ -119,7 +119,7 @@ async def test_records_are_deleted(bootstrap, topic):
         assert await read_all(client, topic, 2) == [(0, 2, b"2")]
 
 
-async def test_appends_on_terms_go_to_our_broker_alone(bootstrap, topic, our_broker):
+async def test_conditional_append_works_on_exactlog_and_is_unsupported_on_kafka(bootstrap, topic, our_broker):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         appending = client.append(topic, 0, [NewRecord(b"a"), NewRecord(b"b")], expected_version=0, txn_id="t")
@@ -140,7 +140,7 @@ async def test_appends_on_terms_go_to_our_broker_alone(bootstrap, topic, our_bro
 
 @pytest.fixture
 def lose_answer(monkeypatch):
-    """Lets our broker carry out the next Produce and close the connection in place of its answer."""
+    """Return a function that makes the broker apply the next Produce, then disconnect instead of responding."""
     answer = RequestContext.answer
     losses = []
 
@@ -155,7 +155,7 @@ def lose_answer(monkeypatch):
     return lambda: losses.append("one")
 
 
-async def test_an_append_with_an_id_whose_answer_is_lost_gets_its_first_result(our_broker, topic, lose_answer):
+async def test_append_with_txn_id_returns_its_first_result_after_a_lost_response(our_broker, topic, lose_answer):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         lose_answer()
@@ -163,7 +163,7 @@ async def test_an_append_with_an_id_whose_answer_is_lost_gets_its_first_result(o
         assert await read_all(client, topic, 1) == [(0, 0, b"a")]
 
 
-async def test_an_append_without_an_id_whose_answer_is_lost_does_not_meet_itself(our_broker, topic, lose_answer):
+async def test_append_without_txn_id_is_unknown_after_a_lost_response(our_broker, topic, lose_answer):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         lose_answer()
@@ -174,7 +174,7 @@ async def test_an_append_without_an_id_whose_answer_is_lost_does_not_meet_itself
 
 
 async def markers_written(client, place, *, end):
-    """Waits for the last stable offset: a commit is answered before its markers are in the partitions."""
+    """Wait for the last stable offset to reach `end`, because a commit is acknowledged before its markers exist."""
     while True:
         found = await client.list_offsets({place: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
         if found[place].offset == end:
@@ -182,7 +182,7 @@ async def markers_written(client, place, *, end):
 
 
 @pytest.mark.peer
-async def test_aborted_transactions_of_a_foreign_producer_are_left_out(apache_kafka, topic):
+async def test_read_committed_hides_transactions_aborted_by_librdkafka(apache_kafka, topic):
     async with connect(f"kafka://{apache_kafka.bootstrap_servers}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         producer = ConfluentProducer({"bootstrap.servers": apache_kafka.bootstrap_servers, "transactional.id": topic})

@@ -1,4 +1,4 @@
-"""Groups against our own broker and against Apache Kafka, shared with members of another make."""
+"""Consumer groups against exactlog and against Apache Kafka, including groups shared with librdkafka."""
 
 import asyncio
 
@@ -41,12 +41,12 @@ def topic(request):
 
 
 async def fill(client, topic, value):
-    """One record of that value into each partition."""
+    """Produce one record to each partition."""
     for partition in PARTITIONS:
         await client.produce(topic, [NewRecord(b"%s-%d" % (value, partition))], partition=partition)
 
 
-async def test_what_one_member_has_read_the_next_one_does_not(bootstrap, topic):
+async def test_next_member_resumes_at_the_committed_offsets(bootstrap, topic):
     places = [TopicPartition(topic, partition) for partition in PARTITIONS]
 
     async def read_as_member():
@@ -70,7 +70,7 @@ async def test_what_one_member_has_read_the_next_one_does_not(bootstrap, topic):
         )
 
 
-async def test_members_of_two_makes_share_a_topic_and_one_takes_over_from_the_other(bootstrap, topic):
+async def test_member_shares_a_topic_with_librdkafka_and_takes_over_when_it_leaves(bootstrap, topic):
     ours, theirs, is_over = asyncio.Queue(), asyncio.Queue(), asyncio.Event()
     loop = asyncio.get_running_loop()
 
@@ -98,7 +98,7 @@ async def test_members_of_two_makes_share_a_topic_and_one_takes_over_from_the_ot
         consumer.close()
 
     async def shares(client):
-        """How many partitions each member has, once there are two."""
+        """Wait for a stable group of two, and return each member's partition count."""
         while True:
             described = await client.describe_group(topic)
             if described.state == "Stable" and len(described.members) == 2:
@@ -127,7 +127,7 @@ async def test_members_of_two_makes_share_a_topic_and_one_takes_over_from_the_ot
         assert theirs.empty()
 
 
-async def test_offsets_are_set_and_forgotten_and_the_group_with_them(bootstrap, topic):
+async def test_offsets_and_group_can_be_changed_only_without_members(bootstrap, topic):
     place = TopicPartition(topic, 0)
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client, connect(f"kafka://{bootstrap}", SETTINGS) as other:
         await client.create_topic(topic, partition_count=1)
@@ -152,7 +152,7 @@ async def test_offsets_are_set_and_forgotten_and_the_group_with_them(bootstrap, 
 
 
 async def settled(client, topic, wanted):
-    """Waits until what was set is told: Apache Kafka's brokers hear of it a moment after it was answered."""
+    """Wait until the topic has these settings, because Apache Kafka applies them shortly after it responds."""
     found = None
     async with asyncio.timeout(30):
         while found != wanted:
@@ -160,7 +160,7 @@ async def settled(client, topic, wanted):
             found = {config.name: config.value for config in described.configs if not config.is_default}
 
 
-async def test_a_topic_grows_and_is_set_anew(bootstrap, topic):
+async def test_topic_can_get_more_partitions_and_new_settings(bootstrap, topic):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
         assert (await client.create_partitions(topic, 3)).partition_count == 3

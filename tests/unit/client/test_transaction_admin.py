@@ -1,4 +1,4 @@
-"""Transactions seen from outside, against a toy cluster."""
+"""Transaction administration against a toy cluster."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def described(cluster, transactional_id, **fields):
     return TransactionDescription(transactional_id, **(values | fields))
 
 
-async def test_transactions_are_listed_from_every_broker_by_name():
+async def test_list_transactions_covers_every_broker_and_sorts_by_id():
     cluster = cluster_with_transactions()
     async with running(cluster) as client:
         assert await client.list_transactions() == (
@@ -56,7 +56,7 @@ async def test_transactions_are_listed_from_every_broker_by_name():
         assert await client.list_transactions(producer_ids=[8]) == (TransactionListing("bill", 8, "Empty", 2),)
 
 
-async def test_filters_travel_in_the_versions_that_have_them():
+async def test_list_transactions_sends_duration_and_pattern_filters():
     cluster = cluster_with_transactions()
     async with running(cluster) as client:
         await client.list_transactions(open_for_ms_min=5, id_pattern="p.*")
@@ -65,21 +65,21 @@ async def test_filters_travel_in_the_versions_that_have_them():
 
 
 @pytest.mark.parametrize(("highest", "filters"), [(0, {"open_for_ms_min": 5}), (1, {"id_pattern": "p.*"})])
-async def test_a_filter_that_the_broker_does_not_know_is_not_left_out(highest, filters):
+async def test_filter_that_the_broker_lacks_is_unsupported(highest, filters):
     cluster = cluster_with_transactions(versions={ApiKey.LIST_TRANSACTIONS: Versions(0, highest)})
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError):
             await client.list_transactions(**filters)
 
 
-async def test_a_state_that_the_broker_does_not_know_is_no_empty_list():
+async def test_unknown_state_filter_is_rejected():
     async with running(cluster_with_transactions()) as client:
         with pytest.raises(KafkaError, match="Nonsense") as caught:
             await client.list_transactions(states=["Nonsense"])
     assert caught.value.error_code is ErrorCode.INVALID_REQUEST
 
 
-async def test_a_transaction_is_described_by_its_coordinator():
+async def test_describe_transaction_retries_until_the_coordinator_responds():
     cluster = cluster_with_transactions()
     cluster.fail(ApiKey.DESCRIBE_TRANSACTIONS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
     async with running(cluster) as client:
@@ -96,16 +96,16 @@ async def test_a_transaction_is_described_by_its_coordinator():
     assert found.is_open
 
 
-async def test_an_id_that_nobody_knows_is_not_found():
+async def test_unknown_transactional_id_is_not_found():
     async with running(cluster_with_transactions()) as client:
         with pytest.raises(NotFoundError, match="nobody"):
             await client.describe_transaction("nobody")
 
 
-async def test_many_are_described_at_once_and_unknown_ones_left_out():
+async def test_describe_transactions_sends_one_request_and_omits_unknown_ids():
     cluster = cluster_with_transactions()
     async with running(cluster) as client:
-        await client.list_transactions()  # which tells who coordinates them
+        await client.list_transactions()  # caches their coordinators
         found = await client.describe_transactions(["pay", "nobody", "bill"])
         assert list(found) == ["bill", "pay"]
         assert found["bill"] == described(cluster, "bill")
@@ -113,7 +113,7 @@ async def test_many_are_described_at_once_and_unknown_ones_left_out():
     assert [request.coordinator_keys for request in cluster.requests_of(FindCoordinatorRequest)] == [("nobody",)]
 
 
-async def test_an_answer_that_leaves_one_out_is_malformed():
+async def test_response_without_a_requested_id_is_malformed():
     cluster = cluster_with_transactions()
     cluster.scripts[ApiKey.DESCRIBE_TRANSACTIONS].append(lambda *_: DescribeTransactionsResponse())
     async with running(cluster) as client:
@@ -121,7 +121,7 @@ async def test_an_answer_that_leaves_one_out_is_malformed():
             await client.describe_transaction("pay")
 
 
-async def test_producers_are_described_by_the_leaders_of_partitions():
+async def test_describe_producers_queries_each_leader():
     cluster = cluster_with_transactions()
     cluster.active[B] = [
         describe_producers.ActiveProducer(
@@ -141,7 +141,7 @@ async def test_producers_are_described_by_the_leaders_of_partitions():
         }
 
 
-async def test_fencing_waits_for_the_end_of_the_transaction():
+async def test_fence_producers_retries_until_the_transaction_is_aborted():
     cluster = cluster_with_transactions()
     async with running(cluster) as client:
         assert await client.fence_producers("pay", timeout_ms=9) == ProducerIdentity(7, 5)
@@ -152,7 +152,7 @@ async def test_fencing_waits_for_the_end_of_the_transaction():
 
 
 @pytest.mark.parametrize("highest", [0, 2])
-async def test_an_abort_marker_goes_to_the_leader_with_the_numbers_given(highest):
+async def test_abort_marker_is_sent_to_the_leader_with_the_given_id_and_epochs(highest):
     cluster = cluster_with_transactions(versions=up_to(ApiKey.WRITE_TXN_MARKERS, highest))
     cluster.fail(ApiKey.WRITE_TXN_MARKERS, ErrorCode.NOT_LEADER_OR_FOLLOWER)
     async with running(cluster) as client:
@@ -163,7 +163,7 @@ async def test_an_abort_marker_goes_to_the_leader_with_the_numbers_given(highest
     assert (marker.transaction_result, marker.transaction_version) == (False, 0)
 
 
-async def test_a_marker_that_is_refused_says_why():
+async def test_rejected_abort_marker_names_producer_partition_and_error():
     cluster = cluster_with_transactions()
     cluster.fail(ApiKey.WRITE_TXN_MARKERS, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
     async with running(cluster) as client:

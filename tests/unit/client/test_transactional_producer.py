@@ -50,7 +50,7 @@ def hang_up(*_):
 
 
 def carry_out_and_hang_up(key: ApiKey):
-    """The broker does what it is asked, and the answer is lost."""
+    """Build a script that applies the request, then closes the connection without responding."""
 
     def answer(broker, request, version):
         getattr(broker.cluster, f"answer_{key.name.lower()}")(broker, request, version)
@@ -60,7 +60,7 @@ def carry_out_and_hang_up(key: ApiKey):
 
 
 def signatures(cluster: TransactionCluster) -> list[tuple[int, int, int]]:
-    """Partition, epoch and sequence of every batch sent, in order."""
+    """Return the partition, epoch and sequence of every batch sent, in order."""
     return [
         (data.index, decode_header(data.records).producer_epoch, decode_header(data.records).base_sequence)
         for request in cluster.requests_of(ProduceRequest)
@@ -218,7 +218,7 @@ async def test_coordinator_is_found_in_old_versions(level, highest):
                 await producer.init()
 
 
-# --- what goes wrong ------------------------------------------------------------------------------------------
+# --- failures -------------------------------------------------------------------------------------------------
 
 
 @both_levels
@@ -332,7 +332,7 @@ async def test_lost_end_txn_is_retried_and_cannot_end_the_next_transaction(level
         "CompleteCommit" if is_commit else "CompleteAbort",
         "CompleteCommit",
     ]
-    # Whichever way, the first EndTxn is of another epoch than the second transaction.
+    # At both levels, the second transaction has a newer epoch than the first EndTxn.
     assert [request.producer_epoch for request in cluster.requests_of(EndTxnRequest)] == [0, 0, 1]
 
 
@@ -504,7 +504,7 @@ async def test_member_id_needs_broker_support():
             await producer.send_offsets("g", {A: 4}, member_id="m", generation_id=1)
 
 
-# --- sharing --------------------------------------------------------------------------------------------------
+# --- shared transactions --------------------------------------------------------------------------------------
 
 
 @both_levels
@@ -524,7 +524,7 @@ async def test_other_clients_write_in_a_shared_transaction(level):
         ("CompleteCommit", {A}),
         ("CompleteCommit", {A, B}),
     ]
-    # In an epoch of its own everybody counts from 0.
+    # A shared transaction has its own epoch, so every writer starts at sequence 0.
     assert {sequence for _, epoch, sequence in signatures(cluster) if epoch == shared.producer_epoch} == {0}
 
 
@@ -579,7 +579,7 @@ async def test_compression_needs_broker_support():
             await producer.produce("orders", [NewRecord(b"x")], partition=0, compression=Compression.ZSTD)
 
 
-# --- a transaction that is begun in one process and ended in another ------------------------------------------
+# --- a transaction that one process begins and another ends ---------------------------------------------------
 
 
 @both_levels

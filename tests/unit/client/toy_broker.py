@@ -1,6 +1,6 @@
-"""A toy cluster that speaks the protocol: what a broker must answer, told apart from what ours answers.
+"""A toy Kafka cluster, so that client tests do not depend on the behaviour of the exactlog broker.
 
-Every broker of it is a `TcpServer` of its own. A test may put scripted answers in front of the usual ones, and looks at
+Each toy broker is a separate `TcpServer`. A test can queue scripted responses ahead of the default ones, and inspect
 `requests` afterwards.
 """
 
@@ -75,7 +75,7 @@ SETTINGS = ClientSettings(deadline_ms=20_000, backoff_ms=1, backoff_ms_max=5, fe
 
 
 class HangUpError(Exception):
-    """Raised by a script: the connection closes without an answer."""
+    """Raised by a script to close the connection without a response."""
 
 
 @dataclass
@@ -90,10 +90,10 @@ class ToyLog:
     aborted: list[AbortedTransaction] = field(default_factory=list)
     version: int = 0
     txn_ids: dict[str, tuple[int, int, int]] = field(default_factory=dict)
-    """By id: the checksum, the version and the first offset of what was appended under it."""
+    """For each txn_id: the checksum, version and first offset of its append."""
 
     def append(self, batch: bytes) -> int:
-        """Give the batch its offset and keep it, once per producer, epoch and sequence."""
+        """Store the batch and return its base offset. A duplicate returns the offset of the original."""
         stored = bytearray(batch)
         new = decode_header(stored)
         for _, old in iter_headers(self.batches):
@@ -107,7 +107,7 @@ class ToyLog:
         return base_offset
 
     def append_conditional(self, request, batch: bytes, terms: ProduceTerms) -> ProduceResponse:
-        """Append if the terms hold; whoever comes again gets the first result."""
+        """Append if the conditions hold. A repeated txn_id returns the first result."""
         crc, version, base_offset = self.txn_ids.get(terms.txn_id, (terms.payload_crc, None, 0))
         if crc != terms.payload_crc:
             error = "that id came before"
@@ -139,7 +139,7 @@ class ToyTopic:
 
 
 class ToyBroker:
-    """One broker: decodes requests, answers from the cluster's state, or from a script first."""
+    """A broker that responds from a queued script if there is one, and otherwise from the cluster's state."""
 
     def __init__(self, cluster: "ToyCluster", broker_id: int) -> None:
         self.id = broker_id
@@ -156,7 +156,7 @@ class ToyBroker:
         self.connections.remove(connection)
 
     def frames_handled(self, connection: Connection) -> None:
-        """Nothing waits for the end of a read here."""
+        """Do nothing, because the toy broker does not batch work across requests."""
 
     def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
         header, position = decode_request_header(frame)
@@ -188,7 +188,7 @@ class ToyBroker:
 
 
 class ToyCluster:
-    """Brokers 1 to n over one state. `scripts[key]` are answers to be given once each, before the usual ones."""
+    """Brokers 1 to n with shared state. Each script in `scripts[key]` replaces one default response."""
 
     def __init__(self, *, broker_count: int = 1, versions: Mapping[ApiKey, Versions] | None = None) -> None:
         everything = {key: api.versions for key, api in APIS.items() if hasattr(self, f"answer_{key.name.lower()}")}
@@ -224,7 +224,7 @@ class ToyCluster:
         asked = [asked for broker in self.brokers for asked in broker.requests]
         return [version for version, request in asked if isinstance(request, kind)]
 
-    # --- answers ---------------------------------------------------------------------------------------------
+    # --- default responses -----------------------------------------------------------------------------------
 
     def answer_api_versions(self, broker, request, version):
         features = tuple(
@@ -437,7 +437,7 @@ class ToyCluster:
 
 
 def produced(request, *, base_offset: int = -1, **fields) -> ProduceResponse:
-    """The answer to a Produce about one partition; `fields` are those of `PartitionProduceResponse`."""
+    """Build the response to a Produce for one partition. `fields` are passed to `PartitionProduceResponse`."""
     (topic,) = request.topic_data
     (data,) = topic.partition_data
     response = PartitionProduceResponse(index=data.index, base_offset=base_offset, **fields)
@@ -448,7 +448,7 @@ def produced(request, *, base_offset: int = -1, **fields) -> ProduceResponse:
 
 @contextlib.asynccontextmanager
 async def running(cluster: ToyCluster, settings: ClientSettings = SETTINGS) -> AsyncIterator[Client]:
-    """The cluster, and a client of it."""
+    """Start the cluster and yield a client that is connected to it."""
     for broker in cluster.brokers:
         _, broker.port = await broker.server.start("127.0.0.1", 0)
     bootstrap = ",".join(f"127.0.0.1:{broker.port}" for broker in cluster.brokers)

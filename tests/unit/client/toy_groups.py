@@ -1,4 +1,4 @@
-"""A toy cluster that coordinates groups: one member joins at a time, and others are only named."""
+"""A toy group coordinator. Only one member really joins at a time; a test can list further members."""
 
 import asyncio
 from collections import deque
@@ -39,7 +39,7 @@ from tests.unit.client.toy_broker import ToyCluster
 
 @dataclass
 class ToyGroup:
-    """One group, and the codes that the next answers carry."""
+    """One group, and the error codes queued for the next responses."""
 
     state: str = "Empty"
     protocol_type: str = "consumer"
@@ -48,13 +48,13 @@ class ToyGroup:
     generation: int = 0
     member_ids: list[str] = field(default_factory=list)
     others: tuple[JoinGroupResponseMember, ...] = ()
-    leader: str | None = None  # None: whoever joins
-    assignment: bytes | None = None  # None: what the leader says
+    leader: str | None = None  # None: the joining member leads
+    assignment: bytes | None = None  # None: use the leader's assignment
     errors: dict[ApiKey, deque[int]] = field(default_factory=dict)
 
 
 class GroupCluster(ToyCluster):
-    """Broker `coordinator_id` coordinates every group; what other brokers are asked they refuse."""
+    """Broker `coordinator_id` coordinates every group. Other brokers respond with NOT_COORDINATOR."""
 
     def __init__(self, **options) -> None:
         super().__init__(**options)
@@ -63,13 +63,13 @@ class GroupCluster(ToyCluster):
         self._was_asked = asyncio.Event()
 
     async def until(self, is_so: Callable[[], bool]) -> None:
-        """Waits for something that comes with a request to the coordinator."""
+        """Wait until the condition holds. It is checked after each request to the coordinator."""
         while not is_so():
             self._was_asked.clear()
             await self._was_asked.wait()
 
     def fail_next(self, key: ApiKey, *codes: int) -> None:
-        """The next answers to that API carry these codes."""
+        """Queue error codes for the next responses of this API."""
         self.group.errors.setdefault(key, deque()).extend(codes)
 
     def _error(self, broker, key: ApiKey) -> int:

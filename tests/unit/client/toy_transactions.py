@@ -1,4 +1,4 @@
-"""A toy cluster that coordinates transactions: enough of Kafka's rules to tell whether a client keeps to them."""
+"""A toy transaction coordinator that enforces enough of Kafka's rules to check that a client follows them."""
 
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
@@ -56,13 +56,13 @@ class ToyTransaction:
 
 
 class TransactionCluster(GroupCluster):
-    """Broker `coordinator_id` coordinates every transactional id too.
+    """Broker `coordinator_id` also coordinates every transactional id.
 
     Attributes:
-        transactions: by id.
-        pending: what producers have written in open transactions, by their identity; a commit makes it count.
-        committed: what counts, in order: partitions and values of headers.
-        active: what partitions say of their producers.
+        transactions: the state of each transactional id.
+        outcomes: the final state, epoch and partitions of each ended transaction, in order.
+        active: the producers that DescribeProducers reports for each partition.
+        markers: the request version and the marker of each WriteTxnMarkers request.
     """
 
     def __init__(self, *, level: int = 2, **options) -> None:
@@ -74,7 +74,7 @@ class TransactionCluster(GroupCluster):
         self.markers: list = []
 
     def fail(self, key: ApiKey, *codes: int) -> None:
-        """The next answers to that API carry these codes."""
+        """Queue error codes for the next responses of this API."""
         self.group.errors.setdefault(key, deque()).extend(codes)
 
     def answer_api_versions(self, broker, request, version):
@@ -122,7 +122,7 @@ class TransactionCluster(GroupCluster):
         places = [(topic.name, number) for topic in request.v3_and_below_topics for number in topic.partitions]
         if not error_code:
             self._begin(transactional_id, *(TopicPartition(*place) for place in places))
-        # The first one is at fault, if there is a fault; the others are not attempted.
+        # On an error, the last partition gets the error code and the others are not attempted.
         codes = dict.fromkeys(places, ErrorCode.OPERATION_NOT_ATTEMPTED if error_code else 0)
         codes[places[-1]] = error_code
         return AddPartitionsToTxnResponse(
@@ -311,5 +311,5 @@ class TransactionCluster(GroupCluster):
 
 
 def up_to(key: ApiKey, highest: int) -> dict[ApiKey, Versions]:
-    """The API, in versions up to that one."""
+    """Return version overrides that limit an API to `highest`."""
     return {key: Versions(0 if key is not ApiKey.PRODUCE else 3, highest)}
