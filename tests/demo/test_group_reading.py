@@ -41,6 +41,6 @@ def test_offset_fetch_fails_when_every_client_times_out(
 
     with (
         exactlog_own_broker.faults.delay("OffsetFetch", HOUR_MS),
-        pytest.raises(DemoFailedError, match="group readers within 3 s"),
+        pytest.raises(DemoFailedError, match=r"readers\b.*\b3 s"),
     ):
         committed.count()

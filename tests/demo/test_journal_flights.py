@@ -1,5 +1,6 @@
 """The demo of the event journal, as a stranger runs it."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -16,5 +17,5 @@ def test_journal_demo_reads_the_same_with_and_without_the_store(tmp_path: Path) 
     assert (shown["journals"], shown["events"], shown["expired"]) == (4_043, 334_264, 1)
     assert shown["answers_compared"] > 0
     assert shown["replicated_by_spark_events_per_second"] or not in_ci()
-    assert "at event 575: one writes 576" in told
+    assert re.search(r"\b575\b.*\b576\b", told)  # two writers race for event 576
     assert list(tmp_path.iterdir()) == []

@@ -15,5 +15,5 @@ def test_wal_demo_recovers_every_flight_and_cleans_flushed_tables(tmp_path: Path
     assert (shown["entries"], shown["tables"], shown["regions"]) == (336_776, 16, 4)
     assert 0 < shown["acknowledged_at_kill"] <= shown["recovered_entries"] < shown["entries"]
     assert 0 < shown["offsets_freed_at_first"] < shown["offsets_freed"]
-    assert "next write fails" in told
+    assert "third owner" in told  # printed only after the second owner was fenced
     assert list(tmp_path.iterdir()) == []

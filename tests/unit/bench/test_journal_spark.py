@@ -80,7 +80,7 @@ def test_lag_ends_at_the_first_sample_that_includes_the_append():
 
 
 def test_append_missing_from_all_samples_is_an_error():
-    with pytest.raises(MeasurementError, match="offset 5 of partition 0"):
+    with pytest.raises(MeasurementError, match=r"offset 5\b.*partition 0\b"):
         lags_of([Appended(0, 5, 1.0)], [Sample(2.0, {0: 4})])
 
 
@@ -159,7 +159,7 @@ def test_job_returns_its_output_with_a_timestamp():
 
 
 def test_failed_job_raises_measurement_error():
-    with Job("log", "verify", "/nowhere") as job, pytest.raises(MeasurementError, match="ended with"):
+    with Job("log", "verify", "/nowhere") as job, pytest.raises(MeasurementError, match=r"ended.*\b3\b"):
         job.wait()
 
 

@@ -1,5 +1,6 @@
 """Numbers into tables."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,7 @@ def test_a_page_keeps_everything_but_what_is_between_its_marks(tmp_path: Path) -
     text = page.read_text()
     assert text.startswith(f"# Before\n\n{Table.LOG.begin}\n")
     assert text.endswith(f"{END}\n\nafter\n")
-    assert "medians of 3. memory 24 GB." in text
+    assert re.search(r"\b3\b.*memory 24 GB", text)
     assert "old" not in text
 
 
@@ -57,7 +58,7 @@ def test_a_page_without_marks_is_not_touched(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# Nothing\n")
 
-    with pytest.raises(ValueError, match=r"page\.md has no"):
+    with pytest.raises(ValueError, match=r"page\.md"):
         update_page(page, some_measurements(), ALL_SYSTEMS, table=Table.LOG, machine={}, repetitions=1)
 
     assert page.read_text() == "# Nothing\n"

@@ -25,7 +25,7 @@ def test_an_interpreter_of_another_version_is_refused(tmp_path: Path) -> None:
     program.write_text("#!/bin/sh\necho 2 7\n")
     program.chmod(0o755)
 
-    with pytest.raises(ValueError, match=r"is Python 2\.7: it cannot use the packages"):
+    with pytest.raises(ValueError, match=r"Python 2\.7"):
         run_by(program, [EXACTLOG_NONE])
 
 

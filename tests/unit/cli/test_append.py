@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 
 import pytest
 
@@ -49,7 +50,7 @@ def test_version_conflict_names_both_versions_and_hints_at_a_retry(run, exactlog
 
     assert (ran.code, ran.out) == (4, "")
     assert (ran.error["code"], ran.error["retryable"], ran.error["kafka_error"]) == ("version-conflict", False, 95)
-    assert f"{exactlog_topic}-0 is at version 1, not 0" in ran.error["message"]
+    assert re.search(rf"{exactlog_topic}-0\b.*\b1\b.*\b0\b", ran.error["message"])
     assert "--expect-version 1" in ran.error["hint"]
     assert run("produce", exactlog_topic, "--expect-version", 1, stdin=b"b\n").code == 0
     assert values(run, exactlog_topic) == ["a", "b"]

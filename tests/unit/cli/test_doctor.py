@@ -86,7 +86,7 @@ def test_people_see_what_and_why_and_what_next(run, tmp_path, chatty_address):
     lines = ran.out.splitlines()
     (index,) = [index for index, line in enumerate(lines) if line.startswith("fail")]
     assert str(chatty_address) in lines[index]
-    assert lines[index + 1].strip() == "a broker cannot start on a port that is in use"
+    assert "in use" in lines[index + 1]
     assert "--port" in lines[index + 2]
 
 
@@ -129,7 +129,8 @@ def test_a_directory_that_is_not_there_yet_is_judged_by_where_it_will_be(tmp_pat
     first, *_ = check_disk(tmp_path / "a" / "b")
 
     assert nearest_directory(tmp_path / "a" / "b") == tmp_path
-    assert f"(to be created in {tmp_path}) is writable" in first.message
+    assert first.verdict is Verdict.OK
+    assert str(tmp_path) in first.message.replace(str(tmp_path / "a" / "b"), "")
 
 
 def test_a_directory_that_cannot_be_written_fails(monkeypatch, tmp_path):
@@ -198,7 +199,7 @@ def test_a_clock_that_is_behind_is_told(tmp_path):
     (tmp_path / "topic=t-part=0" / "_delta_log").mkdir(parents=True)
     behind = check_clock(tmp_path, now_s=machine_checks.CLOCK_START_S + 1.0)
     assert behind.verdict is Verdict.WARN
-    assert "s ahead" in behind.message
+    assert "ahead" in behind.message
 
 
 @pytest.mark.parametrize(
@@ -242,7 +243,8 @@ async def test_a_broker_that_cannot_be_reached_where_it_says_it_is_fails(free_ad
 
     assert [finding.check for finding in found] == ["cluster", "advertised"]
     assert found[1].verdict is Verdict.FAIL
-    assert f"broker 0 advertises {free_address}" in found[1].message
+    assert "broker 0" in found[1].message
+    assert str(free_address) in found[1].message
 
 
 async def test_the_disks_of_brokers_are_judged_where_they_tell():

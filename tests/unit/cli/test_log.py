@@ -1,3 +1,4 @@
+import re
 import uuid
 
 import pytest
@@ -145,4 +146,5 @@ def test_a_time_before_the_table_was_made_is_an_error_that_names_the_oldest_vers
     ran = run("log", "read", partition, "--as-of", "2001-01-01T00:00:00Z")
 
     assert ran.code == 3
-    assert ran.error["message"].endswith("the requested version has expired; the oldest readable version is 0")
+    assert ran.error["code"] == "version-expired"
+    assert re.search(r"oldest.*\b0$", ran.error["message"])

@@ -1,4 +1,5 @@
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -242,14 +243,16 @@ def test_repair_table_lists_steps_and_remaining_corruption(run, data_dir, partit
     heading, step, *others = run("log", "repair", data_dir, "--dry-run", "-o", "table").out.splitlines()
     assert heading == "TOPIC  PARTITION  STEP                   FILE               REASON"
     assert step.startswith("t              1  remove-temporary-file  _delta_log/.x.tmp  ")
-    assert others == ["", "1 step to do, damage that remains: 0"]
+    assert others[0] == ""
+    assert [re.findall(r"\d+|to do|done", line) for line in others[1:]] == [["1", "to do", "0"]]
     run("log", "repair", data_dir)
-    assert run("log", "repair", data_dir, "-o", "table").out == "0 steps done, damage that remains: 0\n"
+    (summary,) = run("log", "repair", data_dir, "-o", "table").out.splitlines()
+    assert re.findall(r"\d+|to do|done", summary) == ["0", "done", "0"]
 
     damage_segment(partition)
     lines = run("log", "repair", data_dir, "-o", "table").out.splitlines()
     assert lines[1] == f"damage: batch-damaged: {partition}/{SEGMENT}, byte 0, version 1"
-    assert lines[-1] == "0 steps done, damage that remains: 1"
+    assert re.findall(r"\d+|to do|done", lines[-1]) == ["0", "done", "1"]
 
 
 def test_nothing_is_repaired_while_a_broker_runs(run, exactlog_broker, exactlog_topic):

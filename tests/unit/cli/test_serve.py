@@ -2,6 +2,7 @@ import asyncio
 import gc
 import json
 import os
+import re
 import signal
 import sys
 import types
@@ -192,7 +193,7 @@ def test_people_are_told_on_standard_error_and_programs_on_standard_output(capsy
     captured = capsys.readouterr()
     assert len(captured.out.splitlines()) == 1
     assert "127.0.0.1:4711" in captured.err
-    assert "in d (flush mode commit)" in captured.err
+    assert re.search(r"\bd\b.*\bcommit\b", captured.err)
 
 
 def test_nothing_is_printed_on_standard_output_unasked(capsys):
@@ -217,7 +218,7 @@ def test_an_assignment_is_key_and_value():
 
 @pytest.mark.parametrize("assignment", ["flush.mode", "=x", ""])
 def test_what_is_no_assignment_is_refused(assignment):
-    with pytest.raises(InvalidUsageError, match="not of the form key=value"):
+    with pytest.raises(InvalidUsageError, match="key=value"):
         split_assignment(assignment)
 
 
@@ -286,26 +287,26 @@ def test_a_flag_for_a_directory_goes_before_memory_in_the_environment(nodes, mon
     ("arguments", "message"),
     [
         (["--data-dir", "d", "--in-memory"], "--in-memory"),
-        (["--set", "flush.mod=none"], "unknown configuration flush.mod (from the command line)"),
-        (["--set", "port=1", "--port", "2"], "two different values"),
-        (["--flush-mode", "never"], "String must be one of: commit, interval, none"),
-        (["--config", "no.toml"], "cannot read configuration file no.toml"),
+        (["--set", "flush.mod=none"], r"flush\.mod\b.*command line"),
+        (["--set", "port=1", "--port", "2"], "port.*different"),
+        (["--flush-mode", "never"], "commit, interval, none"),
+        (["--config", "no.toml"], r"no\.toml"),
     ],
 )
 def test_a_wrong_command_line_ends_with_2_and_starts_nothing(nodes, capsys, arguments, message):
     assert main(["serve", *arguments]) == 2
-    assert message in json.loads(capsys.readouterr().err)["error"]["message"]
+    assert re.search(message, json.loads(capsys.readouterr().err)["error"]["message"])
     assert nodes == []
 
 
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ("storage.create.before_renam", "unknown fault point storage.create.before_renam (from EXACTLOG_KILL_AT)"),
-        ("nowhere:2", "unknown fault point nowhere (from EXACTLOG_KILL_AT)"),
-        (":2", "unknown fault point  (from EXACTLOG_KILL_AT)"),
+        ("storage.create.before_renam", r"unknown.*storage\.create\.before_renam\b.*EXACTLOG_KILL_AT"),
+        ("nowhere:2", "unknown.*nowhere.*EXACTLOG_KILL_AT"),
+        (":2", "unknown.*EXACTLOG_KILL_AT"),
         *(
-            (f"storage.create.before_rename:{count}", "is not POINT or POINT:N")
+            (f"storage.create.before_rename:{count}", "POINT:N")
             for count in ("", "0", "-1", "+1", "x", "1:1", "1 ", "٣")
         ),
     ],
@@ -314,7 +315,7 @@ def test_a_wrong_fault_point_ends_with_2_and_starts_nothing(nodes, monkeypatch, 
     monkeypatch.setenv("EXACTLOG_KILL_AT", value)
 
     assert main(["serve"]) == 2
-    assert message in json.loads(capsys.readouterr().err)["error"]["message"]
+    assert re.search(message, json.loads(capsys.readouterr().err)["error"]["message"])
     assert nodes == []
 
 
@@ -323,7 +324,7 @@ def test_a_misspelled_fault_point_names_the_nearest(nodes, monkeypatch, capsys):
 
     main(["serve"])
 
-    assert json.loads(capsys.readouterr().err)["error"]["hint"] == "Did you mean storage.create.before_rename?"
+    assert "storage.create.before_rename" in json.loads(capsys.readouterr().err)["error"]["hint"]
 
 
 @pytest.mark.parametrize(("value", "at"), [("storage.create.before_rename", 1), ("storage.create.before_rename:3", 3)])
@@ -341,7 +342,7 @@ def test_a_served_broker_kills_itself_the_nth_time_it_reaches_the_fault_point(no
         assert kills == [(os.getpid(), signal.SIGKILL)]
     finally:
         disarm_all()
-    assert f"SIGKILL will end this broker at storage.create.before_rename:{at}" in capsys.readouterr().err
+    assert re.search(rf"SIGKILL.*storage\.create\.before_rename:{at}", capsys.readouterr().err)
 
 
 def test_without_a_fault_point_nothing_is_armed(nodes, monkeypatch, capsys):

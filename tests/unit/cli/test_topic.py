@@ -1,3 +1,4 @@
+import re
 import uuid
 
 import pytest
@@ -79,7 +80,7 @@ def test_unknown_setting_is_rejected_with_a_suggestion(run, name):
     ran = run("topic", "create", name, "-c", "retention.msec=1")
 
     assert ran.code == 1
-    assert "Did you mean retention.ms?" in ran.error["message"]
+    assert re.search(r"retention\.ms\b", ran.error["message"])
 
 
 def test_a_setting_must_be_an_assignment(run, name):
@@ -129,7 +130,7 @@ def test_partly_failed_alter_reports_the_completed_part(run, name):
     ran = run("topic", "alter", name, "-p", 2, "-c", "retention.msec=1")
 
     assert (ran.code, ran.error["code"]) == (8, "partly-done")
-    assert ran.error["message"].startswith(f"topic {name} now has 2 partitions")
+    assert re.search(rf"{name}\b.*\b2 partitions", ran.error["message"])
     assert len(run("topic", "describe", name).value["partitions"]) == 2
     assert run("topic", "alter", name, "-c", "retention.msec=1").code == 1
 

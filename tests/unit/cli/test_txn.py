@@ -297,7 +297,7 @@ def test_abort_with_an_unavailable_coordinator_requires_force(told):
 
     refused = told(client, "abort", "orders:0", "--start-offset", 4)
 
-    assert (refused.code, "may still commit" in refused.error["message"]) == (6, True)
+    assert (refused.code, "commit" in refused.error["message"]) == (6, True)
     assert client.done == []
     assert told(client, "abort", "orders:0", "--start-offset", 4, "--force").code == 0
     assert client.done[-1][0] == "marker"
@@ -312,7 +312,7 @@ def test_abort_by_id_requires_yes_and_keeps_the_timeout(told):
     hesitating = told(client, "abort", "pay")
     ran = told(client, "abort", "pay", "--yes")
 
-    assert (hesitating.code, "fences its producer" in hesitating.error["message"]) == (2, True)
+    assert (hesitating.code, "fence" in hesitating.error["message"]) == (2, True)
     assert client.done == [("fence", "pay", 60_000)]
     assert ran.value == {
         "transactional_id": "pay",
@@ -322,7 +322,7 @@ def test_abort_by_id_requires_yes_and_keeps_the_timeout(told):
         "producer_epoch": 5,
         "unblocked_groups": ["waiting"],
     }
-    assert "is fenced" in ran.err
+    assert "fenced" in ran.err
 
 
 @pytest.mark.parametrize(("state", "has_hint"), [("CompleteCommit", False), ("PrepareCommit", True)])

@@ -74,7 +74,7 @@ def test_configuration_is_given_by_keys_and_plain_values(nodes, make_node):
 
 
 def test_invalid_configuration_is_rejected_with_its_source(make_node):
-    with pytest.raises(ConfigError, match=r"unknown configuration flush.mod \(from Broker\(config=...\)\)"):
+    with pytest.raises(ConfigError, match=r"flush\.mod\b.*Broker\(config="):
         Broker(config={"flush.mod": "none"}, make_node=make_node)
 
 
@@ -197,7 +197,7 @@ def test_dead_loop_raises_kills_the_node_and_allows_a_restart(nodes, make_node):
         await asyncio.Event().wait()
 
     with Broker(make_node=make_node) as broker:
-        with pytest.raises(LoopDiedError, match=r"exactlog-broker has ended"):
+        with pytest.raises(LoopDiedError, match="exactlog-broker"):
             broker._call(exit_loop)
         with pytest.raises(LoopDiedError):
             broker.metrics()

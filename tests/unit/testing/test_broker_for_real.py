@@ -43,7 +43,7 @@ def test_a_topic_that_cannot_be_created_is_an_error(exactlog_broker, exactlog_to
         exactlog_broker.create_topic(exactlog_topic)
     assert caught.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
 
-    with pytest.raises(KafkaError, match=r"Did you mean segment.bytes\?"):
+    with pytest.raises(KafkaError, match=r"segment\.bytes"):
         exactlog_broker.create_topic("fresh", config={"segment.byte": 1})
 
 

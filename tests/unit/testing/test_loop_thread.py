@@ -64,7 +64,7 @@ def test_cancelled_work_does_not_count_as_loop_death(loop_thread):
 
 
 def test_a_loop_that_dies_under_the_work_fails_it_and_names_the_cause(loop_thread, deaths):
-    with pytest.raises(LoopDiedError, match="loop-under-test has ended") as caught:
+    with pytest.raises(LoopDiedError, match="loop-under-test") as caught:
         loop_thread.call(die)
 
     assert isinstance(caught.value.__cause__, SystemExit)

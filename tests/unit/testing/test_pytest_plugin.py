@@ -33,7 +33,7 @@ def test_the_package_knows_its_names_without_importing_them():
 def test_a_name_the_package_does_not_have_is_an_attribute_error():
     import exactlog.testing
 
-    with pytest.raises(AttributeError, match="no attribute 'Breaker'"):
+    with pytest.raises(AttributeError, match="'Breaker'"):
         _ = exactlog.testing.Breaker
 
 

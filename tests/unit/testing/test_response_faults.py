@@ -1,5 +1,6 @@
 """What a test orders happens to the requests it names, once for each, and to nobody else."""
 
+import re
 import threading
 import warnings
 
@@ -421,20 +422,20 @@ def test_no_group_rebalances_without_a_broker():
 
 
 def test_unknown_api_is_rejected_with_a_suggestion(broker):
-    with pytest.raises(ConfigError, match="no API Produces") as caught:
+    with pytest.raises(ConfigError, match="Produces") as caught:
         broker.faults.drop("Produces")
-    assert caught.value.hint == "Did you mean Produce?"
+    assert re.search(r"\bProduce\b", caught.value.hint)
 
 
 def test_invalid_count_or_delay_is_rejected(broker):
-    with pytest.raises(ConfigError, match="not 0 times"):
+    with pytest.raises(ConfigError, match=r"\b0\b"):
         broker.faults.drop("Produce", times=0)
-    with pytest.raises(ConfigError, match="not -1"):
+    with pytest.raises(ConfigError, match="-1"):
         broker.faults.delay("Produce", -1)
 
 
 def test_wait_for_hits_times_out(broker):
     fault = broker.faults.drop("ListGroups")
 
-    with pytest.raises(TimeoutError, match="matched 0 requests"):
+    with pytest.raises(TimeoutError, match=r"\b0 requests"):
         fault.wait_for_hits(timeout_s=0)

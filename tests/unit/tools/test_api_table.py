@@ -1,5 +1,7 @@
 """The table of what works, made from docstrings."""
 
+import re
+
 import pytest
 
 from tools.api_table import BEGIN, END, not_done, table_lines, with_table
@@ -24,13 +26,13 @@ def test_a_handler_that_leaves_nothing_out_has_an_empty_cell() -> None:
 def test_the_table_takes_the_place_of_the_old_one() -> None:
     page = with_table(f"# Title\n\n{BEGIN}\nthe table of last week\n{END}\n\nafter\n")
 
-    assert page.startswith(f"# Title\n\n{BEGIN}\n| API | key |")
+    assert page.startswith(f"# Title\n\n{BEGIN}\n| API |")
     assert page.endswith(f"|\n{END}\n\nafter\n")
     assert "last week" not in page
 
 
 def test_a_page_without_marks_is_refused() -> None:
-    with pytest.raises(ValueError, match="has no"):
+    with pytest.raises(ValueError, match=re.escape(BEGIN)):
         with_table("# Title\n")
 
 

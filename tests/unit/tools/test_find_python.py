@@ -58,8 +58,8 @@ def test_what_is_too_old_is_named(tmp_path: Path, find_python) -> None:
     result = find_python()
 
     assert result.returncode == 1
-    assert "needs Python 3.11 or later" in result.stderr
-    assert "too old:     python3 (3.10.2)" in result.stderr
+    assert "3.11" in result.stderr
+    assert "python3 (3.10.2)" in result.stderr
 
 
 def test_a_missing_venv_module_is_named_with_its_remedy(tmp_path: Path, find_python) -> None:

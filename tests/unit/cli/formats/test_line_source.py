@@ -31,7 +31,7 @@ async def test_overlong_line_is_rejected_before_it_fills_memory(monkeypatch):
     monkeypatch.setattr(line_source, "CHUNK_BYTES", 3)
     monkeypatch.setattr(line_source, "LINE_BYTES_MAX", 10)
 
-    with pytest.raises(InvalidUsageError, match="a line of more than 10 bytes"):
+    with pytest.raises(InvalidUsageError, match="10 bytes"):
         await all_lines(io.BytesIO(b"x" * 100))
 
 

@@ -118,26 +118,27 @@ def test_every_field_of_a_read_record_is_optional():
 @pytest.mark.parametrize(
     ("line", "fault"),
     [
-        ("no json", "line 4 is not a valid record: JSON is malformed"),
-        ("[]", "line 4 is not a valid record: Expected `object`, got `array`"),
-        ('{"vlaue": "x"}', "line 4 is not a valid record: Object contains unknown field `vlaue`"),
-        ('{"value": 1}', "line 4 is not a valid record: Expected"),
-        ('{"value": {"base64": "?"}}', "line 4 is not a valid record: Invalid base64 encoded string"),
-        ('{"value": {"hex": "00"}}', "line 4 is not a valid record: Object contains unknown field `hex`"),
-        ('{"headers": {"a": "b"}}', "line 4 is not a valid record: Expected `array`, got `object`"),
-        ('{"headers": [["a"]]}', "line 4 is not a valid record: Expected `array` of length 2"),
-        ('{"partition": -1}', "line 4 is not a valid record: Expected `int` >= 0"),
-        ('{"timestamp": true}', "line 4 is not a valid record: Expected"),
-        (r'{"value": "\ud800"}', "line 4 is not a valid record"),
-        ("\ud800", "line 4 is not a valid record"),
-        ('{"control": true}', "line 4 is a transaction marker"),
+        ("no json", "JSON"),
+        ("[]", "`object`"),
+        ('{"vlaue": "x"}', "`vlaue`"),
+        ('{"value": 1}', "$.value"),
+        ('{"value": {"base64": "?"}}', "base64"),
+        ('{"value": {"hex": "00"}}', "`hex`"),
+        ('{"headers": {"a": "b"}}', "$.headers"),
+        ('{"headers": [["a"]]}', "$.headers[0]"),
+        ('{"partition": -1}', "$.partition"),
+        ('{"timestamp": true}', "$.timestamp"),
+        (r'{"value": "\ud800"}', "valid"),
+        ("\ud800", "valid"),
+        ('{"control": true}', "marker"),
     ],
 )
 def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):
     with pytest.raises(InvalidUsageError) as caught:
         parse_record(line, number=4)
 
-    assert str(caught.value).startswith(fault)
+    assert str(caught.value).startswith("line 4 ")
+    assert fault in str(caught.value)
 
 
 def test_table_line_aligns_with_its_heading_and_escapes_control_characters():

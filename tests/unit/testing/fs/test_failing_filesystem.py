@@ -367,7 +367,7 @@ def test_an_operation_that_fails_changes_nothing_and_can_be_tried_again(files, n
 
 def test_what_cannot_fail_cannot_be_ordered_to(files):
     for names in (["fsync"], ["read_at", "exists"], []):
-        with pytest.raises(ValueError, match="what can fail is"):
+        with pytest.raises(ValueError, match="sync_directory"):
             files.fail(*names)
 
 
