@@ -1,4 +1,4 @@
-"""Running a demo as a stranger does."""
+"""Helpers that run a demo as a subprocess, as a user does."""
 
 import json
 import os
@@ -11,12 +11,12 @@ from tests.peers import PROJECT
 
 
 def surroundings(temporary: Path) -> dict[str, str]:
-    """An environment whose temporary files go there."""
+    """Return an environment that uses `temporary` for temporary files."""
     return os.environ | {"TMPDIR": str(temporary)}
 
 
 def run_demo(module: str, temporary: Path) -> tuple[str, dict[str, Any]]:
-    """What a demo that ended well has printed, and the numbers of its last line."""
+    """Run a demo that must succeed, and return its output and the JSON summary on its last line."""
     demo = [sys.executable, "-m", module]
 
     result = subprocess.run(demo, cwd=PROJECT, env=surroundings(temporary), capture_output=True, text=True, check=False)

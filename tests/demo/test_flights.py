@@ -1,4 +1,4 @@
-"""The demo, as a stranger runs it."""
+"""The flights demo, run end to end as a subprocess."""
 
 import signal
 import subprocess
@@ -21,11 +21,11 @@ def programs_that_name(path: Path) -> list[str]:
         try:
             lines.append(entry.read_bytes().replace(b"\0", b" ").decode())
         except OSError:
-            continue  # it ended while we looked
+            continue  # the process exited during the scan
     return [line for line in lines if str(path) in line]
 
 
-def test_every_flight_comes_back_exactly_once(tmp_path: Path) -> None:
+def test_flights_demo_reads_every_flight_exactly_once(tmp_path: Path) -> None:
     _, shown = run_demo(MODULE, tmp_path)
 
     assert (shown["records"], shown["partitions"]) == (336_776, 6)
@@ -38,11 +38,11 @@ def test_every_flight_comes_back_exactly_once(tmp_path: Path) -> None:
     assert 0 < shown["as_of_records"] < shown["records"]
     assert shown["delta_rows"] == shown["records"]
     assert shown["spark_batches_replayed"] == 1
-    # A Spark that is killed leaves what it had in its own temporary folders.
+    # Check only the demo's own folders, because a killed Spark leaves its temporary folders behind.
     assert not [entry for entry in tmp_path.iterdir() if entry.name.startswith("exactlog-demo")]
 
 
-def test_an_interrupted_demo_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_interrupted_demo_leaves_no_files_or_processes(tmp_path: Path) -> None:
     demo = subprocess.Popen(
         [sys.executable, "-m", MODULE],
         cwd=PROJECT,

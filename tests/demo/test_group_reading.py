@@ -1,4 +1,4 @@
-"""How the demo asks for offsets where a client never gets its answer."""
+"""How the demo fetches committed offsets when a client never gets a response."""
 
 import pytest
 
@@ -14,7 +14,7 @@ HOUR_MS = 3_600_000
 
 
 class Place:
-    """As much of a broker of the demo as a topic needs."""
+    """A stand-in for the demo's broker that has only the address, which `create_topic` needs."""
 
     def __init__(self, broker: Broker) -> None:
         self.address = broker.bootstrap_servers
@@ -23,7 +23,7 @@ class Place:
 def test_offset_fetch_that_hangs_is_retried_with_a_new_client(
     exactlog_own_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(group_reading, "CLIENTS_MAX", int(group_reading.CLIENT_SECONDS_MAX))  # a second for each
+    monkeypatch.setattr(group_reading, "CLIENTS_MAX", int(group_reading.CLIENT_SECONDS_MAX))  # one second per client
     create_topic(Place(exactlog_own_broker))
     committed = Committed(exactlog_own_broker.bootstrap_servers, "readers")
 

@@ -1,4 +1,4 @@
-"""The demo of the event journal, as a stranger runs it."""
+"""The event journal demo, run end to end as a subprocess."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""How a story ends that is interrupted, wherever it was just then."""
+"""How a demo exits when a signal interrupts it."""
 
 import subprocess
 import sys
@@ -18,7 +18,7 @@ def in_our_own_code(story):
     signal.raise_signal(signal.{name})
 
 def in_a_callback_of_the_client(story):
-    # Nobody listens at this port, and the record is given up at once: the callback is called.
+    # Nothing listens on this port, so delivery fails immediately and the callback runs.
     producer = Producer({{"bootstrap.servers": "127.0.0.1:9", "message.timeout.ms": 1, "log_level": 0}})
     producer.produce("flights", b"", on_delivery=lambda *_: signal.raise_signal(signal.{name}))
     while True:
@@ -55,7 +55,7 @@ def test_interrupted_demo_exits_with_130_from_any_code_path(where: str, name: st
     assert (ended.returncode, ended.stderr.split()) == (130, ["DEMO", "INTERRUPTED"]), ended.stderr
 
 
-def test_without_an_interrupt_a_bug_is_not_hidden() -> None:
+def test_exception_without_an_interrupt_is_reported_with_exit_code_1() -> None:
     ended = tell("with_a_bug")
 
     assert (ended.returncode, ended.stderr.splitlines()[-1]) == (1, "TypeError: a bug")

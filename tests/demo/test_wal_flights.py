@@ -1,4 +1,4 @@
-"""The demo of the write-ahead log, as a stranger runs it."""
+"""The WAL demo, run end to end as a subprocess."""
 
 from pathlib import Path
 

@@ -1,6 +1,6 @@
-"""The clients of the matrix: how each is made, how it becomes a member of a group, and what it cannot do by itself.
+"""The client matrix: how to open each client, how to run it as a group member, and which features it lacks.
 
-A case says by the marker `needs` what it takes. It runs with every client that can.
+A test lists its required features in the `needs` marker, and runs with every client that has them.
 """
 
 import sys
@@ -28,18 +28,18 @@ FEATURES = frozenset(
         "transactions", "read committed", "copy",
     }
 )  # fmt: skip
-"""All that cases may need."""
+"""All features that a test can require."""
 
 
 class Client(NamedTuple):
-    """A client of the matrix.
+    """A client in the matrix.
 
     Attributes:
-        open: makes an adapter for a broker's address; what has `close()` is closed after use.
-        member_command: the command that becomes a member of a group; the membership in JSON is to follow.
-        copy_command: the command that copies a topic in transactions; how, in JSON, is to follow.
-        cannot: what the client itself does not offer, and why.
-        is_peer: whether it needs tools besides Python.
+        open: creates an adapter for a broker address. An adapter with a `close()` method is closed after use.
+        member_command: returns the command that runs a group member. The caller appends a `Membership` as JSON.
+        copy_command: returns the command that copies a topic in transactions. The caller appends a `Copying` as JSON.
+        cannot: the features that the client lacks, each with the reason.
+        is_peer: whether the client needs tools other than Python.
     """
 
     open: Callable[[str], Any]

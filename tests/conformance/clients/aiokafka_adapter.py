@@ -1,4 +1,4 @@
-"""aiokafka; each call runs an event loop of its own."""
+"""The client adapter for aiokafka."""
 
 import asyncio
 import contextlib
@@ -21,14 +21,14 @@ from tests.support.transactional_clients import AiokafkaTransactions
 
 
 def check(error_code, message=None):
-    """Raises what an error code of an answer stands for."""
+    """Raise `Refused` if a response has an error code."""
     if error_code != 0:
         raise Refused(error_code, message or "")
 
 
 @contextlib.contextmanager
 def refusals():
-    """Turns the errors of aiokafka that stand for an answer of the broker into `Refused`."""
+    """Convert aiokafka's broker errors to `Refused`."""
     try:
         yield
     except aiokafka.errors.BrokerResponseError as error:
@@ -36,7 +36,7 @@ def refusals():
 
 
 class Aiokafka:
-    """aiokafka; each call runs an event loop of its own."""
+    """An adapter for aiokafka. Each call runs in its own event loop."""
 
     def __init__(self, bootstrap_servers):
         self._connection = {"bootstrap_servers": bootstrap_servers}
@@ -150,7 +150,7 @@ class Aiokafka:
         return self._administer(describe)
 
     def alter_settings(self, topic, settings):
-        """AlterConfigs, not incremental: what is not named goes back to its default."""
+        """Use the non-incremental AlterConfigs, which resets every omitted setting to its default."""
 
         async def alter(admin):
             changes = {name: value for name, value in settings.items() if value is not None}

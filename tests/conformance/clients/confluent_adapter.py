@@ -1,4 +1,4 @@
-"""librdkafka, through confluent-kafka."""
+"""The client adapter for confluent-kafka (librdkafka)."""
 
 import contextlib
 import time
@@ -22,7 +22,7 @@ SPECS = {
     "latest": admin.OffsetSpec.latest(),
     "max_timestamp": admin.OffsetSpec.max_timestamp(),
 }
-STATES = {  # as Kafka spells them
+STATES = {  # Kafka's spelling of each state
     confluent.ConsumerGroupState.STABLE: "Stable",
     confluent.ConsumerGroupState.EMPTY: "Empty",
     confluent.ConsumerGroupState.DEAD: "Dead",
@@ -33,7 +33,7 @@ STATES = {  # as Kafka spells them
 
 @contextlib.contextmanager
 def refusals():
-    """Turns what librdkafka raises for an answer of the broker into `Refused`."""
+    """Convert librdkafka's broker errors to `Refused`."""
     try:
         yield
     except confluent.KafkaException as error:
@@ -41,7 +41,7 @@ def refusals():
 
 
 def outcome(futures):
-    """What came of a call of the administration that asked for one thing."""
+    """Return the result of an admin call for a single resource."""
     (future,) = futures.values()
     with refusals():
         return future.result(PATIENCE_S)
@@ -58,11 +58,11 @@ def _raise(error):
 
 
 class ConfluentKafka:
-    """librdkafka, through confluent-kafka."""
+    """An adapter for confluent-kafka."""
 
     def __init__(self, bootstrap_servers):
         self._connection = {"bootstrap.servers": bootstrap_servers}
-        self._admin = admin.AdminClient(self._connection)  # its calls end with it
+        self._admin = admin.AdminClient(self._connection)  # kept, because destroying the client cancels its calls
 
     # --- records ----------------------------------------------------------------------------------------------
 
@@ -205,7 +205,7 @@ class ConfluentKafka:
                 _raise(committed[0])
 
     def committed(self, group, topic):
-        """The offsets; the metadata is not looked at, since confluent-kafka reads past its end."""
+        """Return the offsets without metadata, because confluent-kafka reads past the end of the metadata."""
         found = outcome(self._admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)]))
         return {each.partition: (each.offset, None) for each in found.topic_partitions if each.topic == topic}
 

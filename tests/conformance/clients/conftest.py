@@ -1,5 +1,6 @@
-"""Each case runs with every client that can (`adapters.py`), against exactlog. With `--long` it runs against Apache
-Kafka as well: what a case expects is what Kafka does.
+"""Fixtures that run each test against exactlog with every client that supports it (see `adapters.py`).
+
+With `--long`, the tests also run against Apache Kafka, which confirms that they expect Kafka's behavior.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ def pytest_generate_tests(metafunc):
     brokers = ["exactlog"]
     if metafunc.config.getoption("--long") and not metafunc.definition.get_closest_marker("only_exactlog"):
         brokers.append("apache-kafka")
-    if "broker_name" in metafunc.fixturenames:  # else the case starts a broker of its own
+    if "broker_name" in metafunc.fixturenames:  # otherwise the test starts its own broker
         metafunc.parametrize("broker_name", [pytest.param(name, marks=BROKER_MARKS[name]) for name in brokers])
     if "client_name" in metafunc.fixturenames:
         needed = {feature for mark in metafunc.definition.iter_markers("needs") for feature in mark.args}
@@ -42,7 +43,7 @@ def pytest_generate_tests(metafunc):
 
 @pytest.fixture(scope="session")
 def judge(apache_kafka):
-    """Apache Kafka, with its coordinators: it makes none before it is asked for one."""
+    """Apache Kafka with its coordinators loaded. Kafka creates them only on first use."""
     with contextlib.closing(
         kafka.KafkaConsumer(bootstrap_servers=apache_kafka.bootstrap_servers, group_id="first")
     ) as first:
@@ -52,21 +53,24 @@ def judge(apache_kafka):
 
 
 async def ask_every_transaction_coordinator(bootstrap_servers):
-    """The client asks again while one is not there, or loads; so many ids leave out no partition of their topic."""
+    """Load every transaction coordinator.
+
+    The client retries while a coordinator is unavailable or loading. 200 ids reach every partition of the state topic.
+    """
     async with connect(f"kafka://{bootstrap_servers}") as client:
         await client.describe_transactions([f"first-{number}" for number in range(200)])
 
 
 @pytest.fixture
 def bootstrap_servers(request, broker_name):
-    """Where the broker of this case is."""
+    """The address of the broker under test."""
     fixture = {"exactlog": "exactlog_broker", "apache-kafka": "judge"}[broker_name]
     return request.getfixturevalue(fixture).bootstrap_servers
 
 
 @pytest.fixture(scope="session")
 def open_clients():
-    """Adapters that stay open for the whole run: a program costs a second to start."""
+    """Open adapters and cache them for the session, because a client program takes about a second to start."""
     with contextlib.ExitStack() as stack:
         opened = {}
 
@@ -83,13 +87,13 @@ def open_clients():
 
 @pytest.fixture
 def client(open_clients, client_name, bootstrap_servers):
-    """One of the clients, told where the broker is."""
+    """The client under test, connected to the broker under test."""
     return open_clients(client_name, bootstrap_servers)
 
 
 @pytest.fixture
 def client_of_its_own(client_name):
-    """Opens the client for a broker that the case has started itself: ``with client_of_its_own(address) as client``."""
+    """Open the client for a broker that the test started: ``with client_of_its_own(address) as client``."""
 
     @contextlib.contextmanager
     def opened(bootstrap_servers):
@@ -105,7 +109,7 @@ def client_of_its_own(client_name):
 
 @pytest.fixture
 def refused_sockets_are_closed(monkeypatch):
-    """kafka-python leaves a socket open when it is refused; which test is blamed for it would be chance."""
+    """Close the socket that kafka-python leaks on a refused connection, or its warning would fail a random test."""
     socket_class = kafka.net.inet.KafkaNetSocket
     sock_connect = socket_class.sock_connect
 
@@ -121,19 +125,19 @@ def refused_sockets_are_closed(monkeypatch):
 
 @pytest.fixture
 def control(open_clients, bootstrap_servers):
-    """A client that makes what a case needs and looks at what came of it, where that is not what the case is about."""
+    """A reference client for setup and for checking results."""
     return open_clients("confluent-kafka", bootstrap_servers)
 
 
 @pytest.fixture
 def let_time_pass(request, broker_name):
-    """Moves the broker's clock, where it can be moved; Apache Kafka takes its time."""
+    """Return a function that advances exactlog's clock. For Apache Kafka it does nothing, and the test waits."""
     return request.getfixturevalue("exactlog_broker").clock.advance_ms if broker_name == "exactlog" else lambda _: None
 
 
 @pytest.fixture
 def now_ms(request, broker_name):
-    """Reads the broker's clock: other tests may have moved it."""
+    """Return a function that reads the broker's clock, which other tests may have advanced."""
     if broker_name == "exactlog":
         return request.getfixturevalue("exactlog_broker").clock.now_ms
     return lambda: time.time_ns() // 1_000_000
@@ -141,7 +145,10 @@ def now_ms(request, broker_name):
 
 @pytest.fixture
 def found(broker_name):
-    """Whether a condition holds: at once; with Apache Kafka, which answers before its broker knows, soon."""
+    """Return a function that checks a condition.
+
+    It checks exactlog immediately. It polls Apache Kafka, which responds before its broker's metadata is updated.
+    """
 
     def holds(condition):
         deadline = time.monotonic() + (5 if broker_name == "apache-kafka" else 0)
@@ -154,27 +161,27 @@ def found(broker_name):
 
 @pytest.fixture
 def new_name():
-    """A name that no topic and no group has."""
+    """A name that no topic or group uses."""
     return f"client-{uuid.uuid4().hex}"
 
 
 @pytest.fixture
 def topic(client, new_name):
-    """A topic of one partition, made by the client under test."""
+    """A topic with one partition, created by the client under test."""
     client.create_topic(new_name)
     return new_name
 
 
 @pytest.fixture
 def members():
-    """The members of the group of this case."""
+    """The members of this test's group."""
     with Members() as all_of_them:
         yield all_of_them
 
 
 @pytest.fixture
 def join(members, bootstrap_servers, new_name):
-    """Starts a member: ``join(client name, its client id, topics, **membership)``."""
+    """Return a function that starts a member: ``join(client_name, client_id, topics, **membership)``."""
 
     def join_group(client_name, client_id, topics, **more):
         with skip_without_peer():

@@ -1,4 +1,4 @@
-"""Processes that copy a topic in transactions: led from one transaction to the next, and killed."""
+"""Subprocesses that copy a topic in transactions. A test steps them through each transaction or kills them."""
 
 import base64
 import json
@@ -10,11 +10,11 @@ import threading
 from tests.peers import PROJECT
 
 PATIENCE_S = 60
-"""A group may wait for a session time-out, and a start for a busy machine."""
+"""Long enough for a session timeout and for startup on a busy machine."""
 
 
 class Copier:
-    """One process; a context manager, at whose end it is killed."""
+    """A context manager for one copier process. The process is killed on exit."""
 
     def __init__(self, command, how):
         self._complaints = tempfile.TemporaryFile()  # noqa: SIM115  closed with the process
@@ -37,11 +37,11 @@ class Copier:
         self._complaints.close()
 
     def wait_until_open(self):
-        """Waits until a transaction is with the broker as a whole; the values in it."""
+        """Wait until the broker has all writes of an open transaction, and return its values."""
         return [base64.b64decode(value) for value in self._told("open")]
 
     def copy_some(self):
-        """Lets one transaction be made and committed; the values in it."""
+        """Let the process write and commit one transaction, and return its values."""
         values = self.wait_until_open()
         self._process.stdin.write("\n")
         self._process.stdin.flush()
@@ -49,7 +49,7 @@ class Copier:
         return values
 
     def kill(self):
-        """Ends it without a word to anybody."""
+        """Kill the process with SIGKILL."""
         self._process.send_signal(signal.SIGKILL)
         self._process.wait()
 

@@ -1,4 +1,4 @@
-"""The face that every client shows to the cases: what goes in, what comes out, and how a refusal looks."""
+"""The types that all client adapters share: inputs, results and broker errors."""
 
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -9,10 +9,10 @@ from exactlog.core.model.error_code import ErrorCode
 
 PATIENCE_S = 30
 BYTES_MAX = 32 * 1024 * 1024
-"""Above the largest record of any test; clients have limits of their own."""
+"""Larger than any record in the tests. It replaces the clients' lower default limits."""
 
 SESSION_TIMEOUT_MS = 6_000
-"""The shortest that Kafka allows by default."""
+"""The shortest session timeout that Kafka allows by default."""
 
 
 TRANSACTION_TIMEOUT_MS = 30_000
@@ -29,7 +29,7 @@ class Sent(NamedTuple):
 
 
 class Received(NamedTuple):
-    """A record as a client hands it out."""
+    """A record as a client returns it."""
 
     offset: int
     value: bytes | None
@@ -39,7 +39,7 @@ class Received(NamedTuple):
 
 
 class GroupDescription(NamedTuple):
-    """A group as administration sees it: the partitions of each member by its client id."""
+    """A group as an admin client describes it. `members` maps each client id to its partitions."""
 
     state: str
     protocol: str
@@ -47,7 +47,7 @@ class GroupDescription(NamedTuple):
 
 
 class Membership(NamedTuple):
-    """How a member of a group is to behave."""
+    """The settings of a group member."""
 
     topics: list[str]
     group: str
@@ -58,7 +58,7 @@ class Membership(NamedTuple):
 
 
 class Copying(NamedTuple):
-    """How one topic is to be copied to another, in transactions of a few records that hold the group's offsets too."""
+    """The settings for copying a topic in small transactions that also commit the group's offsets."""
 
     source: str
     target: str
@@ -69,8 +69,8 @@ class Copying(NamedTuple):
     session_timeout_ms: int = SESSION_TIMEOUT_MS
 
 
-class Refused(Exception):  # noqa: N818  what a case asks for
-    """The broker refused, with Kafka's name for why."""
+class Refused(Exception):  # noqa: N818  an expected result in many tests
+    """The broker returned an error. `name` is Kafka's name for the error code."""
 
     def __init__(self, code, message=""):
         super().__init__(f"{ErrorCode(code).name}: {message}")
@@ -79,11 +79,11 @@ class Refused(Exception):  # noqa: N818  what a case asks for
 
 @contextmanager
 def refused(*names):
-    """What is done here is refused by the broker, in one of these ways."""
+    """Assert that the block raises `Refused` with one of these error names."""
     with pytest.raises(Refused) as refusal:
         yield
     assert refusal.value.name in names
 
 
 def nothing():
-    """What happens while records are on their way, unless a test wants something to."""
+    """Do nothing. This is the default for the `meanwhile` hook, which runs while records are in flight."""

@@ -1,4 +1,4 @@
-"""kafka-python."""
+"""The client adapter for kafka-python."""
 
 import contextlib
 import re
@@ -24,7 +24,7 @@ from tests.support.transactional_clients import KafkaPythonTransactions
 
 @contextlib.contextmanager
 def refusals():
-    """Turns the errors of kafka-python that stand for an answer of the broker into `Refused`."""
+    """Convert kafka-python's broker errors to `Refused`."""
     try:
         yield
     except kafka.errors.BrokerResponseError as error:
@@ -32,7 +32,7 @@ def refusals():
 
 
 def check(answers):
-    """Raises what an answer by element holds in the place of a result: the class of an error, its name, or its text."""
+    """Raise the first error among per-item results. An error is given as a class, a class name or a message."""
     for answer in answers.values():
         error = answer
         if isinstance(answer, str):
@@ -43,7 +43,7 @@ def check(answers):
 
 
 class KafkaPython:
-    """kafka-python."""
+    """An adapter for kafka-python."""
 
     def __init__(self, bootstrap_servers):
         self._connection = {"bootstrap_servers": bootstrap_servers}
@@ -142,7 +142,7 @@ class KafkaPython:
         changes = {name: ("DELETE", None) if value is None else ("SET", value) for name, value in settings.items()}
         resource = kafka.admin.ConfigResource(kafka.admin.ConfigResourceType.TOPIC, topic, changes)
         with self._admin() as admin:
-            # A key that is not known is the broker's to refuse.
+            # Send unknown keys too, so that the broker rejects them.
             (of_topics,) = admin.alter_configs([resource], raise_on_unknown=False).values()
             check(of_topics)
 

@@ -1,6 +1,6 @@
-"""A member of a group that is kcat, told of as others tell of themselves: ``python -m ... BOOTSTRAP MEMBERSHIP``.
+"""Run kcat as a group member and print its events like the other members: ``python -m ... BOOTSTRAP MEMBERSHIP``.
 
-kcat commits by itself, often here, and once more when it is asked to end.
+kcat commits automatically, here at a short interval, and once more when it is stopped.
 """
 
 import re
@@ -30,7 +30,7 @@ def tell_records(lines):
 
 
 def main(bootstrap_servers, *arguments):
-    """Be a member until the input ends."""
+    """Run the member until standard input closes."""
     wanted = membership(arguments)
     settings = {
         "client.id": wanted.client_id,

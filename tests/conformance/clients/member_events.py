@@ -1,4 +1,4 @@
-"""What a member of a group tells of itself while it lives: lines of JSON, as the Java and Go programs tell them too."""
+"""The events that a group member prints as JSON lines. The Java and Go programs use the same format."""
 
 import base64
 import json
@@ -9,13 +9,13 @@ from tests.conformance.clients.face import Membership
 
 
 def say(what, told):
-    """One event."""
+    """Print one event."""
     sys.stdout.write(json.dumps({what: told}) + "\n")
     sys.stdout.flush()
 
 
 def say_records(records):
-    """Records that were handed out: topic, partition, offset and value of each."""
+    """Print the topic, partition, offset and value of each consumed record."""
     say(
         "records",
         [[topic, partition, offset, base64.b64encode(value).decode()] for topic, partition, offset, value in records],
@@ -23,12 +23,12 @@ def say_records(records):
 
 
 def membership(arguments):
-    """What the last argument asks for."""
+    """Parse the last argument as a `Membership`."""
     return Membership(**json.loads(arguments[-1]))
 
 
 class Wanted:
-    """True as long as this program is wanted: until its input ends."""
+    """A flag that is true until standard input closes."""
 
     def __init__(self):
         self._is_over = threading.Event()
@@ -42,5 +42,5 @@ class Wanted:
         return not self._is_over.is_set()
 
     def wait(self):
-        """Returns when this program is no longer wanted."""
+        """Block until standard input closes."""
         self._is_over.wait()

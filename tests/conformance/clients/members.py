@@ -1,4 +1,4 @@
-"""Members of a group, each a program of its own: started, asked to leave, killed, and watched."""
+"""Group members that run as subprocesses, which a test can start, stop, kill and observe."""
 
 import base64
 import json
@@ -12,18 +12,18 @@ import time
 from tests.peers import PROJECT
 
 PATIENCE_S = 60
-"""A rebalance may wait for a session time-out, and a start for a busy machine."""
+"""Long enough for a session timeout and for startup on a busy machine."""
 
 
 class Member:
-    """One member, as it tells of itself.
+    """One member process, and the state built from its events.
 
     Attributes:
-        client_id: its name among the members of the group.
-        owned: the partitions that it has been given and not lost since.
-        records: all that it was handed out: topic, partition, offset and value.
-        rebalances: what it was told of rebalances, in order: a word, and the partitions.
-        committed: how many of its records it has committed, where it says so.
+        client_id: the member's name within the group.
+        owned: its currently assigned partitions.
+        records: the topic, partition, offset and value of every record that it consumed.
+        rebalances: its rebalance events in order, each as (kind, partitions).
+        committed: the number of records that it committed, if the client reports commits.
     """
 
     def __init__(self, command, wanted, changed):
@@ -39,7 +39,7 @@ class Member:
             stdout=subprocess.PIPE,
             stderr=self._complaints,
             encoding="utf-8",
-            start_new_session=True,  # to be killed with all that it started
+            start_new_session=True,  # so that killing the process group also kills its children
         )
         self._listener = threading.Thread(target=self._listen, daemon=True)
         self._listener.start()
@@ -71,14 +71,14 @@ class Member:
         return self._process.poll() is None
 
     def leave(self):
-        """Asks it to close its consumer and end, and waits until it has."""
+        """Make the member close its consumer, and wait for it to exit."""
         self._process.stdin.close()
         exit_code = self._process.wait(PATIENCE_S)
         assert exit_code == 0, self.story()
         self._end()
 
     def kill(self):
-        """Ends it without a word to anybody."""
+        """Kill the member with SIGKILL, so that it does not leave the group."""
         os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
         self._process.stdin.close()
@@ -92,7 +92,7 @@ class Member:
             self.owned = set()
 
     def story(self):
-        """What it has told, and what it complained of."""
+        """Return the member's recent events and standard error, for a failure message."""
         complaints = b""
         if not self._complaints.closed:
             self._complaints.seek(0)
@@ -104,7 +104,7 @@ class Member:
 
 
 class Members:
-    """The members of one group; what still runs at the end is killed."""
+    """The members of one group. Members that still run on exit are killed."""
 
     def __init__(self):
         self._changed = threading.Condition()
@@ -122,17 +122,17 @@ class Members:
                 member._end()
 
     def join(self, command, wanted):
-        """Starts a member."""
+        """Start a member."""
         self._members.append(Member(command, wanted, self._changed))
         return self._members[-1]
 
     @property
     def records(self):
-        """What all members were handed out, of those too that are gone."""
+        """The records consumed by all members, including those that have exited."""
         return [record for member in self._members for record in member.records]
 
     def wait_until(self, condition, patience_s=PATIENCE_S):
-        """Waits until what the members have told makes the condition true."""
+        """Wait until the members' events make the condition true."""
         deadline = time.monotonic() + patience_s
         with self._changed:
             while not condition():

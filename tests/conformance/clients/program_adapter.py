@@ -1,4 +1,4 @@
-"""Clients of other languages: a program that is asked in lines of JSON and answers in lines of JSON."""
+"""The client adapter for Java and Go programs, which exchange requests and responses as JSON lines."""
 
 import base64
 import json
@@ -9,13 +9,13 @@ from tests.conformance.clients.face import TRANSACTION_TIMEOUT_MS, GroupDescript
 
 
 class ClientProgram:
-    """A running Java or Go program of `tests/peers`, with the same face as the Python clients."""
+    """A running Java or Go program from `tests/peers`, with the same interface as the Python adapters."""
 
     def __init__(self, command):
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
     def close(self):
-        """Ends the program: its input ends."""
+        """Stop the program by closing its standard input."""
         self._process.stdin.close()
         self._process.wait()
         self._process.stdout.close()
@@ -135,19 +135,19 @@ class ClientProgram:
     def transactional(self, transactional_id, *, timeout_ms=TRANSACTION_TIMEOUT_MS):
         return _Transactional(self._ask, transactional_id, timeout_ms)
 
-    # --- what only the Java program is asked ------------------------------------------------------------------
+    # --- calls that only the Java program supports ------------------------------------------------------------
 
     def client_apis(self):
-        """The APIs that this client knows of and may ask a broker for: names by number."""
+        """Return the broker APIs that this client knows, as a mapping from API key to name."""
         return dict(self._ask("client_apis"))
 
     def attempt(self, api, topic):
-        """Makes the call of the administration that stands for an API."""
+        """Make the admin call that uses the given API."""
         self._ask("attempt", call=api, topic=topic)
 
 
 class _Transactional:
-    """A transactional producer that the program keeps under a name."""
+    """A transactional producer inside the program, addressed by a generated name."""
 
     def __init__(self, ask, transactional_id, timeout_ms):
         named = {"producer": uuid.uuid4().hex, "transactional_id": transactional_id}

@@ -1,6 +1,6 @@
-"""Copies a topic in transactions, with one of the Python clients: ``python -m ... CLIENT BOOTSTRAP COPYING``.
+"""Copy a topic in transactions with one of the Python clients: ``python -m ... CLIENT BOOTSTRAP COPYING``.
 
-It says what of a transaction is with the broker, commits when it is given a line, and goes on until it is killed.
+The program prints the values of each open transaction, and commits after it reads a line. It runs until it is killed.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ POLL_MS = 100
 
 
 def say_open(values):
-    """All of a transaction is with the broker; it is to be committed when this returns."""
+    """Report that the broker has all writes of the transaction, and wait for permission to commit."""
     say("open", [base64.b64encode(value).decode() for value in values])
     sys.stdin.readline()
 

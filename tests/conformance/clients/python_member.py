@@ -1,6 +1,6 @@
-"""A member of a group, with one of the Python clients: ``python -m ... CLIENT BOOTSTRAP MEMBERSHIP``.
+"""Run a group member with one of the Python clients: ``python -m ... CLIENT BOOTSTRAP MEMBERSHIP``.
 
-It commits each batch of records after it told them, and leaves when its input ends.
+The member prints each batch of records and then commits it. It leaves the group when standard input closes.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from tests.conformance.clients.member_events import Wanted, membership, say, say
 
 HEARTBEAT_MS = 500
 POLL_MS = 100
-STANDS_STILL_S = 50  # in one poll; then a member tells where it is, for whoever reads why a test has failed
+STANDS_STILL_S = 50  # a poll that takes this long dumps the member's stack traces
 
 
 def be_confluent(bootstrap_servers, wanted):
@@ -57,7 +57,7 @@ def be_confluent(bootstrap_servers, wanted):
 
 
 class Telling(kafka.ConsumerRebalanceListener):
-    """Tells what a kafka-python consumer is given and loses."""
+    """Prints the rebalance events of a kafka-python consumer."""
 
     def on_partitions_assigned(self, assigned):
         say("assigned", [list(partition) for partition in assigned])
@@ -70,7 +70,7 @@ class Telling(kafka.ConsumerRebalanceListener):
 
 
 def be_kafka_python(bootstrap_servers, wanted):
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")  # shown where a test fails
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")  # shown if a test fails
     assignors = {
         "range": range.RangePartitionAssignor,
         "roundrobin": roundrobin.RoundRobinPartitionAssignor,
@@ -93,7 +93,7 @@ def be_kafka_python(bootstrap_servers, wanted):
     consumer.topics()
     is_wanted = Wanted()
     while is_wanted:
-        faulthandler.dump_traceback_later(STANDS_STILL_S)  # anew, since the last poll has returned
+        faulthandler.dump_traceback_later(STANDS_STILL_S)  # restart the timer for each poll
         found = consumer.poll(timeout_ms=POLL_MS)
         messages = [message for messages in found.values() for message in messages]
         if messages:
@@ -104,7 +104,7 @@ def be_kafka_python(bootstrap_servers, wanted):
 
 
 class AsyncTelling(aiokafka.ConsumerRebalanceListener):
-    """Tells what an aiokafka consumer is given and loses."""
+    """Prints the rebalance events of an aiokafka consumer."""
 
     async def on_partitions_assigned(self, assigned):
         say("assigned", [list(partition) for partition in assigned])
@@ -143,7 +143,7 @@ async def be_aiokafka(bootstrap_servers, wanted):
 
 
 def main(name, bootstrap_servers, *arguments):
-    """Be a member until the input ends."""
+    """Run the member until standard input closes."""
     wanted = membership(arguments)
     match name:
         case "confluent-kafka":

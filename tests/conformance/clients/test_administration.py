@@ -1,4 +1,4 @@
-"""Topics come, are described and go by way of each client's administration, or by being written to."""
+"""Topic administration with each client's admin API, and automatic topic creation."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.conformance.clients.face import Received, Sent, refused
 
 
 @pytest.mark.needs("create_topic")
-def test_a_topic_is_created_listed_described_and_deleted(client, new_name, found):
+def test_topic_is_created_listed_described_and_deleted(client, new_name, found):
     client.create_topic(new_name, partitions=3, config={"retention.ms": "12345", "cleanup.policy": "compact"})
 
     assert found(lambda: client.partition_counts().get(new_name) == 3)
@@ -19,7 +19,7 @@ def test_a_topic_is_created_listed_described_and_deleted(client, new_name, found
 
 
 @pytest.mark.needs("create_topic")
-def test_a_topic_that_is_there_is_not_created_again(client, topic):
+def test_creating_an_existing_topic_is_rejected(client, topic):
     client.produce(topic, [Sent(b"v")])
 
     with refused("TOPIC_ALREADY_EXISTS"):
@@ -30,7 +30,7 @@ def test_a_topic_that_is_there_is_not_created_again(client, topic):
 
 
 @pytest.mark.needs("create_topic")
-def test_a_topic_that_was_deleted_can_be_made_anew_and_is_empty(client, topic, found):
+def test_deleted_topic_can_be_recreated_and_is_empty(client, topic, found):
     client.produce(topic, [Sent(b"old")] * 5, idempotent=True)
     client.delete_topic(topic)
 
@@ -42,7 +42,7 @@ def test_a_topic_that_was_deleted_can_be_made_anew_and_is_empty(client, topic, f
 
 
 @pytest.mark.needs("delete_records")
-def test_records_below_an_offset_are_deleted_and_the_rest_is_read_on(client, topic):
+def test_delete_records_keeps_the_records_from_the_offset_on(client, topic):
     client.produce(topic, [Sent(b"%d" % index) for index in range(5)])
 
     assert client.delete_records(topic, 3) == 3
@@ -54,7 +54,7 @@ def test_records_below_an_offset_are_deleted_and_the_rest_is_read_on(client, top
 
 
 @pytest.mark.needs("delete_records")
-def test_all_records_are_deleted_and_the_next_one_follows(client, topic):
+def test_offsets_continue_after_all_records_are_deleted(client, topic):
     client.produce(topic, [Sent(b"old")] * 5)
     high_watermark = -1
 
@@ -65,7 +65,7 @@ def test_all_records_are_deleted_and_the_next_one_follows(client, topic):
 
 
 @pytest.mark.needs("delete_records")
-def test_records_that_are_not_there_cannot_be_deleted(client, topic):
+def test_delete_records_past_the_end_is_rejected(client, topic):
     client.produce(topic, [Sent(b"v")])
 
     with refused("OFFSET_OUT_OF_RANGE"):
@@ -74,7 +74,7 @@ def test_records_that_are_not_there_cannot_be_deleted(client, topic):
 
 
 @pytest.mark.needs("produce")
-def test_writing_to_an_unknown_topic_makes_it(client, new_name):
+def test_produce_to_an_unknown_topic_creates_it(client, new_name):
     sent = Sent(b"first", b"k")
 
     assert client.produce(new_name, [sent]) == [0]
@@ -88,20 +88,20 @@ def chosen(settings):
 
 
 @pytest.mark.needs("alter_settings", "incremental settings")
-def test_a_setting_is_changed_and_goes_back_to_its_default(client, new_name, found):
+def test_setting_can_be_changed_and_reset_to_its_default(client, new_name, found):
     client.create_topic(new_name, config={"cleanup.policy": "compact"})
     default = client.settings(new_name)["retention.ms"]
 
     client.alter_settings(new_name, {"retention.ms": "12345", "max.message.bytes": "20000"})
     assert found(lambda: chosen(client.settings(new_name)) == ("12345", "20000"))
-    assert client.settings(new_name)["cleanup.policy"] == "compact"  # what was not named stays
+    assert client.settings(new_name)["cleanup.policy"] == "compact"  # omitted settings are unchanged
 
     client.alter_settings(new_name, {"retention.ms": None})
     assert found(lambda: chosen(client.settings(new_name)) == (default, "20000"))
 
 
 @pytest.mark.needs("alter_settings")
-def test_a_changed_setting_acts(client, topic, found):
+def test_changed_setting_takes_effect(client, topic, found):
     client.alter_settings(topic, {"max.message.bytes": "1000"})
 
     assert found(lambda: client.settings(topic)["max.message.bytes"] == "1000")
@@ -111,12 +111,12 @@ def test_a_changed_setting_acts(client, topic, found):
 
 
 def raise_first(offsets):
-    """One client hands out the error in the place of an offset."""
+    """Raise the first result, because confluent-kafka returns the error instead of an offset."""
     raise RuntimeError(offsets[0])
 
 
 @pytest.mark.needs("alter_settings")
-def test_a_setting_that_is_not_valid_is_refused(client, topic):
+def test_invalid_setting_is_rejected(client, topic):
     before = client.settings(topic)
 
     for name, value in {"retention.ms": "soon", "segment.bytes": "-7"}.items():
@@ -127,7 +127,7 @@ def test_a_setting_that_is_not_valid_is_refused(client, topic):
 
 
 @pytest.mark.needs("create_partitions")
-def test_partitions_are_added_and_written_to(client, topic, found):
+def test_added_partitions_accept_records(client, topic, found):
     client.produce(topic, [Sent(b"before")])
 
     client.create_partitions(topic, 3)
@@ -139,7 +139,7 @@ def test_partitions_are_added_and_written_to(client, topic, found):
 
 
 @pytest.mark.needs("create_partitions")
-def test_partitions_are_never_taken_away(client, new_name):
+def test_create_partitions_rejects_a_count_that_is_not_higher(client, new_name):
     client.create_topic(new_name, partitions=3)
 
     for count in (3, 2):
@@ -150,19 +150,19 @@ def test_partitions_are_never_taken_away(client, new_name):
 
 
 @pytest.mark.needs("create_topic")
-def test_a_topic_name_that_is_not_valid_is_refused(client):
+def test_invalid_topic_name_is_rejected(client):
     with refused("INVALID_TOPIC_EXCEPTION"):
         client.create_topic("not/valid")
 
 
 @pytest.mark.needs("delete_topic")
-def test_a_topic_that_is_not_there_cannot_be_deleted(client, new_name):
+def test_deleting_a_missing_topic_is_rejected(client, new_name):
     with refused("UNKNOWN_TOPIC_OR_PARTITION"):
         client.delete_topic(new_name)
 
 
 @pytest.mark.needs("describe_cluster")
-def test_the_cluster_is_one_broker_at_the_address_that_clients_know(client, control, bootstrap_servers):
+def test_cluster_has_one_broker_at_the_bootstrap_address(client, control, bootstrap_servers):
     cluster = client.describe_cluster()
 
     assert cluster["brokers"] == [bootstrap_servers]
@@ -170,7 +170,7 @@ def test_the_cluster_is_one_broker_at_the_address_that_clients_know(client, cont
 
 
 @pytest.mark.needs("log_sizes")
-def test_the_size_of_a_log_is_told_for_each_partition(client, new_name):
+def test_log_size_is_reported_per_partition(client, new_name):
     client.create_topic(new_name, partitions=2)
     client.produce(new_name, [Sent(bytes(10_000), partition=1)])
 
@@ -191,7 +191,7 @@ def test_offsets_are_listed_by_every_specification(client, topic):
 
 
 @pytest.mark.needs("list_offset", "tiers")
-def test_a_log_that_is_on_no_other_tier_begins_here_and_has_no_end_there(client, topic):
+def test_untiered_log_has_a_local_start_and_no_tiered_offset(client, topic):
     client.produce(topic, [Sent(b"v")] * 3)
 
     assert client.list_offset(topic, "earliest_local")[0] == 0
@@ -199,7 +199,7 @@ def test_a_log_that_is_on_no_other_tier_begins_here_and_has_no_end_there(client,
 
 
 @pytest.mark.needs("producers")
-def test_the_producers_of_a_partition_are_described(client, topic):
+def test_producers_of_a_partition_are_described(client, topic):
     client.produce(topic, [Sent(b"v")] * 3, idempotent=True)
 
     ((_, epoch, last_sequence),) = client.producers(topic)

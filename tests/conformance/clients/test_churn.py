@@ -1,4 +1,4 @@
-"""Twenty members come, leave and die; when they stay, the group settles, and every record was consumed once."""
+"""Twenty members join, leave and crash. The group must then stabilize, with every record consumed exactly once."""
 
 import json
 import subprocess
@@ -16,7 +16,7 @@ SAMPLE_S, WHOLE_S = 12, 60
 
 @pytest.fixture
 def churn(request, control, bootstrap_servers, new_name):
-    """Lets members churn, and tells what came of it."""
+    """Return a function that runs the churn workload and returns its result."""
     with skip_without_peer():
         *command, _ = CLIENTS["franz-go"].member_command(bootstrap_servers)
     control.create_topic(new_name, partitions=PARTITIONS)
@@ -50,11 +50,11 @@ def check(result):
 
 @pytest.mark.peer
 @pytest.mark.slow
-def test_members_come_leave_and_die_and_every_record_is_consumed_once(churn):
+def test_cooperative_group_consumes_every_record_once_under_churn(churn):
     check(churn("cooperative-sticky", seed=1))
 
 
 @pytest.mark.peer
 @pytest.mark.long
-def test_members_of_an_eager_group_come_leave_and_die_and_every_record_is_consumed_once(churn):
+def test_eager_group_consumes_every_record_once_under_churn(churn):
     check(churn("range", seed=2))

@@ -1,4 +1,4 @@
-"""Clients on a topic that was compacted while its broker was stopped: gaps between offsets, batches without records."""
+"""Clients read a topic that was compacted offline, so it has offset gaps and empty batches."""
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ RECORDS = [Sent(b"%d" % number, key=b"key-%d" % (number % KEYS)) for number in r
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
-def test_a_client_reads_the_newest_record_of_each_key_where_it_was(client_of_its_own, tmp_path):
+def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(client_of_its_own, tmp_path):
     with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=600)
@@ -39,8 +39,8 @@ def test_a_client_reads_the_newest_record_of_each_key_where_it_was(client_of_its
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "idempotence", "consume")
-def test_batches_without_records_stop_no_client(client_of_its_own, tmp_path):
-    """B098: each producer's last batch stays without records; a reader is to get over all of them."""
+def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
+    """Compaction keeps each producer's last batch even if it is empty, and a consumer must skip all of them."""
     with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=300)
@@ -59,8 +59,8 @@ def test_batches_without_records_stop_no_client(client_of_its_own, tmp_path):
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
-def test_a_segment_that_ends_with_a_batch_of_nobody_stops_no_client(client_of_its_own, tmp_path):
-    """B098: such a batch has no records and no producer."""
+def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_own, tmp_path):
+    """The batch has neither records nor a producer id."""
     with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=450)

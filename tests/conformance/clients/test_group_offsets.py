@@ -1,4 +1,4 @@
-"""What a group has committed is read back, changed and taken away; groups are listed, described and deleted."""
+"""Committing, reading, altering and deleting group offsets, and listing, describing and deleting groups."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.conformance.clients.face import Sent, refused
 
 @pytest.fixture
 def group(new_name):
-    """The name of a group that is not there yet."""
+    """The name of a group that does not exist yet."""
     return f"{new_name}-group"
 
 
@@ -35,7 +35,7 @@ def test_offsets_are_committed_and_read_back(client, filled, group, asynchronous
 
 @pytest.mark.parametrize("asynchronous", [False, True], ids=["waiting", "asynchronous"])
 @pytest.mark.needs("commit", "committed", "metadata")
-def test_a_commit_keeps_its_metadata(client, filled, group, asynchronous):
+def test_commit_keeps_its_metadata(client, filled, group, asynchronous):
     offsets = {0: (3, "by hand \u00e9"), 1: (10, "")}
 
     client.commit(group, filled, offsets, asynchronous=asynchronous)
@@ -44,12 +44,12 @@ def test_a_commit_keeps_its_metadata(client, filled, group, asynchronous):
 
 
 @pytest.mark.needs("committed")
-def test_a_group_that_never_committed_has_no_offsets(client, filled, group):
+def test_group_that_never_committed_has_no_offsets(client, filled, group):
     assert client.committed(group, filled) == {}
 
 
 @pytest.mark.needs("consume_in_group")
-def test_a_consumer_goes_on_where_its_group_stopped(client, control, topic, group):
+def test_consumer_resumes_from_its_groups_offset(client, control, topic, group):
     client.produce(topic, [Sent(b"%d" % number) for number in range(10)])
 
     first = client.consume_in_group(group, topic, 4)
@@ -62,7 +62,7 @@ def test_a_consumer_goes_on_where_its_group_stopped(client, control, topic, grou
 
 
 @pytest.mark.needs("alter_group_offsets", "consume_in_group")
-def test_an_empty_group_is_reset_and_consumes_again_from_there(client, control, topic, group):
+def test_empty_group_consumes_from_its_reset_offset(client, control, topic, group):
     client.produce(topic, [Sent(b"%d" % number) for number in range(10)])
     client.consume_in_group(group, topic, 10)
 
@@ -87,11 +87,11 @@ def test_groups_are_listed(client, filled, group):
 
     client.commit(group, filled, {0: (3, "")})
 
-    assert client.groups()[group] in {"", "Empty"}  # not every client asks for the state
+    assert client.groups()[group] in {"", "Empty"}  # some clients do not request the state
 
 
 @pytest.mark.needs("delete_group", "commit")
-def test_an_empty_group_is_deleted_with_its_offsets(client, control, filled, group):
+def test_empty_group_is_deleted_with_its_offsets(client, control, filled, group):
     client.commit(group, filled, {0: (3, "")})
 
     client.delete_group(group)
@@ -104,7 +104,7 @@ def test_an_empty_group_is_deleted_with_its_offsets(client, control, filled, gro
 
 @pytest.fixture
 def lively(client_name, members, join, filled, new_name):
-    """A group with two members that have joined it; kafka-go cannot read what others say of themselves."""
+    """A group with two active members. kafka-go gets its own members, because it cannot parse others' metadata."""
     name_of_members = client_name if client_name == "kafka-go" else "confluent-kafka"
     both = [join(name_of_members, name, [filled]) for name in ("one", "other")]
     members.wait_until(lambda: {len(member.owned) for member in both} == {1})
@@ -113,22 +113,22 @@ def lively(client_name, members, join, filled, new_name):
 
 
 @pytest.mark.needs("describe_group")
-def test_a_group_is_described_with_its_members_and_their_partitions(client, filled, lively):
+def test_group_is_described_with_its_members_and_their_partitions(client, filled, lively):
     described = client.describe_group(lively)
 
     assert described.state == "Stable"
-    assert described.protocol in {"range", None}  # one client leaves it out
+    assert described.protocol in {"range", None}  # one client omits the protocol
     assert described.members.keys() == {"one", "other"}
     assert sorted(map(sorted, described.members.values())) == [[(filled, 0)], [(filled, 1)]]
 
 
 @pytest.mark.needs("groups", "group states")
-def test_a_group_with_members_is_listed_as_stable(client, lively):
+def test_group_with_members_is_listed_as_stable(client, lively):
     assert client.groups()[lively] == "Stable"
 
 
 @pytest.mark.needs("delete_group")
-def test_a_group_with_members_is_not_deleted(client, control, lively):
+def test_group_with_members_cannot_be_deleted(client, control, lively):
     with refused("NON_EMPTY_GROUP"):
         client.delete_group(lively)
 
@@ -136,7 +136,7 @@ def test_a_group_with_members_is_not_deleted(client, control, lively):
 
 
 @pytest.mark.needs("alter_group_offsets")
-def test_offsets_of_a_group_with_members_are_not_altered_from_outside(client, control, filled, lively):
+def test_offsets_of_a_group_with_members_cannot_be_altered_by_an_admin(client, control, filled, lively):
     before = control.committed(lively, filled)
 
     with refused("UNKNOWN_MEMBER_ID"):
@@ -146,7 +146,7 @@ def test_offsets_of_a_group_with_members_are_not_altered_from_outside(client, co
 
 
 @pytest.mark.needs("delete_group_offsets")
-def test_offsets_of_a_topic_that_members_subscribe_to_are_not_deleted(client, control, filled, lively):
+def test_offsets_of_a_subscribed_topic_cannot_be_deleted(client, control, filled, lively):
     before = control.committed(lively, filled)
 
     with refused("GROUP_SUBSCRIBED_TO_TOPIC"):
@@ -156,10 +156,10 @@ def test_offsets_of_a_topic_that_members_subscribe_to_are_not_deleted(client, co
 
 
 @pytest.mark.needs("describe_group")
-def test_a_group_that_is_not_there_is_described_as_dead_or_not_found(client, group):
+def test_missing_group_is_described_as_dead_or_not_found(client, group):
     try:
         state = client.describe_group(group).state
-    except Exception as error:  # noqa: BLE001  newer clients ask in a version that has an error for it
-        assert getattr(error, "name", "") == "GROUP_ID_NOT_FOUND"  # noqa: PT017  either answer is Kafka's
+    except Exception as error:  # noqa: BLE001  newer API versions return an error
+        assert getattr(error, "name", "") == "GROUP_ID_NOT_FOUND"  # noqa: PT017  Kafka gives both responses
     else:
         assert state == "Dead"

@@ -1,4 +1,4 @@
-"""Members of a group share its partitions: they come, leave, die and come back, and every record is consumed once."""
+"""Group members join, leave, crash and restart, and every record is consumed exactly once."""
 
 import contextlib
 import time
@@ -12,7 +12,7 @@ PARTITIONS = 4
 
 
 class SharedTopic:
-    """A topic of four partitions, and the group of its name whose members share them."""
+    """A topic with four partitions, and a consumer group with the same name."""
 
     def __init__(self, name, client_name, members, join, control):
         self.name = name
@@ -22,11 +22,11 @@ class SharedTopic:
         control.create_topic(name, partitions=PARTITIONS)
 
     def join(self, client_id, **membership):
-        """Starts a member with the client under test."""
+        """Start a member with the client under test."""
         return self._join(self._client_name, client_id, [self.name], **membership)
 
     def wait_until_shared(self, *owners):
-        """These members have all partitions between them, each of them as many."""
+        """Wait until all partitions are divided evenly among these members."""
         share = PARTITIONS // len(owners)
         self._members.wait_until(
             lambda: (
@@ -36,7 +36,7 @@ class SharedTopic:
         )
 
     def send_and_wait_until_consumed(self, count):
-        """Sends numbered records to all partitions in turn; they are handed out, and the group commits them."""
+        """Send numbered records round-robin, and wait until the group has consumed and committed them."""
         numbers = range(self._sent, self._sent + count)
         self._control.produce(self.name, [Sent(b"%d" % number, partition=number % PARTITIONS) for number in numbers])
         self._sent += count
@@ -45,31 +45,31 @@ class SharedTopic:
         self._members.wait_until(lambda: self.committed() == ends)
 
     def committed(self):
-        """The offset that the group has committed in each partition."""
+        """Return the group's committed offset for each partition."""
         found = self._control.committed(self.name, self.name)
         return {partition: offset for partition, (offset, _) in found.items()}
 
     def described(self):
-        """The group as the broker describes it."""
+        """Return the broker's description of the group."""
         return self._control.describe_group(self.name)
 
     def wait_until_described_with(self, protocol):
-        """The group is stable and has that protocol: two rebalances follow each other where partitions move by one."""
+        """Wait until the group is stable with this protocol. A cooperative assignor needs two rebalances."""
         self._members.wait_until(lambda: self.described().protocol == protocol)
 
     def was_consumed_once(self):
-        """Whether all that was sent was handed out exactly once, to whomever."""
+        """Return whether every sent record was consumed exactly once, by any member."""
         return sorted(int(value) for *_, value in self._members.records) == list(range(self._sent))
 
 
 @pytest.fixture
 def shared(new_name, client_name, members, join, control):
-    """A topic and the group of its members."""
+    """A topic and the group that consumes it."""
     return SharedTopic(new_name, client_name, members, join, control)
 
 
 @pytest.mark.needs("member")
-def test_members_share_the_partitions_and_who_leaves_hands_them_over(shared):
+def test_members_share_partitions_and_take_over_from_one_that_leaves(shared):
     first = shared.join("first")
     shared.wait_until_shared(first)
     second = shared.join("second")
@@ -89,7 +89,7 @@ def test_members_share_the_partitions_and_who_leaves_hands_them_over(shared):
 
 @pytest.mark.slow
 @pytest.mark.needs("member")
-def test_what_a_dead_member_had_goes_to_the_others_and_nothing_is_lost_or_shown_twice(shared):
+def test_partitions_of_a_killed_member_are_reassigned_without_loss_or_duplicates(shared):
     survivor, victim = shared.join("survivor"), shared.join("victim")
     shared.wait_until_shared(survivor, victim)
     shared.send_and_wait_until_consumed(40)
@@ -103,7 +103,7 @@ def test_what_a_dead_member_had_goes_to_the_others_and_nothing_is_lost_or_shown_
 
 
 @pytest.mark.needs("member", "static member")
-def test_a_static_member_that_comes_back_in_time_finds_its_partitions_and_nobody_rebalances(shared, members):
+def test_static_member_that_restarts_in_time_keeps_its_partitions_without_a_rebalance(shared, members):
     lasting = shared.join("lasting", instance_id="a", session_timeout_ms=30_000)
     restarted = shared.join("restarted", instance_id="b", session_timeout_ms=30_000)
     shared.wait_until_shared(lasting, restarted)
@@ -120,7 +120,7 @@ def test_a_static_member_that_comes_back_in_time_finds_its_partitions_and_nobody
 
 
 @pytest.mark.needs("member", "cooperative")
-def test_cooperative_members_give_up_only_what_moves(shared):
+def test_cooperative_rebalance_revokes_only_the_partitions_that_move(shared):
     first = shared.join("first", assignor="cooperative-sticky")
     shared.wait_until_shared(first)
     second = shared.join("second", assignor="cooperative-sticky")
@@ -134,7 +134,7 @@ def test_cooperative_members_give_up_only_what_moves(shared):
 
 @pytest.mark.parametrize("assignor", ["range", "roundrobin"])
 @pytest.mark.needs("member")
-def test_each_member_gets_what_the_assignor_of_its_leader_decided(shared, members, assignor):
+def test_members_receive_the_assignment_that_the_leader_computed(shared, members, assignor):
     both = [shared.join(name, assignor=assignor) for name in ("one", "other")]
 
     shared.wait_until_shared(*both)
@@ -146,7 +146,7 @@ def test_each_member_gets_what_the_assignor_of_its_leader_decided(shared, member
 
 @pytest.mark.peer
 @pytest.mark.slow
-def test_members_of_all_clients_are_one_group(members, join, control, new_name):
+def test_members_of_all_clients_form_one_group(members, join, control, new_name):
     names = ["confluent-kafka", "kafka-python", "aiokafka", "java-4.4", "java-3.9", "franz-go", "kafka-go", "kcat"]
     count = len(names)
     control.create_topic(new_name, partitions=count)
@@ -161,7 +161,7 @@ def test_members_of_all_clients_are_one_group(members, join, control, new_name):
 
 
 class ToldOfRebalances(kafka.ConsumerRebalanceListener):
-    """What a kafka-python consumer was given and lost, in order."""
+    """Records the assignments and revocations of a kafka-python consumer, in order."""
 
     def __init__(self):
         self.told = []
@@ -174,7 +174,7 @@ class ToldOfRebalances(kafka.ConsumerRebalanceListener):
 
 
 def poll_until(consumer, condition, *, timeout_ms):
-    """Polls until the condition is true."""
+    """Poll until the condition is true."""
     deadline = time.monotonic() + PATIENCE_S
     while not condition():
         assert time.monotonic() < deadline
@@ -182,7 +182,7 @@ def poll_until(consumer, condition, *, timeout_ms):
 
 
 @pytest.mark.slow
-def test_a_kafka_python_leader_that_learns_of_new_partitions_takes_no_answer_and_falls_silent(
+def test_kafka_python_leader_stops_heartbeats_after_it_discovers_new_partitions(
     control, bootstrap_servers, new_name, found
 ):
     def consumer(client_id):
@@ -206,11 +206,11 @@ def test_a_kafka_python_leader_that_learns_of_new_partitions_takes_no_answer_and
         poll_until(leader, lambda: ("assigned", {0}) in told, timeout_ms=100)
         control.create_partitions(new_name, 3)
 
-        # The broker answers its rejoin and gives it all partitions. The poll that asked had no time to take the answer;
-        # the next one compares what it knows with what it has just assigned, and sees nothing to rejoin for.
+        # The broker responds to the rejoin and assigns all partitions, but that poll times out before it reads the
+        # response. The next poll finds that the metadata matches the assignment it just computed, and does not rejoin.
         everything = {"leader": {(new_name, partition) for partition in range(3)}}
         poll_until(leader, lambda: control.describe_group(new_name).members == everything, timeout_ms=0)
-        # It goes on polling, and does not live for the broker.
+        # The consumer keeps polling but sends no heartbeats, so the broker removes it.
         poll_until(leader, lambda: control.describe_group(new_name).state == "Empty", timeout_ms=100)
         assert told == [("revoked", set()), ("assigned", {0}), ("revoked", {0})]
 

@@ -1,4 +1,4 @@
-"""The command line of kafka-python: topics, partitions, settings, groups, and a console at each end."""
+"""The kafka-python command line: topics, partitions, settings, groups, and the console producer and consumer."""
 
 import json
 import re
@@ -11,12 +11,12 @@ from tests.conformance.clients.face import TRANSACTION_TIMEOUT_MS, Sent
 from tests.support.transactional_clients import consume, consume_decided
 
 ANY_AGE_MS = -(10**12)
-"""A transaction hangs from this age on: whatever the two clocks say."""
+"""A timeout that makes every open transaction count as hanging, even if the client and broker clocks differ."""
 
 
 @pytest.fixture
 def command(bootstrap_servers):
-    """Runs a command to its end."""
+    """Return a function that runs a command and waits for it to exit."""
 
     def run(*arguments, module="kafka.admin", written=""):
         return subprocess.run(
@@ -33,7 +33,7 @@ def command(bootstrap_servers):
 
 @pytest.fixture
 def admin(command):
-    """An administrative command, as it would be typed, and what it answers."""
+    """Return a function that runs an admin command line and parses its JSON output."""
 
     def run(line):
         done = command("--format", "json", *line.split())
@@ -45,7 +45,7 @@ def admin(command):
 
 @pytest.fixture
 def refusal(command):
-    """An administrative command that fails, and the number of the error."""
+    """Return a function that runs a failing admin command and returns the Kafka error code."""
 
     def run(line):
         done = command(*line.split())
@@ -55,7 +55,7 @@ def refusal(command):
     return run
 
 
-def test_topics(admin, refusal, new_name):
+def test_topic_commands_create_extend_describe_and_delete(admin, refusal, new_name):
     admin(f"topics create -t {new_name} --num-partitions 2")
     assert refusal(f"topics create -t {new_name}") == 36
     assert new_name in admin("topics list")
@@ -68,7 +68,7 @@ def test_topics(admin, refusal, new_name):
     assert new_name not in admin("topics list")
 
 
-def test_settings(admin, new_name):
+def test_config_commands_alter_reset_and_describe(admin, new_name):
     resource = f"-r topic -n {new_name}"
     admin(f"topics create -t {new_name}")
 
@@ -84,7 +84,7 @@ def test_settings(admin, new_name):
     assert new_name in admin("configs list -r topic")["topic"]
 
 
-def test_records_and_groups(admin, command, control, new_name):
+def test_console_clients_and_group_commands_agree_on_offsets(admin, command, control, new_name):
     admin(f"topics create -t {new_name}")
     sent = command("-t", new_name, module="kafka.producer", written="one\ntwo\nthree\n")
     assert sent.returncode == 0, sent.stderr
@@ -115,18 +115,18 @@ def test_records_and_groups(admin, command, control, new_name):
     assert new_name not in [group["group_id"] for group in admin("groups list")]
 
 
-def test_partitions(admin, command, new_name):
+def test_partition_commands_list_offsets_and_delete_records(admin, command, new_name):
     admin(f"topics create -t {new_name}")
     command("-t", new_name, module="kafka.producer", written="one\ntwo\nthree\n")
 
     assert admin(f"partitions list-offsets -t {new_name} -s latest")[new_name]["0"]["offset"] == 3
-    # Of these two it can print the answer in Python's way only.
+    # These two commands can print their response only as a Python repr.
     assert "'low_watermark': 2" in command(*f"partitions delete-records -r {new_name}:0:2".split()).stdout
     assert f"'name': '{new_name}'" in command(*f"partitions describe -t {new_name}".split()).stdout
     assert admin(f"partitions list-offsets -p {new_name}:*:earliest")[new_name]["0"]["offset"] == 2
 
 
-def test_the_cluster(admin, new_name, bootstrap_servers):
+def test_cluster_commands_describe_the_broker_and_its_log_directory(admin, new_name, bootstrap_servers):
     admin(f"topics create -t {new_name}")
 
     (broker,) = admin("cluster describe")["brokers"]
@@ -138,7 +138,7 @@ def test_the_cluster(admin, new_name, bootstrap_servers):
     assert producers[f"{new_name}:0"]["active_producers"] == []
 
 
-def test_a_transaction_that_hangs_is_found_and_aborted(admin, control, new_name, bootstrap_servers):
+def test_hanging_transaction_is_found_and_aborted(admin, control, new_name, bootstrap_servers):
     control.create_topic(new_name)
     producer = control.transactional(new_name)
     for value in (b"committed", b"open"):
@@ -164,7 +164,7 @@ def test_a_transaction_that_hangs_is_found_and_aborted(admin, control, new_name,
 
     (state,) = admin(f"transactions describe-producers -t {new_name} -p 0")[f"{new_name}:0"]["active_producers"]
     assert (state["producer_id"], state["producer_epoch"]) == (found["producer_id"], found["producer_epoch"])
-    assert state["current_transaction_start_offset"] == 2  # behind the first and its marker
+    assert state["current_transaction_start_offset"] == 2  # after the first record and its marker
     assert consume(bootstrap_servers, new_name) == [[b"committed"]]
     admin(
         f"transactions abort -t {new_name} -p 0 --producer-id {found['producer_id']}"
@@ -177,11 +177,11 @@ def test_a_transaction_that_hangs_is_found_and_aborted(admin, control, new_name,
     producer.close()
 
 
-def test_a_transactional_id_that_is_not_there(refusal, new_name):
+def test_unknown_transactional_id_is_an_error(refusal, new_name):
     assert refusal(f"transactions describe --transactional-id {new_name}") == 105
 
 
-@pytest.mark.only_exactlog  # it does not know all that Apache Kafka serves
-def test_apis_that_are_served_and_one_that_is_not(admin, refusal):
+@pytest.mark.only_exactlog  # kafka-python does not know every API that Apache Kafka serves
+def test_served_api_is_listed_and_unserved_api_gives_unsupported_version(admin, refusal):
     assert admin("cluster api-versions -k Metadata")
     assert refusal("acls describe") == 35

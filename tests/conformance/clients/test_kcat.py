@@ -1,4 +1,4 @@
-"""kcat, the command line of librdkafka: what it produces it consumes, from anywhere, alone or in a group."""
+"""kcat, the librdkafka command line: producing, and consuming from any position, with or without a group."""
 
 import json
 import subprocess
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.peer
 
 @pytest.fixture
 def run(bootstrap_servers):
-    """Runs kcat to its end and returns what it printed."""
+    """Return a function that runs kcat and returns its output."""
     with skip_without_peer():
         command, environment = kcat()
 
@@ -42,7 +42,7 @@ def filled(control, new_name):
 
 
 @pytest.mark.parametrize("codec", ["none", "gzip", "snappy", "lz4", "zstd"])
-def test_what_it_produces_it_consumes(run, control, new_name, codec):
+def test_kcat_consumes_what_it_produced(run, control, new_name, codec):
     control.create_topic(new_name)
     lines = "".join(f"key{number}:value {number}\n" for number in range(100))
 
@@ -52,7 +52,7 @@ def test_what_it_produces_it_consumes(run, control, new_name, codec):
     assert consumed.splitlines() == [f"{number} key{number}:value {number} trace=yes,empty=" for number in range(100)]
 
 
-def test_an_empty_line_can_be_no_value(run, control, new_name):
+def test_kcat_can_send_empty_keys_and_values_as_null(run, control, new_name):
     control.create_topic(new_name)
 
     run("-P", "-t", new_name, "-K", ":", "-Z", written="tombstone:\n:no key\n")
@@ -64,7 +64,7 @@ def test_an_empty_line_can_be_no_value(run, control, new_name):
     ]
 
 
-def test_an_idempotent_producer_makes_the_topic_that_it_writes_to(run, new_name):
+def test_idempotent_kcat_producer_creates_its_topic(run, new_name):
     run("-P", "-t", new_name, "-X", "enable.idempotence=true", written="first\nsecond\n")
 
     assert run("-C", "-t", new_name, "-e", "-q").split() == ["first", "second"]
@@ -73,26 +73,26 @@ def test_an_idempotent_producer_makes_the_topic_that_it_writes_to(run, new_name)
 @pytest.mark.parametrize(
     ("start", "first"), [("beginning", 0), ("4", 4), ("-3", 7), ("s@1045", 5), ("s@1050", 5)],
 )  # fmt: skip
-def test_it_starts_at_an_offset_or_a_time(run, filled, start, first):
+def test_kcat_starts_at_an_offset_or_a_time(run, filled, start, first):
     consumed = run("-C", "-t", filled, "-p", "0", "-o", start, "-e", "-q")
 
     assert [int(value) for value in consumed.split()] == list(range(first, 10))
 
 
-def test_it_stops_at_a_time(run, filled):
+def test_kcat_stops_at_a_time(run, filled):
     consumed = run("-C", "-t", filled, "-p", "0", "-o", "s@1020", "-o", "e@1060", "-e", "-q")
 
     assert [int(value) for value in consumed.split()] == [2, 3, 4, 5]
 
 
 @pytest.mark.parametrize(("timestamp_ms", "offset"), [(-2, 0), (-1, 10), (1_045, 5), (99_999, -1)])
-def test_it_finds_the_offset_of_a_time(run, filled, timestamp_ms, offset):
+def test_kcat_finds_the_offset_for_a_time(run, filled, timestamp_ms, offset):
     told = run("-Q", "-t", f"{filled}:0:{timestamp_ms}")
 
     assert told.strip() == f"{filled} [0] offset {offset}"
 
 
-def test_it_lists_brokers_topics_and_partitions(run, control, new_name, bootstrap_servers):
+def test_kcat_lists_brokers_topics_and_partitions(run, control, new_name, bootstrap_servers):
     control.create_topic(new_name, partitions=3)
 
     listed = json.loads(run("-L", "-J", "-t", new_name))
@@ -102,7 +102,7 @@ def test_it_lists_brokers_topics_and_partitions(run, control, new_name, bootstra
     assert [partition["partition"] for partition in topic["partitions"]] == [0, 1, 2]
 
 
-def test_in_a_group_it_goes_on_where_it_stopped(run, control, filled):
+def test_kcat_in_a_group_resumes_from_its_committed_offset(run, control, filled):
     in_group = ("-G", filled, filled, "-q", "-X", "auto.offset.reset=earliest")
 
     first = run("-c", "4", *in_group)
@@ -112,9 +112,7 @@ def test_in_a_group_it_goes_on_where_it_stopped(run, control, filled):
     assert [int(value) for value in (first + rest).split()] == list(range(10))
 
 
-def test_what_it_produces_in_a_transaction_counts_and_it_passes_over_what_does_not(
-    run, control, new_name, bootstrap_servers
-):
+def test_kcat_commits_its_transaction_and_skips_aborted_records(run, control, new_name, bootstrap_servers):
     control.create_topic(new_name)
     producer = control.transactional(f"{new_name}-other")
     producer.begin()

@@ -1,9 +1,9 @@
-"""The matrix itself: no gap in it without a reason, and a place in every family of cases for every client."""
+"""Checks of the client matrix: every gap has a reason, and every feature and client is covered."""
 
 from tests.conformance.clients.adapters import CLIENTS, FEATURES
 
 
-def test_every_gap_is_one_that_a_case_can_ask_for_and_has_a_reason():
+def test_every_gap_names_a_known_feature_and_has_a_reason():
     for client in CLIENTS.values():
         assert client.cannot.keys() <= FEATURES
         assert all(len(reason.split()) >= 3 for reason in client.cannot.values())
@@ -14,5 +14,5 @@ def test_every_client_joins_groups_and_every_feature_has_a_client():
     assert all(any(feature not in client.cannot for client in CLIENTS.values()) for feature in FEATURES)
 
 
-def test_the_java_client_leaves_nothing_out():
+def test_java_clients_have_no_gaps():
     assert CLIENTS["java-4.4"].cannot == CLIENTS["java-3.9"].cannot == {}

@@ -1,4 +1,4 @@
-"""What a client produces it consumes again: content, time, compression, size, from any place of the log."""
+"""Records round-trip through every client, for any content, timestamp, compression, size and start offset."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def numbered(count, **fields):
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.needs("produce", "consume")
-def test_every_kind_of_record_comes_back_as_it_was(client, topic, codec):
+def test_records_of_every_kind_round_trip(client, topic, codec):
     offsets = client.produce(topic, RECORDS, compression=codec)
 
     assert offsets == list(range(len(RECORDS)))
@@ -39,14 +39,14 @@ def test_every_kind_of_record_comes_back_as_it_was(client, topic, codec):
 
 
 @pytest.mark.needs("produce", "consume", "empty")
-def test_an_empty_value_is_not_an_absent_one(client, topic):
+def test_empty_value_is_distinct_from_null(client, topic):
     client.produce(topic, EMPTY_RECORDS)
 
     assert client.consume(topic, 0, len(EMPTY_RECORDS)) == as_received(EMPTY_RECORDS)
 
 
 @pytest.mark.needs("produce", "consume")
-def test_a_record_with_neither_key_nor_value_can_be_read(bootstrap_servers, client, topic):
+def test_record_without_key_and_value_can_be_read(bootstrap_servers, client, topic):
     nothing = NewRecord(None, headers=(("only", b"headers"),), timestamp_ms=FIRST_MS)
     with RawClient(int(bootstrap_servers.rpartition(":")[2])) as raw:  # not every client can produce it
         raw.produce(Topic(topic, ZERO_UUID), build_batch([nothing]))
@@ -56,7 +56,7 @@ def test_a_record_with_neither_key_nor_value_can_be_read(bootstrap_servers, clie
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.needs("produce", "idempotence")
-def test_an_idempotent_producer_stores_each_record_once_and_in_order(client, topic, codec):
+def test_idempotent_producer_stores_each_record_once_and_in_order(client, topic, codec):
     records = numbered(500)
 
     offsets = client.produce(topic, records, compression=codec, idempotent=True)
@@ -68,7 +68,7 @@ def test_an_idempotent_producer_stores_each_record_once_and_in_order(client, top
 
 @pytest.mark.parametrize("acks", ["0", "1", "all"])
 @pytest.mark.needs("produce", "consume")
-def test_records_arrive_whatever_the_acknowledgement(client, topic, acks):
+def test_records_are_stored_with_every_acks_setting(client, topic, acks):
     records = numbered(50)
 
     offsets = client.produce(topic, records, acks=acks)
@@ -80,7 +80,7 @@ def test_records_arrive_whatever_the_acknowledgement(client, topic, acks):
 
 @pytest.mark.parametrize("codec", ["none", "lz4"])
 @pytest.mark.needs("produce", "consume")
-def test_a_record_of_10_megabytes_comes_back(client, new_name, codec):
+def test_record_of_10_megabytes_round_trips(client, new_name, codec):
     client.create_topic(new_name, config={"max.message.bytes": str(16 * 1024 * 1024)})
     large = Sent(bytes(range(256)) * (10 * 1024 * 1024 // 256), b"large")
 
@@ -91,7 +91,7 @@ def test_a_record_of_10_megabytes_comes_back(client, new_name, codec):
 
 @pytest.mark.parametrize("codec", ["none", "gzip"])
 @pytest.mark.needs("produce", "consume")
-def test_a_consumer_starts_anywhere_in_a_batch(client, topic, codec):
+def test_consumer_can_start_anywhere_in_a_batch(client, topic, codec):
     records = numbered(100)
     client.produce(topic, records, compression=codec)
 
@@ -100,7 +100,7 @@ def test_a_consumer_starts_anywhere_in_a_batch(client, topic, codec):
 
 
 @pytest.mark.needs("produce", "consume")
-def test_several_producers_one_after_the_other_append_to_one_log(client, topic):
+def test_successive_producers_append_to_one_log(client, topic):
     for turn in range(3):
         assert client.produce(topic, numbered(4)) == [4 * turn + index for index in range(4)]
 
@@ -120,14 +120,14 @@ def test_records_stay_in_their_partitions(client, new_name):
 
 
 @pytest.mark.needs("produce", "consume")
-def test_the_ends_of_a_log_are_told(client, topic):
+def test_start_and_end_offsets_are_reported(client, topic):
     assert client.ends(topic) == (0, 0)
     client.produce(topic, numbered(7))
     assert client.ends(topic) == (0, 7)
 
 
 @pytest.mark.needs("produce", "consume")
-def test_a_time_finds_the_first_record_that_is_not_older(client, topic):
+def test_timestamp_lookup_finds_the_first_record_at_or_after_the_time(client, topic):
     client.produce(topic, numbered(10))
 
     found = {after_ms: client.offset_at(topic, FIRST_MS + after_ms) for after_ms in (-1, 0, 1, 10, 45, 90, 91, 10**9)}
@@ -136,7 +136,7 @@ def test_a_time_finds_the_first_record_that_is_not_older(client, topic):
 
 
 @pytest.mark.needs("produce", "consume")
-def test_a_consumer_goes_on_from_a_time(client, topic):
+def test_consumer_can_start_from_a_time(client, topic):
     records = numbered(10)
     client.produce(topic, records)
 
@@ -144,7 +144,7 @@ def test_a_consumer_goes_on_from_a_time(client, topic):
 
 
 @pytest.mark.needs("produce", "consume", "append time")
-def test_append_time_takes_the_place_of_the_producers_time(client, new_name, now_ms):
+def test_log_append_time_replaces_the_producers_timestamp(client, new_name, now_ms):
     client.create_topic(new_name, config={"message.timestamp.type": "LogAppendTime"})
     before_ms = now_ms()
 
@@ -157,16 +157,16 @@ def test_append_time_takes_the_place_of_the_producers_time(client, new_name, now
 
 
 @pytest.mark.needs("produce", "consume")
-def test_a_consumer_beyond_the_end_is_told_so(client, topic):
+def test_consumer_past_the_end_gets_offset_out_of_range(client, topic):
     client.produce(topic, numbered(3))
 
     with refused("OFFSET_OUT_OF_RANGE"):
         client.consume(topic, 1_000, 1)
 
 
-@pytest.mark.only_exactlog  # Apache Kafka has no segments so small
+@pytest.mark.only_exactlog  # Apache Kafka does not allow segments this small
 @pytest.mark.needs("produce", "consume")
-def test_a_log_of_many_segments_is_read_to_its_end(client, new_name):
+def test_log_with_many_segments_is_read_to_its_end(client, new_name):
     client.create_topic(new_name, config={"segment.bytes": "2000"})
     records = [Sent(b"%d" % index * 50) for index in range(300)]
     for start in range(0, 300, 100):

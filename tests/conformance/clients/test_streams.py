@@ -1,4 +1,4 @@
-"""Kafka Streams with `exactly_once_v2`: its counts are exact, whatever becomes of the process that counts."""
+"""Kafka Streams with `exactly_once_v2` produces exact word counts even if its process is killed."""
 
 import collections
 import contextlib
@@ -18,12 +18,12 @@ STREAMS_VERSION = "4.4.0"
 LINES = [f"w{number % 7} w{number % 5} all" for number in range(200)]
 COUNTED_FIRST = 50
 STOP_AT = 200
-"""A count in the second part; there are three to a line."""
+"""The count at which the process pauses. It is in the second part of the input, at three counts per line."""
 
 
 @pytest.fixture
 def count_words(bootstrap_servers, new_name, tmp_path):
-    """Starts a process that counts words; it is killed at the end."""
+    """Return a function that starts a word count process. The process is killed after the test."""
     with skip_without_peer():
         command = java_word_count(STREAMS_VERSION)
     with contextlib.ExitStack() as stack:
@@ -40,7 +40,7 @@ def count_words(bootstrap_servers, new_name, tmp_path):
 
 
 def counted(lines):
-    """What is to be told: each word, each time it is met, with how often it has been met."""
+    """Yield the expected output: each occurrence of a word with its running count."""
     met = collections.Counter()
     for word in itertools.chain(*map(str.split, lines)):
         met[word] += 1
@@ -48,11 +48,11 @@ def counted(lines):
 
 
 def told_of(word, values):
-    """What was told of one word, in order."""
+    """Return the outputs for one word, in order."""
     return [value for value in values if value.split()[0] == word]
 
 
-def test_a_word_count_that_is_killed_in_mid_transaction_counts_each_word_once(
+def test_word_count_killed_mid_transaction_counts_each_word_once(
     count_words, bootstrap_servers, control, new_name, let_time_pass
 ):
     lines, counts = f"{new_name}-lines", f"{new_name}-counts"
@@ -67,7 +67,7 @@ def test_a_word_count_that_is_killed_in_mid_transaction_counts_each_word_once(
     assert first.stdout.readline() == b"stopped\n"
     wait_for_stable_ends(bootstrap_servers, counts, are_ends=False)
     first.kill()
-    let_time_pass(SESSION_TIMEOUT_MS + 1)  # its group waits for it no longer
+    let_time_pass(SESSION_TIMEOUT_MS + 1)  # expire the killed member's session
     count_words()
     control.consume(counts, 0, 3 * len(LINES), isolation="read_committed")
 

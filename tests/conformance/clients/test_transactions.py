@@ -1,4 +1,4 @@
-"""Every client commits, aborts, is fenced, times out and crashes; readers of committed records see it right."""
+"""Transactions with every client: commit, abort, fencing, timeout and crash, as seen by read_committed consumers."""
 
 import contextlib
 import itertools
@@ -14,12 +14,12 @@ from tests.support.transactional_clients import committed_offset, consume, consu
 
 IS_FENCED = r"(?i)fenced|epoch"
 IS_OVER = r"(?i)fenced|epoch|abort|state"
-"""What clients say of a transaction that somebody else has ended."""
+"""Matches the clients' errors for a transaction that the broker or another producer has ended."""
 
 
 @pytest.fixture
 def open_producer(client):
-    """Opens transactional producers of the client; they end with the test."""
+    """Return a function that opens transactional producers, which are closed after the test."""
     with contextlib.ExitStack() as stack:
 
         def open_one(transactional_id, **settings):
@@ -31,13 +31,13 @@ def open_producer(client):
 
 
 def close(producer):
-    with contextlib.suppress(Exception):  # some do not like to end in the middle of something
+    with contextlib.suppress(Exception):  # some clients raise if they are closed mid-transaction
         producer.close()
 
 
 @pytest.fixture
 def reader(client, client_name, control):
-    """The client itself, where it can tell what is committed."""
+    """The client under test if it supports read_committed, and otherwise the reference client."""
     return control if "read committed" in CLIENTS[client_name].cannot else client
 
 
@@ -53,7 +53,7 @@ def values(received):
 
 
 @pytest.mark.needs("transactions")
-def test_what_is_committed_is_seen_and_what_is_aborted_is_not(reader, bootstrap_servers, topic, open_producer):
+def test_committed_records_are_visible_and_aborted_records_are_not(reader, bootstrap_servers, topic, open_producer):
     producer = open_producer(topic)
     for number in range(7):
         producer.begin()
@@ -74,7 +74,7 @@ def test_what_is_committed_is_seen_and_what_is_aborted_is_not(reader, bootstrap_
 
 
 @pytest.mark.needs("transactions")
-def test_nothing_behind_an_open_transaction_is_seen_before_it_ends(reader, bootstrap_servers, topic, open_producer):
+def test_records_after_an_open_transaction_are_hidden_until_it_ends(reader, bootstrap_servers, topic, open_producer):
     first, second = open_producer(f"{topic}-1"), open_producer(f"{topic}-2")
     first.begin()
     first.send(topic, 0, b"first")
@@ -89,7 +89,7 @@ def test_nothing_behind_an_open_transaction_is_seen_before_it_ends(reader, boots
 
 
 @pytest.mark.needs("transactions")
-def test_a_second_instance_fences_the_first(reader, bootstrap_servers, topic, open_producer):
+def test_second_producer_instance_fences_the_first(reader, bootstrap_servers, topic, open_producer):
     first = open_producer(topic)
     first.begin()
     first.send(topic, 0, b"first")
@@ -106,7 +106,7 @@ def test_a_second_instance_fences_the_first(reader, bootstrap_servers, topic, op
 
 
 @pytest.mark.needs("transactions")
-def test_offsets_are_committed_with_the_transaction_and_dropped_with_it(bootstrap_servers, topic, open_producer):
+def test_offsets_commit_and_abort_with_their_transaction(bootstrap_servers, topic, open_producer):
     group = f"group-of-{topic}"
     producer = open_producer(topic)
 
@@ -125,7 +125,7 @@ def test_offsets_are_committed_with_the_transaction_and_dropped_with_it(bootstra
 
 
 @pytest.mark.needs("transactions")
-def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_learns_of_it(
+def test_timed_out_transaction_is_aborted_and_its_commit_fails(
     reader, bootstrap_servers, topic, open_producer, let_time_pass
 ):
     producer = open_producer(topic, timeout_ms=5_000)
@@ -146,7 +146,7 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_learns_of
 
 
 @pytest.mark.peer
-def test_kafka_go_takes_records_that_were_aborted_and_markers_for_committed_ones(
+def test_kafka_go_returns_aborted_records_and_markers_under_read_committed(
     open_clients, bootstrap_servers, topic, control
 ):
     client = open_clients("kafka-go", bootstrap_servers)
@@ -167,7 +167,7 @@ def test_kafka_go_takes_records_that_were_aborted_and_markers_for_committed_ones
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("transactions")
-def test_transactions_go_on_when_the_broker_comes_back(client_of_its_own):
+def test_transaction_continues_after_a_broker_restart(client_of_its_own):
     with Broker() as broker, client_of_its_own(broker.bootstrap_servers) as client:
         broker.create_topic("t")
         producer = client.transactional("id")
@@ -185,7 +185,7 @@ def test_transactions_go_on_when_the_broker_comes_back(client_of_its_own):
 
 @pytest.fixture
 def start_copying(client_name, bootstrap_servers, control, new_name):
-    """Starts processes that copy one topic to another, with one group and one transactional id."""
+    """Return a function that starts a copier. All copiers share one group and one transactional id."""
     for name in (f"{new_name}-from", f"{new_name}-to"):
         control.create_topic(name, partitions=2)
     how = Copying(source=f"{new_name}-from", target=f"{new_name}-to", group=new_name, transactional_id=new_name)
@@ -200,7 +200,7 @@ def start_copying(client_name, bootstrap_servers, control, new_name):
 
 
 @pytest.mark.needs("copy")
-def test_a_process_that_is_killed_in_mid_transaction_goes_on_without_loss_or_duplicates(
+def test_copier_killed_mid_transaction_resumes_without_loss_or_duplicates(
     start_copying, bootstrap_servers, control, new_name, let_time_pass
 ):
     records = [Sent(b"%d" % number, partition=number % 2) for number in range(60)]
@@ -210,7 +210,7 @@ def test_a_process_that_is_killed_in_mid_transaction_goes_on_without_loss_or_dup
     done = list(itertools.chain.from_iterable(first.copy_some() for _ in range(2)))
     lost = first.wait_until_open()
     first.kill()
-    let_time_pass(SESSION_TIMEOUT_MS + 1)  # its group waits for it no longer
+    let_time_pass(SESSION_TIMEOUT_MS + 1)  # expire the killed member's session
     second = start_copying()
     while len(done) < len(records):
         done += second.copy_some()

@@ -1,4 +1,4 @@
-"""Clients that wait for what is not there yet, and clients whose broker goes away under them."""
+"""Consumers that wait for new records, and producers whose broker restarts."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,7 +13,7 @@ from tests.support.watching import RequestCount
 
 @pytest.mark.only_exactlog
 @pytest.mark.needs("consume")
-def test_a_consumer_at_the_end_gets_what_comes_next(exactlog_broker, client, topic):
+def test_consumer_at_the_end_receives_new_records(exactlog_broker, client, topic):
     fetches = RequestCount(exactlog_broker, "Fetch")
     with ThreadPoolExecutor(1) as thread, RawClient(exactlog_broker.port) as raw:
         consuming = thread.submit(client.consume, topic, 0, 2)
@@ -28,8 +28,8 @@ def test_a_consumer_at_the_end_gets_what_comes_next(exactlog_broker, client, top
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("idempotence")
-def test_an_idempotent_producer_lives_through_a_crash_of_its_broker_and_nothing_is_lost_or_doubled(client_of_its_own):
-    """B092 (aiokafka #1004, #1017): delivery failed over a restart."""
+def test_idempotent_producer_survives_a_broker_crash_without_loss_or_duplicates(client_of_its_own):
+    """In aiokafka #1004 and #1017, delivery failed across a broker restart."""
     records = [Sent(b"%d" % index) for index in range(3_000)]
 
     with Broker() as broker, client_of_its_own(broker.bootstrap_servers) as client:

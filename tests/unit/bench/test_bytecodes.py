@@ -15,7 +15,7 @@ def counted(count):
     counts = BytecodeCounts()
     sys.settrace(counts.trace)
     try:
-        outer(100)  # before it begins
+        outer(100)  # not counted, because counting has not begun
         counts.begin()
         outer(count)
     finally:
@@ -23,7 +23,7 @@ def counted(count):
     return {name.rpartition(" ")[2]: found for name, found in counts.by_function().items()}
 
 
-def test_bytecodes_are_counted_by_function_from_the_beginning_on():
+def test_bytecodes_are_counted_per_function_after_begin():
     once, often = counted(1), counted(7)
     assert once["inner"] > 0
     assert often["inner"] == 7 * once["inner"]

@@ -1,4 +1,4 @@
-"""The measurement of journals, in its smallest form."""
+"""The event journal benchmark, run with the smallest sizes."""
 
 from collections import defaultdict
 from contextlib import contextmanager
@@ -47,7 +47,7 @@ def test_benchmark_skips_eventsourcing_when_it_is_not_installed(monkeypatch, cap
     assert "'.[eventsourcing]'" in capsys.readouterr().err
 
 
-def test_the_table_has_the_ratio_to_the_peer_beside_each_number():
+def test_table_shows_the_ratio_to_the_peer_next_to_each_number():
     numbers = no_numbers()
     numbers["appends/s"] = defaultdict(list, {EXACTLOG: [300, 100, 200], KAFKA.name: [50]})
     numbers["P50, ms"] = defaultdict(list, {ON_SQLITE: [0.51]})

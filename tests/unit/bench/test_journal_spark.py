@@ -1,4 +1,4 @@
-"""The measurement of jobs of journals: what is written, what is made of what was seen, one process in its smallest."""
+"""The benchmark of event journal jobs: load generation, analysis of samples, and a minimal run without Spark."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ LOAD = Load(bootstrap="127.0.0.1:1", topic="orders", partitions=4, journals=6, a
 SMALLEST = Sizes(events=200, journals=6, rate=50, seconds=1, warm_seconds=1)
 
 
-# --- what is written --------------------------------------------------------------------------------------------------
+# --- load generation --------------------------------------------------------------------------------------------------
 
 
 def actions_of(load):
@@ -39,7 +39,7 @@ def actions_of(load):
         yield decode_action(place, read)
 
 
-def test_each_journal_is_appended_to_in_turn_and_its_numbers_have_no_gap():
+def test_load_appends_to_journals_in_turn_with_contiguous_sequence_numbers():
     last = defaultdict(int)
     for record in actions_of(LOAD):
         assert record.action.range.first == last[record.key.id] + 1
@@ -69,7 +69,7 @@ def test_times_file_has_the_offset_of_each_record(tmp_path):
     assert sorted(found) == [(partition, offset) for partition, end in enumerate(ends) for offset in range(end)]
 
 
-# --- what is made of what was seen ------------------------------------------------------------------------------------
+# --- analysis of samples ----------------------------------------------------------------------------------------------
 
 
 def test_lag_ends_at_the_first_sample_that_includes_the_append():
@@ -92,7 +92,7 @@ def test_sample_after_each_append_gives_each_lag(gaps):
     assert lags_of(appended, samples) == [float(gap) for gap in gaps]
 
 
-def test_micro_batches_are_those_that_had_rows(tmp_path):
+def test_micro_batches_without_rows_are_ignored(tmp_path):
     settings = settings_of_progress(tmp_path / "progress")
     folder = tmp_path / "progress" / "eventlog_v2_local-1"
     folder.mkdir()
@@ -145,7 +145,7 @@ def test_spark_results_show_their_ratio_to_one_process():
     ]
 
 
-# --- commands under measurement ---------------------------------------------------------------------------------------
+# --- measured commands ------------------------------------------------------------------------------------------------
 
 
 def test_job_returns_its_output_with_a_timestamp():
@@ -165,7 +165,7 @@ def test_failed_job_raises_measurement_error():
 
 @pytest.mark.slow
 def test_embedded_engine_is_measured_in_every_case(tmp_path, monkeypatch):
-    """Without what runs on Spark, and so without the look at what that has replicated."""
+    """Store verification is skipped, because it runs only on Spark."""
     monkeypatch.setattr(Measuring, "_measure_verify_store", lambda _self: None)
     found = {}
     with Broker(tmp_path / "data") as broker:

@@ -1,4 +1,4 @@
-"""A slow broker is measured; only one that stands still ends a measurement."""
+"""The load generator tolerates a slow broker and gives up only on a stalled one."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from bench.librdkafka_load import drain
 
 
 class Countdown(list):
-    """How many records a producer has left: at first, and after each wait."""
+    """A fake producer that lists its undelivered record count at the start and after each flush."""
 
     def __len__(self):
         return self[0]
@@ -17,5 +17,5 @@ class Countdown(list):
 
 
 @pytest.mark.parametrize("left", [[0, 0], [9, 0], [*range(1_000, -1, -1)], [9, 9], [9, 5, 4, 4]])
-def test_it_waits_until_all_is_delivered_or_a_wait_brings_nothing(left):
+def test_drain_waits_until_all_is_delivered_or_a_flush_makes_no_progress(left):
     assert drain(Countdown(left)) == left[-1]

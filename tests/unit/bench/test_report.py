@@ -1,4 +1,4 @@
-"""Numbers into tables."""
+"""Formatting of benchmark results as tables."""
 
 import re
 from pathlib import Path
@@ -18,7 +18,7 @@ def some_measurements() -> Measurements:
     return measurements
 
 
-def test_a_table_shows_medians_and_the_ratio_to_the_peer() -> None:
+def test_table_shows_medians_and_the_ratio_to_the_peer() -> None:
     assert markdown_table(some_measurements(), [KAFKA, EXACTLOG_NONE, EXACTLOG_COMMIT]).splitlines() == [
         "|  | Apache Kafka 4.4.0 | exactlog, commit | exactlog, none |",
         "| --- | ---: | ---: | ---: |",
@@ -27,11 +27,11 @@ def test_a_table_shows_medians_and_the_ratio_to_the_peer() -> None:
     ]
 
 
-def test_less_than_a_millisecond_is_not_shown_as_none() -> None:
+def test_value_below_one_is_shown_with_a_decimal() -> None:
     assert cell(0.4, 0.8) == "0.4 (0.50x)"
 
 
-def test_without_the_peer_there_are_no_ratios() -> None:
+def test_table_without_the_peer_has_no_ratios() -> None:
     measurements = Measurements()
     measurements.add("records/s", EXACTLOG_NONE, 1500)
 
@@ -41,7 +41,7 @@ def test_without_the_peer_there_are_no_ratios() -> None:
     ]
 
 
-def test_a_page_keeps_everything_but_what_is_between_its_marks(tmp_path: Path) -> None:
+def test_update_page_replaces_only_the_text_between_its_markers(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(f"# Before\n\n{Table.LOG.begin}\nold\n{END}\n\nafter\n")
 
@@ -54,7 +54,7 @@ def test_a_page_keeps_everything_but_what_is_between_its_marks(tmp_path: Path) -
     assert "old" not in text
 
 
-def test_a_page_without_marks_is_not_touched(tmp_path: Path) -> None:
+def test_page_without_markers_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# Nothing\n")
 

@@ -1,4 +1,4 @@
-"""What counts as no longer flat."""
+"""How the soak test detects growth in memory, file descriptors and latency."""
 
 import re
 
@@ -18,7 +18,7 @@ def test_growth_during_warm_up_is_ignored() -> None:
     )
 
 
-def test_memory_descriptors_and_latency_that_grow_are_named() -> None:
+def test_growth_in_memory_descriptors_and_latency_is_reported() -> None:
     problems = find_growth(
         [*[STEADY] * 6, *[Iteration(resident_mb=60, descriptors=30, p99_ms=9, commit_p99_ms=21)] * 3]
     )
@@ -33,5 +33,5 @@ def test_memory_descriptors_and_latency_that_grow_are_named() -> None:
         assert re.search(".*".join(map(re.escape, terms)), problem), problem
 
 
-def test_a_little_more_memory_is_noise() -> None:
+def test_small_memory_growth_is_ignored() -> None:
     assert find_growth([*[STEADY] * 6, *[STEADY._replace(resident_mb=54)] * 3]) == []

@@ -1,4 +1,4 @@
-"""What is measured, and by which interpreter."""
+"""The benchmarked systems, and the choice of the interpreter that runs exactlog."""
 
 import sys
 from pathlib import Path
@@ -9,8 +9,8 @@ from bench.report import describe_machine
 from bench.systems import EXACTLOG_NONE, KAFKA, run_by
 
 
-def test_another_interpreter_runs_exactlog_and_not_its_peer() -> None:
-    other = Path(sys.executable).resolve()  # that of the environment, without its packages
+def test_alternative_interpreter_applies_to_exactlog_but_not_to_kafka() -> None:
+    other = Path(sys.executable).resolve()  # the virtual environment's base interpreter, without its packages
 
     kafka, exactlog = run_by(other, [KAFKA, EXACTLOG_NONE])
 
@@ -20,7 +20,7 @@ def test_another_interpreter_runs_exactlog_and_not_its_peer() -> None:
         assert server.start_ms > 0
 
 
-def test_an_interpreter_of_another_version_is_refused(tmp_path: Path) -> None:
+def test_interpreter_of_another_python_version_is_rejected(tmp_path: Path) -> None:
     program = tmp_path / "python"
     program.write_text("#!/bin/sh\necho 2 7\n")
     program.chmod(0o755)
@@ -29,5 +29,5 @@ def test_an_interpreter_of_another_version_is_refused(tmp_path: Path) -> None:
         run_by(program, [EXACTLOG_NONE])
 
 
-def test_the_machine_is_described_with_the_interpreter_that_ran_exactlog() -> None:
+def test_machine_description_names_the_interpreter_that_ran_exactlog() -> None:
     assert describe_machine(Path(sys.executable))["Python"] == sys.version

@@ -9,24 +9,24 @@ from exactlog.cli.main import main
 
 
 class Ran:
-    """How a command ended, and what it printed."""
+    """The exit code and output of a command."""
 
     def __init__(self, code, out, err):
         self.code, self.out, self.err = code, out, err
 
     @property
     def rows(self):
-        """What was printed as JSON lines."""
+        """The output, parsed as JSON lines."""
         return [json.loads(line) for line in self.out.splitlines()]
 
     @property
     def value(self):
-        """What was printed as one JSON value."""
+        """The output, parsed as one JSON value."""
         return json.loads(self.out)
 
     @property
     def error(self):
-        """The error that was printed as JSON."""
+        """The JSON error on standard error."""
         return json.loads(self.err)["error"]
 
 
@@ -38,13 +38,13 @@ def clean_environment(monkeypatch):
 
 @pytest.fixture
 def run(exactlog_broker, capsys, monkeypatch, clean_environment):
-    """Runs the command line against a real broker."""
+    """Return a function that runs the command line against a real broker."""
     monkeypatch.setenv("EXACTLOG_BOOTSTRAP", exactlog_broker.bootstrap_servers)
 
     def run_main(*arguments, stdin=b""):
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         code = main([str(argument) for argument in arguments])
-        captured = capsys.readouterr()  # not of the descriptor: clients of other tests may still complain there
+        captured = capsys.readouterr()  # not capfd, because clients of other tests may still log to the descriptor
         return Ran(code, captured.out, captured.err)
 
     return run_main

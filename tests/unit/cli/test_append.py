@@ -1,4 +1,4 @@
-"""`produce --expect-version --txn-id`: all lines in one delta version, or none."""
+"""`produce --expect-version` and `--txn-id`, which append all lines atomically in one delta version."""
 
 import io
 import json
@@ -82,7 +82,7 @@ def wide_topic(exactlog_broker, exactlog_topic):
     return name
 
 
-def test_among_several_partitions_one_must_be_named(run, wide_topic):
+def test_append_to_a_topic_with_several_partitions_requires_a_partition(run, wide_topic):
     unnamed = run("produce", wide_topic, "--txn-id", "t", "-k", "key", stdin=b"a\n")
     named = run("produce", wide_topic, "--txn-id", "t", "-p", 2, stdin=b"a\n")
 
@@ -90,7 +90,7 @@ def test_among_several_partitions_one_must_be_named(run, wide_topic):
     assert named.rows[0]["partition"] == 2
 
 
-def test_lines_may_name_the_partition_if_they_agree(run, wide_topic):
+def test_input_lines_may_name_the_partition_if_they_agree(run, wide_topic):
     def lines(*partitions):
         return "\n".join(json.dumps({"value": "v", "partition": partition}) for partition in partitions).encode()
 
@@ -150,7 +150,7 @@ def test_invalid_expected_version_is_a_usage_error(run, exactlog_topic, version)
 
 
 class FullClient:
-    """A client of a broker whose disk is full."""
+    """A fake client whose broker has a full disk."""
 
     async def append(self, topic, partition, records, **conditions):
         return Unavailable("no space left")

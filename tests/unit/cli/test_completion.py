@@ -27,12 +27,12 @@ def context(exactlog_broker):
 
 @pytest.fixture
 def patient(monkeypatch):
-    """A shell that waits: it is not the time that is tested."""
+    """Raise the completion timeout, so that the test does not depend on speed."""
     monkeypatch.setattr(completion_names, "COMPLETION_TIMEOUT_MS", 60_000)
 
 
 def completed(line, program=("-m", "exactlog.cli.main")):
-    """What bash is told for a line whose last word is to be completed."""
+    """Return the completions that bash receives for the last word of `line`."""
     words = line.split(" ")
     environment = {
         **os.environ,
@@ -50,7 +50,7 @@ def completed(line, program=("-m", "exactlog.cli.main")):
 @pytest.mark.parametrize(
     ("shell", "says"), [("bash", "COMP_WORDS"), ("zsh", "#compdef exactlog"), ("fish", "commandline")]
 )
-def test_each_shell_gets_its_function(run, shell, says):
+def test_completion_prints_the_script_for_each_shell(run, shell, says):
     ran = run("completion", shell)
 
     assert ran.code == 0

@@ -32,7 +32,7 @@ QUICK = ClientSettings(connect_timeout_ms=60_000, request_timeout_ms=60_000)
 
 @pytest.fixture
 def free_address():
-    """Where nobody listens, for as long as the test takes."""
+    """An address that stays reserved during the test and has no listener."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         yield Address(*reserved.getsockname())
@@ -40,7 +40,7 @@ def free_address():
 
 @pytest.fixture
 def chatty_address():
-    """Where somebody listens who does not speak Kafka: every connection is told something and closed."""
+    """The address of a server that is not Kafka: it sends an HTTP error and closes each connection."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def greet():
@@ -66,7 +66,7 @@ def by_check(ran):
 # --- the command ----------------------------------------------------------------------------------------------
 
 
-def test_a_machine_and_a_broker_that_are_well_are_told_line_by_line(run, tmp_path):
+def test_healthy_machine_and_broker_give_one_row_per_check(run, tmp_path):
     ran = run("doctor", "--data-dir", tmp_path)
 
     found = by_check(ran)
@@ -79,7 +79,7 @@ def test_a_machine_and_a_broker_that_are_well_are_told_line_by_line(run, tmp_pat
     assert list(tmp_path.iterdir()) == []
 
 
-def test_people_see_what_and_why_and_what_next(run, tmp_path, chatty_address):
+def test_table_output_shows_the_failure_its_reason_and_a_hint(run, tmp_path, chatty_address):
     ran = run("-b", f"{chatty_address}", "doctor", "--data-dir", tmp_path, "-o", "table")
 
     assert ran.code == 7
@@ -90,7 +90,7 @@ def test_people_see_what_and_why_and_what_next(run, tmp_path, chatty_address):
     assert "--port" in lines[index + 2]
 
 
-def test_what_failed_decides_about_the_exit_code(run, tmp_path, free_address):
+def test_exit_code_is_7_only_if_a_check_fails(run, tmp_path, free_address):
     file = tmp_path / "file"
     file.write_text("")
 
@@ -100,20 +100,20 @@ def test_what_failed_decides_about_the_exit_code(run, tmp_path, free_address):
     assert ran.err == ""
 
 
-def test_an_address_that_is_none_is_wrong_usage(run, tmp_path):
+def test_invalid_address_is_a_usage_error(run, tmp_path):
     assert run("-b", "::::", "doctor", "--data-dir", tmp_path).code == 2
 
 
 # --- the machine ----------------------------------------------------------------------------------------------
 
 
-def test_an_interpreter_that_is_too_old_fails(monkeypatch):
+def test_python_check_fails_for_an_old_interpreter(monkeypatch):
     assert check_python().verdict is Verdict.OK
     monkeypatch.setattr(sys, "version_info", (3, 10, 1, "final", 0))
     assert check_python().verdict is Verdict.FAIL
 
 
-def test_packages_that_are_missing_are_named_with_what_brings_them(monkeypatch):
+def test_missing_packages_give_a_warning_with_the_install_command(monkeypatch):
     def nothing(package):
         raise metadata.PackageNotFoundError(package)
 
@@ -125,7 +125,7 @@ def test_packages_that_are_missing_are_named_with_what_brings_them(monkeypatch):
     assert "pip install '.[kafka]'" in found[0].hint
 
 
-def test_a_directory_that_is_not_there_yet_is_judged_by_where_it_will_be(tmp_path):
+def test_missing_data_directory_is_checked_at_its_nearest_existing_parent(tmp_path):
     first, *_ = check_disk(tmp_path / "a" / "b")
 
     assert nearest_directory(tmp_path / "a" / "b") == tmp_path
@@ -133,7 +133,7 @@ def test_a_directory_that_is_not_there_yet_is_judged_by_where_it_will_be(tmp_pat
     assert str(tmp_path) in first.message.replace(str(tmp_path / "a" / "b"), "")
 
 
-def test_a_directory_that_cannot_be_written_fails(monkeypatch, tmp_path):
+def test_unwritable_data_directory_fails(monkeypatch, tmp_path):
     def refuse(directory):
         raise PermissionError(13, "Permission denied")
 
@@ -148,7 +148,7 @@ def test_a_directory_that_cannot_be_written_fails(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     ("free", "verdict"), [(10 * 1024**3, Verdict.OK), (1024**3, Verdict.WARN), (1024**2, Verdict.FAIL)]
 )
-def test_little_space_is_a_warning_and_none_a_failure(monkeypatch, tmp_path, free, verdict):
+def test_space_check_warns_when_low_and_fails_when_nearly_full(monkeypatch, tmp_path, free, verdict):
     monkeypatch.setattr(shutil, "disk_usage", lambda place: shutil._ntuple_diskusage(free * 2, free, free))
 
     assert check_space(tmp_path).verdict is verdict
@@ -164,13 +164,13 @@ def test_little_space_is_a_warning_and_none_a_failure(monkeypatch, tmp_path, fre
         (None, Verdict.OK),
     ],
 )
-def test_a_filesystem_that_may_not_keep_its_word_is_a_warning(monkeypatch, tmp_path, kind, verdict):
+def test_filesystem_without_durability_guarantees_gives_a_warning(monkeypatch, tmp_path, kind, verdict):
     monkeypatch.setattr(machine_checks, "filesystem_of", lambda place: kind)
 
     assert check_filesystem(tmp_path).verdict is verdict
 
 
-def test_the_innermost_mount_decides_about_the_filesystem(tmp_path):
+def test_filesystem_type_comes_from_the_innermost_mount(tmp_path):
     inner = tmp_path / "with space"
     inner.mkdir()
     mounts = tmp_path / "mountinfo"
@@ -185,7 +185,7 @@ def test_the_innermost_mount_decides_about_the_filesystem(tmp_path):
     assert filesystem_of(inner, tmp_path / "missing") is None
 
 
-def test_slow_flushes_are_a_warning(tmp_path):
+def test_slow_fsync_gives_a_warning(tmp_path):
     assert check_sync(tmp_path, 1.0).verdict is Verdict.OK
     slow = check_sync(tmp_path, 55.5)
     assert slow.verdict is Verdict.WARN
@@ -193,7 +193,7 @@ def test_slow_flushes_are_a_warning(tmp_path):
     assert "--flush-mode interval" in slow.hint
 
 
-def test_a_clock_that_is_behind_is_told(tmp_path):
+def test_clock_that_is_behind_is_reported(tmp_path):
     assert check_clock(tmp_path, now_s=NOW_S).verdict is Verdict.OK
     assert check_clock(tmp_path, now_s=0.0).verdict is Verdict.FAIL
     (tmp_path / "topic=t-part=0" / "_delta_log").mkdir(parents=True)
@@ -214,7 +214,7 @@ def test_open_files_check_warns_only_if_the_hard_limit_is_low(monkeypatch, hard,
 # --- the broker -----------------------------------------------------------------------------------------------
 
 
-async def test_a_free_port_is_no_fault(free_address):
+async def test_free_port_passes_and_suggests_serve(free_address):
     (finding,) = [finding async for finding in check_address(free_address, QUICK)]
 
     assert (finding.check, finding.verdict) == ("port", Verdict.OK)
@@ -222,7 +222,7 @@ async def test_a_free_port_is_no_fault(free_address):
 
 
 class DescribedClient:
-    """Says of a cluster what it is told to."""
+    """A fake client that returns the given cluster description."""
 
     def __init__(self, *, brokers=(), directories=()):
         self._brokers, self._directories = brokers, directories
@@ -236,7 +236,7 @@ class DescribedClient:
         return self._directories
 
 
-async def test_a_broker_that_cannot_be_reached_where_it_says_it_is_fails(free_address, chatty_address):
+async def test_unreachable_advertised_address_fails(free_address, chatty_address):
     brokers = tuple(BrokerAddress(number, *address) for number, address in enumerate((free_address, chatty_address)))
 
     found = [finding async for finding in check_cluster(DescribedClient(brokers=brokers), [])]
@@ -247,7 +247,7 @@ async def test_a_broker_that_cannot_be_reached_where_it_says_it_is_fails(free_ad
     assert str(free_address) in found[1].message
 
 
-async def test_the_disks_of_brokers_are_judged_where_they_tell():
+async def test_broker_disks_are_checked_if_they_report_usable_space():
     directories = [LogDirectory(1, f"/{n}", 1000, usable, {}) for n, usable in enumerate((500, 10, None))]
 
     found = [finding async for finding in check_cluster(DescribedClient(directories=directories), [])]
@@ -255,7 +255,7 @@ async def test_the_disks_of_brokers_are_judged_where_they_tell():
     assert [finding.verdict for finding in found[1:]] == [Verdict.OK, Verdict.WARN]
 
 
-async def test_a_broker_that_does_not_tell_of_its_disk_is_no_fault():
+async def test_broker_without_describe_log_dirs_passes():
     client = DescribedClient(directories=UnsupportedError("x does not serve DescribeLogDirs"))
 
     found = [finding async for finding in check_cluster(client, [])]
@@ -263,7 +263,7 @@ async def test_a_broker_that_does_not_tell_of_its_disk_is_no_fault():
     assert [finding.verdict for finding in found] == [Verdict.OK] * 2
 
 
-def test_a_cluster_that_stops_answering_fails(run, tmp_path, monkeypatch):
+def test_cluster_check_fails_if_the_cluster_becomes_unavailable(run, tmp_path, monkeypatch):
     async def fail(client, addresses):
         raise UnavailableError("gone")
         yield

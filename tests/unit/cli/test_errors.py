@@ -5,7 +5,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
 
 
-def test_a_program_gets_one_line_of_json():
+def test_json_error_is_a_single_line():
     line = error_line(KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS, "pay-7 is\nbusy", hint="Wait."))
 
     assert "\n" not in line
@@ -20,12 +20,12 @@ def test_a_program_gets_one_line_of_json():
     }
 
 
-def test_an_error_without_a_kafka_code_has_null_there():
+def test_error_without_a_kafka_code_has_a_null_kafka_error():
     fault = json.loads(error_line(DamageError("torn")))["error"]
 
     assert (fault["code"], fault["kafka_error"], fault["retryable"], fault["hint"]) == ("damage", None, False, "")
 
 
-def test_people_get_the_message_and_the_next_step():
+def test_text_error_has_the_message_and_the_hint():
     assert error_text(DamageError("torn", hint="Run it again.")) == "exactlog: torn\n  Run it again."
     assert error_text(DamageError("torn")) == "exactlog: torn"

@@ -107,12 +107,12 @@ from exactlog.journal.stores.errors import (
         (DirectoryLockedError("d"), 9),
     ],
 )
-def test_every_kind_of_ending_has_its_exit_code(error, code):
+def test_error_type_maps_to_its_exit_code(error, code):
     assert exit_code_of(error) == code
 
 
-def test_every_error_of_a_journal_is_in_the_table_above():
-    asked = {type(error) for error, _ in test_every_kind_of_ending_has_its_exit_code.pytestmark[0].args[1]}
+def test_exit_code_cases_cover_every_event_journal_error():
+    asked = {type(error) for error, _ in test_error_type_maps_to_its_exit_code.pytestmark[0].args[1]}
     kinds, found = [JournalError], set()
     while kinds:
         kind = kinds.pop()
@@ -122,5 +122,5 @@ def test_every_error_of_a_journal_is_in_the_table_above():
     assert found <= asked
 
 
-def test_interruption_ends_as_shells_expect():
+def test_interrupt_exit_code_is_130():
     assert ExitCode.INTERRUPTED == 130

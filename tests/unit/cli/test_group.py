@@ -8,7 +8,7 @@ from exactlog.client.adapters import connect
 
 
 class Member:
-    """A member of a group in a thread of its own, as a context; it has its partitions when the context is entered."""
+    """A context manager that runs a group member in a thread. Entering waits until the member has read a record."""
 
     def __init__(self, bootstrap, group, topic):
         self._bootstrap, self._group, self._topic = bootstrap, group, topic
@@ -52,7 +52,7 @@ def member(exactlog_broker, exactlog_group, topic):
 
 @pytest.fixture
 def left_group(run, exactlog_group, topic):
-    """A group whose member has read two records, and left."""
+    """A group whose only member read two records and left."""
     run("consume", topic, "-g", exactlog_group, "-n", 2)
     return exactlog_group
 
@@ -71,7 +71,7 @@ def test_groups_are_listed(run, left_group):
     ]
 
 
-def test_a_group_is_described_with_its_lag(run, left_group, topic):
+def test_describe_shows_the_lag(run, left_group, topic):
     described = run("group", "describe", left_group).value
 
     assert (described["state"], described["protocol"], described["members"], described["lag"]) == ("Empty", None, [], 1)
@@ -89,7 +89,7 @@ def test_a_group_is_described_with_its_lag(run, left_group, topic):
     ]
 
 
-def test_a_group_is_described_with_its_members(run, member, exactlog_group, topic):
+def test_describe_shows_the_members(run, member, exactlog_group, topic):
     described = run("group", "describe", exactlog_group).value
 
     (living,) = described["members"]
@@ -146,7 +146,7 @@ def test_reset_sets_offsets_to_a_position(run, left_group, topic, place, offset)
     assert run("group", "describe", left_group).value["offsets"][0]["committed_offset"] == offset
 
 
-def test_a_dry_run_changes_nothing(run, left_group, topic):
+def test_reset_dry_run_changes_nothing(run, left_group, topic):
     lines = run(
         "group", "reset-offsets", left_group, topic, "--to", "start", "--dry-run", "-o", "table"
     ).out.splitlines()
@@ -155,7 +155,7 @@ def test_a_dry_run_changes_nothing(run, left_group, topic):
     assert run("group", "describe", left_group).value["offsets"][0]["committed_offset"] == 2
 
 
-def test_one_partition_can_be_set_alone(run, exactlog_broker, exactlog_group):
+def test_reset_can_select_individual_partitions(run, exactlog_broker, exactlog_group):
     name = f"wide-{uuid.uuid4().hex[:8]}"
     exactlog_broker.create_topic(name, partitions=3)
 
@@ -186,7 +186,7 @@ def test_invalid_position_is_a_usage_error(run, arguments):
 # --- delete ---------------------------------------------------------------------------------------------------
 
 
-def test_a_deleted_group_is_gone(run, left_group):
+def test_deleted_group_is_not_found(run, left_group):
     assert run("group", "delete", left_group, "--yes").value == {"group": left_group, "deleted": True}
     assert run("group", "describe", left_group).code == 3
 
@@ -199,7 +199,7 @@ def test_delete_requires_yes_and_does_not_prompt(run, left_group):
     assert run("group", "describe", left_group).code == 0
 
 
-def test_a_group_with_members_is_not_deleted(run, member, exactlog_group):
+def test_delete_of_a_group_with_members_is_a_conflict(run, member, exactlog_group):
     ran = run("group", "delete", exactlog_group, "--yes")
 
     assert (ran.code, ran.error["kafka_error"]) == (4, 68)
@@ -226,7 +226,7 @@ def test_new_group_starts_at_the_from_position(run, exactlog_group, topic):
     assert values(run("consume", topic, "-g", exactlog_group, "--from", "start")) == ["d"]
 
 
-def test_a_group_stops_before_an_end(run, exactlog_group, topic):
+def test_consume_with_a_group_stops_before_the_to_position(run, exactlog_group, topic):
     assert values(run("consume", topic, "-g", exactlog_group, "--to", "2")) == ["a", "b"]
     assert values(run("consume", topic, "-g", exactlog_group, "-o", "jsonl", "-f", "-n", 1)) == ["c"]
     assert run("group", "describe", exactlog_group).value["lag"] == 0

@@ -17,7 +17,7 @@ def partition(exactlog_broker, exactlog_topic):
 
 @pytest.fixture
 def produce(run, exactlog_broker, exactlog_topic):
-    """Appends values, each as a version of its own; returns the topic."""
+    """Return a function that appends each value in its own delta version and returns the topic."""
 
     def produce_values(*values):
         for value in values:
@@ -41,7 +41,7 @@ def test_inspect_works_while_the_broker_runs(run, produce, partition):
     assert uuid.UUID(described["topic_id"])
 
 
-def test_a_data_directory_is_described_partition_by_partition(run, tmp_path):
+def test_inspect_lists_each_partition_of_a_data_directory(run, tmp_path):
     with Broker(tmp_path) as broker:
         broker.create_topic("b", partitions=2)
         broker.create_topic("a")
@@ -56,7 +56,7 @@ def test_a_data_directory_is_described_partition_by_partition(run, tmp_path):
     assert run("log", "inspect", tmp_path, "-o", "table").out.splitlines()[0].startswith("TOPIC  PARTITION  VERSION")
 
 
-def test_versions_are_listed_the_newest_first(run, produce, partition):
+def test_versions_are_listed_newest_first(run, produce, partition):
     produce(b"a", b"b", b"c")
 
     rows = run("log", "versions", partition).value
@@ -78,7 +78,7 @@ def test_versions_respects_the_limit(run, produce, partition):
     assert [row["version"] for row in run("log", "versions", partition, "--all").value] == [3, 2, 1, 0]
 
 
-def test_records_are_read_as_of_now_a_version_or_a_time(run, produce, partition):
+def test_read_returns_records_as_of_now_a_version_or_a_time(run, produce, partition):
     produce(b"a", b"b", b"c")
     times = {row["version"]: row["timestamp"] for row in run("log", "versions", partition).value}
 
@@ -93,7 +93,7 @@ def test_records_are_read_as_of_now_a_version_or_a_time(run, produce, partition)
     assert read("--from", 1, "--to", 2) == ["b"]
 
 
-def test_all_partitions_of_a_data_directory_are_read(run, tmp_path):
+def test_read_covers_all_partitions_of_a_data_directory(run, tmp_path):
     with Broker(tmp_path) as broker:
         broker.create_topic("t", partitions=2)
         for partition in (0, 1):
@@ -115,7 +115,7 @@ def test_unknown_version_is_an_error(run, produce, partition):
     assert (ran.code, ran.error["code"]) == (3, "version-unknown")
 
 
-def test_a_path_without_a_table_is_an_error(run, tmp_path):
+def test_inspect_of_a_path_without_a_table_is_not_found(run, tmp_path):
     (tmp_path / "file").touch()
 
     for path in (tmp_path, tmp_path / "nowhere", tmp_path / "file"):
@@ -134,13 +134,13 @@ def test_corruption_has_its_own_error(run, tmp_path):
     assert (ran.code, ran.error["code"]) == (7, "damage")
 
 
-def test_a_path_without_a_table_prints_no_heading(run, tmp_path):
+def test_read_of_a_path_without_a_table_prints_no_heading(run, tmp_path):
     ran = run("log", "read", tmp_path, "-o", "table")
 
     assert (ran.code, ran.out) == (3, "")
 
 
-def test_a_time_before_the_table_was_made_is_an_error_that_names_the_oldest_version(run, produce, partition):
+def test_read_as_of_a_time_before_creation_names_the_oldest_version(run, produce, partition):
     produce(b"a")
 
     ran = run("log", "read", partition, "--as-of", "2001-01-01T00:00:00Z")

@@ -1,4 +1,4 @@
-"""`exactlog log verify`, `repair` and `vacuum` where a broker has left a commit journal."""
+"""`exactlog log verify`, `repair` and `vacuum` on a data directory that still has a commit journal."""
 
 import pytest
 
@@ -15,7 +15,7 @@ JOURNALED = {"is_journaled": True, "checkpoint_interval": 3}
 
 
 def left_behind(root):
-    """What a killed broker leaves: versions 0 to 6, and a committed round without a version."""
+    """Write the files of a killed broker: versions 0 to 6, and one group commit without a delta version."""
     disk = DataDirectory(OsFilesystem(), root=str(root), **JOURNALED)
     partition = disk.make()
     for batch in batches_of(6):
@@ -41,7 +41,7 @@ def root(tmp_path):
 
 @pytest.fixture
 def long_root(tmp_path, monkeypatch):
-    """The same, where the journal has none of the bytes: only where they are."""
+    """Like `root`, but the commit journal holds only the positions of the records, not their bytes."""
     monkeypatch.setattr(journal_engine, "DIRECT_BYTES_MIN", 1)
     left_behind(tmp_path)
     return tmp_path
@@ -60,7 +60,7 @@ def kinds(ran):
     return [finding["kind"] for table in ran.value["tables"] for finding in table["findings"]]
 
 
-def test_verify_takes_what_the_journal_has_for_what_is_there(run, root, partition):
+def test_verify_accepts_a_commit_file_that_is_only_in_the_commit_journal(run, root, partition):
     commit(partition, 2).unlink()
 
     for path in (root, partition):
@@ -70,7 +70,7 @@ def test_verify_takes_what_the_journal_has_for_what_is_there(run, root, partitio
     assert not commit(partition, 2).exists()
 
 
-def test_verify_of_one_partition_has_its_path_as_it_was_given(run, partition, monkeypatch):
+def test_verify_of_one_partition_reports_the_path_as_given(run, partition, monkeypatch):
     monkeypatch.chdir(partition)
 
     (table,) = run("log", "verify", ".").value["tables"]
@@ -81,7 +81,7 @@ def test_verify_of_one_partition_has_its_path_as_it_was_given(run, partition, mo
     )
 
 
-def test_a_damaged_journal_ends_verify_with_7_and_repair_changes_nothing(run, root, partition):
+def test_corrupt_commit_journal_exits_with_7_and_repair_changes_nothing(run, root, partition):
     journal = root / "journal" / print_journal_name(1)
     journal.write_bytes(bytes(journal.stat().st_size))
     leftover = partition / "_delta_log" / ".x.tmp"
@@ -95,7 +95,7 @@ def test_a_damaged_journal_ends_verify_with_7_and_repair_changes_nothing(run, ro
     assert leftover.exists()
 
 
-def test_repair_puts_the_journal_in_its_place_first(run, root, partition):
+def test_repair_replays_the_commit_journal_first(run, root, partition):
     document = commit(partition, 2).read_bytes()
     commit(partition, 2).unlink()
     (partition / "_delta_log" / ".x.tmp").write_bytes(b"")
@@ -109,7 +109,7 @@ def test_repair_puts_the_journal_in_its_place_first(run, root, partition):
     assert opened_values(root) == VALUES
 
 
-def test_a_dry_run_of_repair_changes_nothing(run, root, partition):
+def test_repair_dry_run_does_not_replay_the_commit_journal(run, root, partition):
     commit(partition, 2).unlink()
 
     ran = run("log", "repair", "--dry-run", root)
@@ -119,7 +119,7 @@ def test_a_dry_run_of_repair_changes_nothing(run, root, partition):
 
 
 @pytest.mark.parametrize("place", ["", "topic=orders-part=0"])
-def test_repair_cuts_nothing_off_that_is_committed_and_has_no_version_yet(run, long_root, place):
+def test_repair_keeps_committed_records_that_have_no_version_yet(run, long_root, place):
     size = (long_root / "topic=orders-part=0" / SEGMENT).stat().st_size
 
     ran = run("log", "repair", long_root / place)
@@ -129,7 +129,7 @@ def test_repair_cuts_nothing_off_that_is_committed_and_has_no_version_yet(run, l
     assert opened_values(long_root) == VALUES
 
 
-def test_vacuum_puts_the_journal_in_its_place_first(run, root, partition):
+def test_vacuum_replays_the_commit_journal_first(run, root, partition):
     commit(partition, 5).unlink()
 
     ran = run("log", "vacuum", partition, "--keep-versions", 2)

@@ -1,4 +1,4 @@
-"""`exactlog log compact`: what it is told, what it says, and what it leaves alone."""
+"""`exactlog log compact`: its options, its output, and the files that it must not change."""
 
 import os
 
@@ -30,7 +30,7 @@ COLUMNS = {
 
 @pytest.fixture
 def data_dir(tmp_path, run):
-    """Two compacted topics, one that is not, and what a group has committed; the broker has stopped."""
+    """The data directory of a stopped broker, with two compacted topics and one that is not compacted."""
     root = tmp_path / "data"
     with Broker(root) as broker, RawClient(broker.port) as raw:
         for name in ("keyed", "other"):
@@ -48,7 +48,7 @@ def names_in(directory):
     return sorted(path.relative_to(directory) for path in directory.rglob("*") if path.is_file())
 
 
-def test_the_compacted_topics_of_a_data_directory_are_compacted_and_no_other(run, data_dir):
+def test_compact_processes_only_topics_with_the_compact_policy(run, data_dir):
     plain = names_in(data_dir / "topic=plain-part=0")
 
     ran = run("log", "compact", data_dir)
@@ -67,7 +67,7 @@ def test_the_compacted_topics_of_a_data_directory_are_compacted_and_no_other(run
     assert run("log", "verify", data_dir, "--deep").code == 0
 
 
-def test_one_topic_or_one_partition_is_compacted_alone(run, data_dir, monkeypatch):
+def test_compact_can_select_one_topic_or_one_partition(run, data_dir, monkeypatch):
     assert [row["topic"] for row in run("log", "compact", data_dir, "--topic", "other").value] == ["other"]
     monkeypatch.chdir(data_dir / KEYED)
     assert [row["topic"] for row in run("log", "compact", ".").value] == ["keyed"]
@@ -79,7 +79,7 @@ def test_compact_prints_a_table(run, data_dir):
     assert [row.split()[0] for row in rows] == ["keyed", "other"]
 
 
-def test_a_dry_run_says_what_would_be_done_and_changes_nothing(run, data_dir):
+def test_dry_run_reports_the_real_result_and_changes_nothing(run, data_dir):
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file() and path.name != "lock"}
 
     trial = run("log", "compact", data_dir, "--dry-run")
@@ -93,7 +93,7 @@ def test_a_dry_run_says_what_would_be_done_and_changes_nothing(run, data_dir):
         assert trial_row["records_removed"] == real_row["records_removed"]
 
 
-def test_what_an_earlier_version_had_is_read_until_its_files_are_gone(run, data_dir):
+def test_version_before_compaction_is_readable_until_its_files_are_deleted(run, data_dir):
     version = open_table(data_dir / KEYED).snapshot().version
     assert run("log", "compact", data_dir, "--topic", "keyed").code == 0
 
@@ -118,19 +118,19 @@ def test_compact_of_a_locked_directory_fails_and_names_the_process(run, data_dir
 
 
 @pytest.mark.parametrize(("topic", "code", "error"), [("nobody", 3, "not-found"), ("plain", 2, "invalid-config")])
-def test_a_topic_that_is_not_there_or_not_compacted_is_an_error(run, data_dir, topic, code, error):
+def test_missing_or_uncompacted_topic_is_an_error(run, data_dir, topic, code, error):
     ran = run("log", "compact", data_dir, "--topic", topic)
     assert (ran.code, ran.error["code"]) == (code, error)
 
 
-def test_a_path_without_a_table_is_an_error_and_gets_no_lock(run, tmp_path):
+def test_path_without_a_table_is_not_found_and_gets_no_lock_file(run, tmp_path):
     for path in (tmp_path, tmp_path / "nowhere"):
         ran = run("log", "compact", path)
         assert (ran.code, ran.error["code"]) == (3, "not-found")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_damaged_partition_stays_as_it_was_and_the_others_are_done(run, data_dir):
+def test_corrupt_partition_is_left_unchanged_and_the_others_are_compacted(run, data_dir):
     log = min((data_dir / KEYED).glob("*.log"))
     content = bytearray(log.read_bytes())
     content[-1] ^= 1

@@ -1,4 +1,4 @@
-"""`exactlog log vacuum`: what it is told, what it says, and what it leaves alone."""
+"""`exactlog log vacuum`: its options, its output, and the files that it must not change."""
 
 import os
 
@@ -65,7 +65,7 @@ def test_vacuum_expires_old_versions_and_reports_them(run, data_dir, partition):
     assert len(names(data_dir / "topic=b-part=0")) == len(before), "another partition is not touched"
 
 
-def test_every_partition_of_a_data_directory_is_vacuumed(run, data_dir):
+def test_vacuum_covers_every_partition_of_a_data_directory(run, data_dir):
     rows = run("log", "vacuum", data_dir, "--keep-versions", 1).value
 
     assert [(row["topic"], row["oldest_version"]) for row in rows] == [("a", 10), ("b", 10)]
@@ -97,7 +97,7 @@ def test_vacuum_reports_why_nothing_expired(run, partition):
 
 
 @pytest.mark.parametrize("spelling", ["absolute", "relative", "with a slash", ".", "..", "its data directory"])
-def test_the_directory_may_be_named_in_any_way(run, data_dir, partition, monkeypatch, spelling):
+def test_vacuum_accepts_absolute_and_relative_paths(run, data_dir, partition, monkeypatch, spelling):
     """delta-rs #663: a vacuum of a relative path reported files and removed none."""
     directory, path = {
         "absolute": (data_dir, partition),
@@ -143,7 +143,7 @@ def test_keep_versions_is_required_and_at_least_one(run, partition, keep):
     assert names(partition) == before
 
 
-def test_a_path_without_a_table_is_an_error_and_gets_no_lock(run, tmp_path):
+def test_path_without_a_table_is_not_found_and_gets_no_lock_file(run, tmp_path):
     for path in (tmp_path, tmp_path / "nowhere"):
         ran = run("log", "vacuum", path, "--keep-versions", 1)
         assert (ran.code, ran.error["code"]) == (3, "not-found")
@@ -165,7 +165,7 @@ def test_corrupt_partition_is_skipped_and_the_others_are_vacuumed(run, data_dir,
     assert (alone.code, alone.error["code"], alone.out) == (7, "damage", "")
 
 
-def test_a_broker_starts_on_what_a_vacuum_left(run, tmp_path):
+def test_broker_starts_on_a_vacuumed_directory(run, tmp_path):
     with Broker(tmp_path, config={"delta.checkpoint.interval": 2, "delta.checkpoint.min.interval.ms": 0}) as broker:
         broker.create_topic("t")
         for number in range(9):

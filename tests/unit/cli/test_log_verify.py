@@ -17,7 +17,7 @@ SEGMENT = f"{0:020d}.log"
 
 @pytest.fixture
 def data_dir(run, tmp_path):
-    """A data directory that no broker runs on, with topic t of two partitions: one version in 0, two in 1."""
+    """The data directory of a stopped broker. Topic t has one record in partition 0 and two in partition 1."""
     with Broker(tmp_path / "data", config={"delta.checkpoint.min.interval.ms": 0}) as broker:
         broker.create_topic("t", partitions=2)
         for partition, value in ((0, b"a"), (1, b"b"), (1, b"c")):
@@ -114,7 +114,7 @@ def test_harmless_corruption_exits_with_7(run, partition):
     assert (ran.code, ran.value["damage"], ran.value["harmless"]) == (ExitCode.DAMAGE, 1, 1)
 
 
-def test_notes_alone_end_with_0(run, partition):
+def test_verify_exits_with_0_if_it_finds_only_notes(run, partition):
     leave_temporary_file(partition)
 
     ran = run("log", "verify", partition)
@@ -167,7 +167,7 @@ def test_partition_without_a_delta_log_is_corrupt(run, partition):
     assert [finding["kind"] for finding in ran.value["tables"][0]["findings"]] == ["delta-log-missing"]
 
 
-def test_a_data_directory_without_topics_can_be_verified(run, tmp_path):
+def test_data_directory_without_topics_can_be_verified(run, tmp_path):
     with Broker(tmp_path / "data"):
         pass
 
@@ -185,7 +185,7 @@ def test_unrelated_directory_is_not_found_and_is_left_unchanged(run, tmp_path, c
     assert [path.name for path in tmp_path.iterdir()] == ["something"]
 
 
-def test_a_missing_partition_of_the_catalog_is_found(run, data_dir):
+def test_verify_reports_a_partition_that_is_in_the_catalog_but_missing(run, data_dir):
     shutil.rmtree(data_dir / "topic=t-part=0")
 
     ran = run("log", "verify", data_dir)
@@ -213,7 +213,7 @@ def test_repair_reports_its_steps_and_the_result_verifies(run, data_dir, partiti
         assert [record["value"] for record in records] == ["b", "c"]
 
 
-def test_a_dry_run_says_the_same_and_changes_no_byte(run, data_dir, partition):
+def test_repair_dry_run_reports_the_same_steps_and_changes_nothing(run, data_dir, partition):
     leave_temporary_file(partition)
     before = content_of(data_dir)
 
@@ -255,7 +255,7 @@ def test_repair_table_lists_steps_and_remaining_corruption(run, data_dir, partit
     assert re.findall(r"\d+|to do|done", lines[-1]) == ["0", "done", "1"]
 
 
-def test_nothing_is_repaired_while_a_broker_runs(run, exactlog_broker, exactlog_topic):
+def test_repair_is_rejected_while_a_broker_runs(run, exactlog_broker, exactlog_topic):
     run("produce", exactlog_topic, stdin=b"a")
     directory = exactlog_broker.data_dir / f"topic={exactlog_topic}-part=0"
 

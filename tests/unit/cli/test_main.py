@@ -32,7 +32,7 @@ ALL_THAT_HELP_NEEDS = [
 @click.option("--raise", "kind", default="")
 @click.pass_obj
 def probe(settings, kind):
-    """Shows its settings, or fails."""
+    """Print the settings, or raise the requested error."""
     if kind == "error":
         raise DirectoryLockedError("d", owner_pid=4, owner_host="h")
     if kind == "os":
@@ -58,7 +58,7 @@ nested.add_command(probe, "probe")
 
 @pytest.fixture
 def run_probe(monkeypatch, capsys):
-    """Runs the root with commands of this module; returns exit code, standard output, standard error."""
+    """Return a function that runs the CLI with this module's commands and returns (exit code, stdout, stderr)."""
     lazy = {name: (__name__, f"Says {name}.") for name in ("probe", "own", "nested")}
     monkeypatch.setitem(sys.modules, __name__, sys.modules[__name__])
     monkeypatch.setattr(cli, "_lazy", lazy)
@@ -83,7 +83,7 @@ def test_version_and_help_import_nothing_but_the_command_line_itself(arguments):
     assert shown.stdout.splitlines()[-1] == f"[] {ALL_THAT_HELP_NEEDS}"
 
 
-def test_without_a_command_help_is_shown_naming_each_without_importing_any(run_probe):
+def test_help_without_a_command_lists_commands_without_importing_them(run_probe):
     code, out, _ = run_probe()
 
     assert code == 0
@@ -91,7 +91,7 @@ def test_without_a_command_help_is_shown_naming_each_without_importing_any(run_p
     assert "exactlog serve" in out
 
 
-def test_every_command_of_the_table_exists_and_is_explained():
+def test_every_registered_command_loads_and_has_a_summary():
     context = click.Context(cli)
     for name, (_, explanation) in COMMANDS.items():
         assert isinstance(cli.get_command(context, name), click.Command)
@@ -112,11 +112,11 @@ def test_global_options_are_accepted_anywhere(run_probe, arguments):
     assert (code, json.loads(out)) == (0, ["h:1", "jsonl", True, 2])
 
 
-def test_the_nearest_global_option_wins(run_probe):
+def test_innermost_global_option_wins(run_probe):
     assert json.loads(run_probe("-b", "h:1", "probe", "-b", "h:2")[1])[0] == "h:2"
 
 
-def test_json_is_short_for_the_output(run_probe):
+def test_json_flag_is_short_for_output_json(run_probe):
     assert json.loads(run_probe("probe", "--json")[1])[1] == "json"
     assert json.loads(run_probe("--json", "probe")[1])[1] == "json"
 
@@ -137,14 +137,14 @@ def test_command_option_overrides_a_global_option_of_the_same_name(run_probe):
     assert json.loads(run_probe("own", "-o", "json")[1]) == [False, "json"]
 
 
-def test_an_error_ends_with_its_exit_code_and_one_json_line(run_probe):
+def test_error_exits_with_its_code_and_prints_one_json_line(run_probe):
     code, out, err = run_probe("probe", "--raise", "error")
 
     assert (code, out) == (9, "")
     assert json.loads(err)["error"]["code"] == "directory-locked"
 
 
-def test_an_error_reads_as_text_where_a_table_was_asked_for(run_probe):
+def test_error_in_table_mode_prints_as_text(run_probe):
     code, _, err = run_probe("probe", "--raise", "error", "-o", "table")
 
     assert code == 9
@@ -155,7 +155,7 @@ def test_an_error_reads_as_text_where_a_table_was_asked_for(run_probe):
     assert "--data-dir" in hint
 
 
-def test_wrong_usage_ends_with_2(run_probe):
+def test_usage_error_exits_with_2(run_probe):
     code, out, err = run_probe("probe", "--nope")
 
     assert (code, out) == (2, "")
@@ -178,11 +178,11 @@ def test_os_error_is_reported_without_a_traceback(run_probe):
     assert json.loads(err)["error"]["message"] == "[Errno 13] Permission denied: '/srv/d'"
 
 
-def test_interruption_ends_with_130(run_probe):
+def test_interrupt_exits_with_130(run_probe):
     assert run_probe("probe", "--raise", "interrupt")[0] == 130
 
 
-def test_a_command_may_choose_its_exit_code(run_probe, monkeypatch):
+def test_command_return_value_is_the_exit_code(run_probe, monkeypatch):
     monkeypatch.setattr(probe, "callback", lambda kind: 7)
 
     assert run_probe("probe")[0] == 7
@@ -217,7 +217,7 @@ sys.exit(main(["flood"]))
     assert (shown.returncode, shown.stderr) == (0, "")
 
 
-def test_the_module_can_be_run():
+def test_main_module_can_be_run():
     shown = subprocess.run(
         [sys.executable, "-m", "exactlog.cli.main", "nope"], capture_output=True, text=True, check=False
     )
@@ -225,14 +225,14 @@ def test_the_module_can_be_run():
     assert shown.returncode == 2
 
 
-def test_tables_are_for_terminals(monkeypatch):
+def test_output_defaults_to_a_table_on_a_terminal(monkeypatch):
     settings = Settings()
     monkeypatch.setattr(main_module.sys.stdout, "isatty", lambda: True, raising=False)
 
     assert (settings.output_of_list(), settings.output_of_records()) == ("table", "table")
 
 
-def test_programs_get_json_for_lists_and_json_lines_for_records():
+def test_output_without_a_terminal_is_json_for_lists_and_jsonl_for_records():
     settings = Settings()
 
     assert (settings.output_of_list(), settings.output_of_records()) == ("json", "jsonl")
@@ -247,7 +247,7 @@ def test_quiet_suppresses_messages(capsys):
     assert (captured.out, captured.err) == ("", "y\n")
 
 
-def test_the_root_is_lazy():
+def test_root_command_loads_subcommands_lazily():
     assert isinstance(cli, LazyGroup)
 
 

@@ -24,7 +24,7 @@ def values(ran):
     return [row["value"] for row in ran.rows]
 
 
-def test_a_line_is_a_record(run, exactlog_topic):
+def test_produce_writes_one_record_per_line(run, exactlog_topic):
     ran = run("produce", exactlog_topic, stdin=b"a\n\nc")
 
     assert (ran.code, sum(row["records"] for row in ran.rows)) == (0, 3)
@@ -52,7 +52,7 @@ def test_produce_prints_ranges_as_a_table(run, exactlog_topic):
     ]
 
 
-def test_no_lines_are_no_records(run, exactlog_topic):
+def test_empty_input_produces_no_records(run, exactlog_topic):
     ran = run("produce", exactlog_topic)
 
     assert (ran.code, ran.out) == (0, "")
@@ -78,7 +78,7 @@ def test_equal_keys_share_a_partition_unless_one_is_named(run, wide_topic):
     assert {row["value"]: row["partition"] for row in rows if row["value"] in "45"} == {"4": 0, "5": 1}
 
 
-def test_what_is_consumed_can_be_produced_again(run, wide_topic, exactlog_broker):
+def test_consume_output_is_valid_produce_input(run, wide_topic, exactlog_broker):
     lines = [
         {"key": "k", "value": {"base64": "/wA="}, "headers": [["h", None]], "timestamp": 5, "partition": 2},
         {"value": None, "key": "t", "partition": 0},
@@ -121,7 +121,7 @@ def test_invalid_line_is_reported_with_its_number(run, exactlog_topic):
 
 
 def test_lines_before_an_invalid_line_are_written_and_counted(run, exactlog_topic):
-    ran = run("produce", exactlog_topic, "--json", stdin=b'{}\n{"value":1}')  # the end of a line sends it
+    ran = run("produce", exactlog_topic, "--json", stdin=b'{}\n{"value":1}')  # the newline flushes the first record
 
     assert ran.code == 8
     assert "1 records" in ran.error["message"]
@@ -139,7 +139,7 @@ def test_missing_partition_is_an_error(run, exactlog_topic):
 
 
 class FailingClient:
-    """Acknowledges the first batch, not the second."""
+    """A fake client that acknowledges the first batch and fails the second."""
 
     def __init__(self):
         self.batches = 0
@@ -151,7 +151,7 @@ class FailingClient:
         return tuple(ProducedRecord(0, offset) for offset in range(len(records)))
 
 
-async def test_an_error_after_some_records_says_how_many_are_written():
+async def test_error_after_some_records_reports_the_written_count():
     options = RecordOptions("t", None, None, (), Compression.NONE, is_json=True)
     lines = io.BytesIO(b'{"partition":0}\n{"partition":0}\n{"partition":1}\n')
 
@@ -184,7 +184,7 @@ def test_consume_stops_at_the_initial_end_and_respects_bounds(run, exactlog_topi
     assert values(run("consume", exactlog_topic, "--from", 3, "--to", 1)) == []
 
 
-def test_reading_by_time(run, exactlog_topic):
+def test_consume_accepts_times_as_bounds(run, exactlog_topic):
     lines = [{"value": str(hour), "timestamp": hour * 3_600_000} for hour in range(1, 4)]
     run("produce", exactlog_topic, "--json", stdin="\n".join(map(json.dumps, lines)).encode())
 
@@ -236,7 +236,7 @@ def test_invalid_address_is_an_error(run):
     assert (ran.code, ran.error["code"]) == (2, "invalid-url")
 
 
-def test_a_broker_that_cannot_be_reached_is_unavailable(run, monkeypatch):
+def test_unreachable_broker_gives_an_unavailable_error(run, monkeypatch):
     monkeypatch.setattr(client_module, "DEADLINE_MS", 1)
 
     ran = run("-b", "127.0.0.1:1", "topic", "list")

@@ -1,4 +1,4 @@
-"""`exactlog produce --txn` without a broker: which records go into which transaction, and how these end."""
+"""`exactlog produce --txn` with a fake client: how records are split into transactions, and how those end."""
 
 import pytest
 
@@ -12,7 +12,7 @@ LINES = b"a\nb\nc\nd\ne\n"
 
 
 class NotingClient:
-    """A client and its transactional producer, which note what is asked of them; `endings` are raised by ends."""
+    """A fake client and transactional producer that logs calls. Commits and aborts raise `endings` in order."""
 
     def __init__(self, *endings):
         self.log = []
@@ -69,7 +69,7 @@ def ranges(ran):
     return [(row["first_offset"], row["last_offset"], row["outcome"]) for row in ran.rows]
 
 
-def test_all_lines_are_one_transaction(produce):
+def test_all_lines_are_written_in_one_transaction(produce):
     client = NotingClient()
 
     ran = produce(client)
@@ -88,13 +88,13 @@ def test_all_lines_are_one_transaction(produce):
     assert produce(NotingClient(), "-o", "table").out.splitlines()[1].split() == ["0", "0", "4", "5", "committed"]
 
 
-def test_without_a_line_there_is_no_transaction(produce):
+def test_empty_input_starts_no_transaction(produce):
     client = NotingClient()
 
     assert (produce(client, stdin=b"").out, client.log) == ("", ["left", "left"])
 
 
-def test_a_batch_is_a_transaction(produce):
+def test_batch_option_commits_one_transaction_per_batch(produce):
     client = NotingClient()
 
     assert ranges(produce(client, "--batch", 2)) == [(0, 1, "committed"), (3, 4, "committed"), (6, 6, "committed")]
@@ -128,7 +128,7 @@ def test_abort_after_aborts_and_stops(produce, options, expected, outcome):
     assert (ran.code, done(client), ranges(ran)) == (0, expected, outcome)
 
 
-def test_lines_that_name_partitions_go_there_in_the_same_transaction(produce):
+def test_lines_for_different_partitions_share_one_transaction(produce):
     client = NotingClient()
 
     ran = produce(client, "--json", stdin=b'{"value":"a","partition":1}\n{"value":"b","partition":0}\n')
@@ -137,7 +137,7 @@ def test_lines_that_name_partitions_go_there_in_the_same_transaction(produce):
     assert [(row["partition"], row["records"]) for row in ran.rows] == [(0, 1), (1, 1)]
 
 
-def test_a_fenced_producer_ends_with_4(produce):
+def test_fenced_producer_exits_with_4(produce):
     client = NotingClient(ProducerFencedError(ErrorCode.PRODUCER_FENCED, "taken over"))
 
     ran = produce(client)

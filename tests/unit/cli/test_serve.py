@@ -59,14 +59,14 @@ class FakeNode:
 
 @pytest.fixture
 def collector():
-    """With nothing frozen; afterwards it collects as often as before."""
+    """Unfreeze the garbage collector, and restore its thresholds after the test."""
     threshold = gc.get_threshold()
     gc.unfreeze()
     yield
     gc.set_threshold(*threshold)
 
 
-def test_what_a_broker_begins_with_is_not_searched_for_garbage_and_the_rest_rarely(collector):
+def test_collect_rarely_freezes_startup_objects_and_raises_the_threshold(collector):
     gc.set_threshold(700, 10, 10)
     collect_rarely()
 
@@ -74,7 +74,7 @@ def test_what_a_broker_begins_with_is_not_searched_for_garbage_and_the_rest_rare
     assert gc.get_threshold() == (10_000, 10, 10)
 
 
-def test_what_is_garbage_all_the_same_goes(collector):
+def test_collect_rarely_still_collects_cycles(collector):
     collect_rarely()
     gone = []
 
@@ -95,7 +95,7 @@ def announced(node, config, *, settings=None, is_ready_printed=True):
     announce(node, config, settings or Settings(), is_ready_printed=is_ready_printed)
 
 
-async def test_the_node_is_served_until_asked_to_stop():
+async def test_node_runs_until_a_stop_is_requested():
     node, requests, shown = FakeNode(), StopRequests(), []
 
     def on_ready(ready):
@@ -106,7 +106,7 @@ async def test_the_node_is_served_until_asked_to_stop():
     assert (node.done, shown) == (["start", "stop"], [node])
 
 
-async def test_asked_while_it_starts_it_stops_once_started():
+async def test_stop_request_during_startup_stops_the_node_after_startup():
     node, requests = FakeNode(), StopRequests()
     requests.request()
 
@@ -114,7 +114,7 @@ async def test_asked_while_it_starts_it_stops_once_started():
     assert node.done == ["start", "stop"]
 
 
-async def test_asked_twice_it_does_not_wait_for_the_end():
+async def test_second_stop_request_kills_a_node_that_is_stopping():
     class StubbornNode(FakeNode):
         async def stop(self):
             self.done.append("stop")
@@ -127,7 +127,7 @@ async def test_asked_twice_it_does_not_wait_for_the_end():
     assert node.done == ["start", "stop", "kill"]
 
 
-async def test_asked_twice_while_it_starts_it_gives_up_the_start():
+async def test_second_stop_request_during_startup_kills_the_node():
     class SlowNode(FakeNode):
         async def start(self):
             self.done.append("start")
@@ -141,7 +141,7 @@ async def test_asked_twice_while_it_starts_it_gives_up_the_start():
     assert node.done == ["start", "kill"]
 
 
-async def test_a_node_that_stops_by_itself_is_an_error_with_the_reason():
+async def test_node_that_stops_itself_raises_an_error_with_the_reason():
     class FailingNode(FakeNode):
         async def wait_stopped(self):
             raise NodeStoppedError("a sync failed: No space left on device")
@@ -150,7 +150,7 @@ async def test_a_node_that_stops_by_itself_is_an_error_with_the_reason():
         await serve_until_signalled(FailingNode(), StopRequests(), lambda _: None)
 
 
-async def test_whatever_goes_wrong_while_it_runs_the_node_is_let_go():
+async def test_error_while_serving_kills_the_node():
     node = FakeNode()
 
     def on_ready(_):
@@ -161,7 +161,7 @@ async def test_whatever_goes_wrong_while_it_runs_the_node_is_let_go():
     assert node.done == ["start", "kill"]
 
 
-async def test_a_directory_that_cannot_be_used_is_named():
+async def test_unusable_data_directory_is_named_in_the_error():
     node = FakeNode(fault=PermissionError(13, "Permission denied", "/srv/d"))
 
     with pytest.raises(CannotStartError, match="Permission denied: /srv/d") as caught:
@@ -169,7 +169,7 @@ async def test_a_directory_that_cannot_be_used_is_named():
     assert "--data-dir" in caught.value.hint
 
 
-def test_the_ready_line_says_where_and_how_the_broker_runs():
+def test_ready_line_has_the_address_and_settings():
     line = ready_line(FakeNode(), BrokerConfig(data_dir=Path("d"), flush_mode="none"))
 
     assert json.loads(line) == {
@@ -187,7 +187,7 @@ def test_the_ready_line_says_where_and_how_the_broker_runs():
     assert json.loads(ready_line(FakeNode(), BrokerConfig()))["data_dir"] is None
 
 
-def test_people_are_told_on_standard_error_and_programs_on_standard_output(capsys):
+def test_announce_prints_text_to_stderr_and_json_to_stdout(capsys):
     announced(FakeNode(), BrokerConfig(data_dir=Path("d")))
 
     captured = capsys.readouterr()
@@ -196,7 +196,7 @@ def test_people_are_told_on_standard_error_and_programs_on_standard_output(capsy
     assert re.search(r"\bd\b.*\bcommit\b", captured.err)
 
 
-def test_nothing_is_printed_on_standard_output_unasked(capsys):
+def test_announce_prints_nothing_to_stdout_without_print_ready(capsys):
     announced(FakeNode(), BrokerConfig(), is_ready_printed=False)
 
     captured = capsys.readouterr()
@@ -204,7 +204,7 @@ def test_nothing_is_printed_on_standard_output_unasked(capsys):
     assert "in memory" in captured.err
 
 
-def test_an_address_no_client_can_connect_to_is_warned_of(capsys):
+def test_wildcard_host_without_advertised_gives_a_warning(capsys):
     announced(FakeNode(), BrokerConfig(host="0.0.0.0"))
     assert "--advertised" in capsys.readouterr().err
 
@@ -212,19 +212,19 @@ def test_an_address_no_client_can_connect_to_is_warned_of(capsys):
     assert "--advertised" not in capsys.readouterr().err
 
 
-def test_an_assignment_is_key_and_value():
+def test_assignment_splits_at_the_first_equals_sign():
     assert split_assignment("flush.mode = none=x") == ("flush.mode", " none=x")
 
 
 @pytest.mark.parametrize("assignment", ["flush.mode", "=x", ""])
-def test_what_is_no_assignment_is_refused(assignment):
+def test_malformed_assignment_is_rejected(assignment):
     with pytest.raises(InvalidUsageError, match="key=value"):
         split_assignment(assignment)
 
 
 @pytest.fixture
 def nodes(monkeypatch):
-    """The nodes that `exactlog serve` made; each stops the broker as soon as it is ready."""
+    """The fake nodes that `exactlog serve` created. The command returns as soon as a node is ready."""
     made = []
 
     def make(config):
@@ -262,12 +262,12 @@ def test_flags_reach_the_configuration(nodes, tmp_path):
     )
 
 
-def test_without_a_flag_the_directory_is_the_default_one(nodes):
+def test_data_directory_defaults_to_exactlog_data(nodes):
     assert main(["serve"]) == 0
     assert nodes[0].config.data_dir == Path("exactlog-data")
 
 
-def test_a_flag_for_memory_goes_before_a_directory_in_the_environment(nodes, monkeypatch):
+def test_in_memory_flag_overrides_a_data_directory_in_the_environment(nodes, monkeypatch):
     monkeypatch.setenv("EXACTLOG_DATA_DIR", "d")
 
     main(["serve", "--in-memory"])
@@ -275,7 +275,7 @@ def test_a_flag_for_memory_goes_before_a_directory_in_the_environment(nodes, mon
     assert nodes[0].config.data_dir is None
 
 
-def test_a_flag_for_a_directory_goes_before_memory_in_the_environment(nodes, monkeypatch):
+def test_data_dir_flag_overrides_in_memory_in_the_environment(nodes, monkeypatch):
     monkeypatch.setenv("EXACTLOG_IN_MEMORY", "true")
 
     main(["serve", "--data-dir", "d"])
@@ -293,7 +293,7 @@ def test_a_flag_for_a_directory_goes_before_memory_in_the_environment(nodes, mon
         (["--config", "no.toml"], r"no\.toml"),
     ],
 )
-def test_a_wrong_command_line_ends_with_2_and_starts_nothing(nodes, capsys, arguments, message):
+def test_invalid_command_line_exits_with_2_and_starts_nothing(nodes, capsys, arguments, message):
     assert main(["serve", *arguments]) == 2
     assert re.search(message, json.loads(capsys.readouterr().err)["error"]["message"])
     assert nodes == []
@@ -311,7 +311,7 @@ def test_a_wrong_command_line_ends_with_2_and_starts_nothing(nodes, capsys, argu
         ),
     ],
 )
-def test_a_wrong_fault_point_ends_with_2_and_starts_nothing(nodes, monkeypatch, capsys, value, message):
+def test_invalid_fault_point_exits_with_2_and_starts_nothing(nodes, monkeypatch, capsys, value, message):
     monkeypatch.setenv("EXACTLOG_KILL_AT", value)
 
     assert main(["serve"]) == 2
@@ -319,7 +319,7 @@ def test_a_wrong_fault_point_ends_with_2_and_starts_nothing(nodes, monkeypatch, 
     assert nodes == []
 
 
-def test_a_misspelled_fault_point_names_the_nearest(nodes, monkeypatch, capsys):
+def test_misspelled_fault_point_gets_a_suggestion(nodes, monkeypatch, capsys):
     monkeypatch.setenv("EXACTLOG_KILL_AT", "storage.create.before_renam")
 
     main(["serve"])
@@ -328,7 +328,7 @@ def test_a_misspelled_fault_point_names_the_nearest(nodes, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize(("value", "at"), [("storage.create.before_rename", 1), ("storage.create.before_rename:3", 3)])
-def test_a_served_broker_kills_itself_the_nth_time_it_reaches_the_fault_point(nodes, monkeypatch, capsys, value, at):
+def test_broker_kills_itself_the_nth_time_it_reaches_the_fault_point(nodes, monkeypatch, capsys, value, at):
     monkeypatch.setenv("EXACTLOG_KILL_AT", value)
     kills = []
     monkeypatch.setattr(os, "kill", lambda *call: kills.append(call))
@@ -345,14 +345,14 @@ def test_a_served_broker_kills_itself_the_nth_time_it_reaches_the_fault_point(no
     assert re.search(rf"SIGKILL.*storage\.create\.before_rename:{at}", capsys.readouterr().err)
 
 
-def test_without_a_fault_point_nothing_is_armed(nodes, monkeypatch, capsys):
+def test_empty_fault_point_variable_arms_nothing(nodes, monkeypatch, capsys):
     monkeypatch.setenv("EXACTLOG_KILL_AT", "")
 
     assert main(["serve"]) == 0
     assert "SIGKILL" not in capsys.readouterr().err
 
 
-async def test_a_locked_directory_ends_with_its_own_error():
+async def test_locked_directory_raises_directory_locked_error():
     node = FakeNode(fault=DirectoryLockedError("d", owner_pid=7, owner_host="h"))
 
     with pytest.raises(DirectoryLockedError):

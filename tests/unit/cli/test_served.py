@@ -1,4 +1,4 @@
-"""The command line as processes: what a shell sees."""
+"""The command line run as real processes, with signals, pipes and exit codes."""
 
 import json
 import signal
@@ -13,7 +13,7 @@ PATIENCE_S = 60
 
 @pytest.fixture
 def start(tmp_path, clean_environment):
-    """Starts `exactlog serve` in a directory of its own; returns the process and its ready line."""
+    """Return a function that starts `exactlog serve` in `tmp_path` and returns the process and its ready line."""
     served = []
 
     def start_broker(*arguments):
@@ -40,7 +40,7 @@ def run(*arguments, stdin=""):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_served_broker_says_where_it_is_and_stops_when_told(start, tmp_path, number):
+def test_serve_prints_its_address_and_stops_on_a_signal(start, tmp_path, number):
     process, ready = start("--data-dir", "data")
 
     assert ready["event"] == "ready"
@@ -53,7 +53,7 @@ def test_a_served_broker_says_where_it_is_and_stops_when_told(start, tmp_path, n
     assert ready["bootstrap_servers"] in err
 
 
-def test_records_survive_a_stop_and_a_start(start):
+def test_records_survive_a_restart(start):
     process, ready = start("--data-dir", "data")
     assert run("-b", ready["bootstrap_servers"], "topic", "create", "orders").returncode == 0
     assert run("-b", ready["bootstrap_servers"], "produce", "orders", stdin="a\nb\n").returncode == 0
@@ -67,7 +67,7 @@ def test_records_survive_a_stop_and_a_start(start):
     assert again["cluster_id"] == ready["cluster_id"]
 
 
-def test_a_directory_in_use_ends_with_9_and_names_its_owner(start, tmp_path):
+def test_locked_directory_exits_with_9_and_names_the_owning_process(start, tmp_path):
     process, ready = start("--data-dir", "data")
 
     second = run("serve", "--port", "0", "--data-dir", ready["data_dir"])
@@ -76,7 +76,7 @@ def test_a_directory_in_use_ends_with_9_and_names_its_owner(start, tmp_path):
     assert f"process {process.pid}" in json.loads(second.stderr)["error"]["message"]
 
 
-def test_an_address_in_use_is_told(start):
+def test_port_in_use_fails_with_cannot_listen(start):
     _, ready = start("--in-memory")
 
     second = run("serve", "--in-memory", "--port", str(ready["port"]))
@@ -85,7 +85,7 @@ def test_an_address_in_use_is_told(start):
     assert json.loads(second.stderr)["error"]["code"] == "cannot-listen"
 
 
-def test_a_directory_that_cannot_be_made_is_told(tmp_path, clean_environment):
+def test_data_directory_that_is_a_file_fails_with_cannot_start(tmp_path, clean_environment):
     (tmp_path / "file").touch()
 
     served = run("serve", "--port", "0", "--data-dir", str(tmp_path / "file"))
@@ -94,7 +94,7 @@ def test_a_directory_that_cannot_be_made_is_told(tmp_path, clean_environment):
     assert json.loads(served.stderr)["error"]["code"] == "cannot-start"
 
 
-def test_following_is_interrupted_with_130_after_printing_what_came(start):
+def test_follow_prints_new_records_and_exits_with_130_on_interrupt(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])
     run(*broker, "produce", "orders", stdin="a\n")
@@ -111,7 +111,7 @@ def test_following_is_interrupted_with_130_after_printing_what_came(start):
     assert (follower.returncode, out, err.strip()) == (130, "", "")
 
 
-def test_producing_from_a_pipe_sends_lines_as_they_come_and_can_be_interrupted(start):
+def test_produce_from_a_pipe_sends_lines_as_they_arrive_and_can_be_interrupted(start):
     _, ready = start("--in-memory")
     with subprocess.Popen(
         [*EXACTLOG, "-b", ready["bootstrap_servers"], "produce", "orders"],
@@ -130,7 +130,7 @@ def test_producing_from_a_pipe_sends_lines_as_they_come_and_can_be_interrupted(s
     assert producer.returncode == 130
 
 
-def test_a_reader_that_has_enough_ends_consuming_quietly(start):
+def test_consume_exits_quietly_when_its_output_pipe_closes(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])
     run(*broker, "produce", "orders", stdin="x" * 1_000 + "\n")
@@ -146,7 +146,7 @@ def test_a_reader_that_has_enough_ends_consuming_quietly(start):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_member_that_is_told_to_stop_commits_what_it_printed_and_leaves(start, number):
+def test_group_member_commits_printed_records_and_leaves_on_a_signal(start, number):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])
     run(*broker, "produce", "orders", stdin="a\nb\n")
@@ -165,7 +165,7 @@ def test_a_member_that_is_told_to_stop_commits_what_it_printed_and_leaves(start,
     assert (described["state"], described["lag"]) == ("Empty", 0)
 
 
-def test_a_member_whose_reader_has_gone_leaves_and_commits_nothing_that_nobody_got(start):
+def test_group_member_with_a_closed_output_pipe_leaves_without_committing(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])
     run(*broker, "produce", "orders", stdin="x\n" * 20_000)
@@ -182,7 +182,7 @@ def test_a_member_whose_reader_has_gone_leaves_and_commits_nothing_that_nobody_g
     assert (described["state"], described["offsets"]) == ("Empty", [])
 
 
-def test_the_environment_configures_a_broker_and_a_wrong_variable_is_named(start, monkeypatch, tmp_path):
+def test_environment_configures_the_broker_and_an_unknown_variable_is_named(start, monkeypatch, tmp_path):
     monkeypatch.setenv("EXACTLOG_FLUSH_MODE", "none")
     _, ready = start("--in-memory")
     assert ready["flush_mode"] == "none"

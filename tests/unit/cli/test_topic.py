@@ -11,7 +11,7 @@ def name():
     return f"topic-{uuid.uuid4().hex[:8]}"
 
 
-def test_a_created_topic_is_listed_and_described(run, name):
+def test_created_topic_is_listed_and_described(run, name):
     created = run("topic", "create", name, "-p", 3, "-c", "retention.ms=60000").value
 
     assert (created["topic"], created["partitions"], created["created"]) == (name, 3, True)
@@ -83,7 +83,7 @@ def test_unknown_setting_is_rejected_with_a_suggestion(run, name):
     assert re.search(r"retention\.ms\b", ran.error["message"])
 
 
-def test_a_setting_must_be_an_assignment(run, name):
+def test_setting_without_a_value_is_a_usage_error(run, name):
     assert run("topic", "create", name, "-c", "retention.ms").code == 2
 
 
@@ -101,7 +101,7 @@ def test_alter_adds_partitions_and_sets_and_unsets_configuration(run, name):
 
 
 @pytest.mark.parametrize("options", [["-p", 3], ["-c", "retention.ms=60000"]])
-def test_one_thing_of_a_topic_can_be_altered_alone(run, name, options):
+def test_alter_accepts_partitions_or_configuration_alone(run, name, options):
     run("topic", "create", name)
 
     assert run("topic", "alter", name, *options).code == 0
@@ -111,7 +111,7 @@ def test_alter_without_options_is_a_usage_error(run, exactlog_topic):
     assert run("topic", "alter", exactlog_topic).code == 2
 
 
-def test_a_topic_does_not_shrink(run, name):
+def test_alter_cannot_reduce_the_partition_count(run, name):
     run("topic", "create", name, "-p", 3)
 
     ran = run("topic", "alter", name, "-p", 2)
@@ -135,7 +135,7 @@ def test_partly_failed_alter_reports_the_completed_part(run, name):
     assert run("topic", "alter", name, "-c", "retention.msec=1").code == 1
 
 
-def test_a_deleted_topic_is_gone(run, exactlog_topic):
+def test_deleted_topic_is_not_found(run, exactlog_topic):
     assert run("topic", "delete", exactlog_topic, "--yes").value == {"topic": exactlog_topic, "deleted": True}
 
     ran = run("topic", "describe", exactlog_topic)

@@ -1,4 +1,4 @@
-"""`exactlog txn` without a broker: what it makes of what a cluster says."""
+"""`exactlog txn` with a fake client: how it interprets and prints the cluster's responses."""
 
 import re
 
@@ -39,7 +39,7 @@ def finished(transactional_id="pay", **fields):
 
 
 class ToldClient:
-    """A cluster of one topic with two partitions, whose state is what a test says."""
+    """A fake client for a cluster with one topic of two partitions. The test supplies the state."""
 
     def __init__(self, *transactions, active=None, committed=None):
         self.transactions = {found.transactional_id: found for found in transactions}
@@ -105,7 +105,7 @@ class ToldClient:
 
 @pytest.fixture
 def told(run, monkeypatch):
-    """Runs the command line against what a test says."""
+    """Return a function that runs `exactlog txn` with a fake client."""
 
     def run_told(client, *arguments):
         monkeypatch.setattr(client_module, "connect", lambda url, settings: client)
@@ -145,7 +145,7 @@ def test_transactions_are_listed_with_filters(told):
     assert told(ToldClient(), "list", "--duration", "soon").code == 2
 
 
-def test_only_an_open_transaction_has_times():
+def test_transaction_row_has_times_only_while_the_transaction_is_open():
     assert transaction_row(transaction(), now_ms=NOW) == {
         "transactional_id": "pay",
         "state": "Ongoing",
@@ -194,7 +194,7 @@ def test_describe_lists_partitions_and_waiting_groups(told):
     assert partitions.splitlines()[2].split() == ["orders", "0", "4", "4", "9", "waiting"]
 
 
-def test_an_id_without_an_open_transaction_is_described_without_partitions(told):
+def test_id_without_an_open_transaction_is_described_without_partitions(told):
     assert told(ToldClient(finished()), "describe", "pay").value["partitions"] == []
     assert told(ToldClient(), "describe", "pay").code == 3
 
@@ -275,7 +275,7 @@ def test_find_hanging_without_results_reports_the_partition_count(told):
 
 
 class UnaskedClient(ToldClient):
-    """A cluster whose coordinator cannot be asked."""
+    """A fake client whose transaction coordinator is unavailable."""
 
     async def list_transactions(self, **filters):
         error = UnavailableError("list transactions: gave up")
@@ -326,7 +326,7 @@ def test_abort_by_id_requires_yes_and_keeps_the_timeout(told):
 
 
 @pytest.mark.parametrize(("state", "has_hint"), [("CompleteCommit", False), ("PrepareCommit", True)])
-def test_an_id_without_an_ongoing_transaction_keeps_its_producer(told, state, has_hint):
+def test_abort_without_an_ongoing_transaction_does_not_fence_the_producer(told, state, has_hint):
     client = ToldClient(transaction(state=state))
 
     ran = told(client, "abort", "pay", "--yes")
@@ -336,7 +336,7 @@ def test_an_id_without_an_ongoing_transaction_keeps_its_producer(told, state, ha
 
 
 @pytest.mark.parametrize(("known", "sent"), [(None, 0), (2, 2)])
-def test_a_hanging_transaction_is_aborted_where_it_begins(told, known, sent):
+def test_hanging_transaction_is_aborted_by_its_start_offset(told, known, sent):
     client = ToldClient(active={A: producing(4, coordinator_epoch=known)}, committed={"waiting": {A: 4}})
 
     ran = told(client, "abort", "orders:0", "--start-offset", 4)
@@ -382,7 +382,7 @@ def test_invalid_arguments_are_rejected(told):
 # --- watch ----------------------------------------------------------------------------------------------------
 
 
-def test_a_change_is_a_row_with_the_state_before():
+def test_change_row_includes_the_previous_state():
     before = {"pay": transaction(), "bill": finished("bill"), "old": finished("old")}
     after = {"pay": finished(), "bill": finished("bill", coordinator="c:9092"), "new": transaction("new")}
 
@@ -398,7 +398,7 @@ def test_a_change_is_a_row_with_the_state_before():
 @pytest.mark.parametrize(
     "change", [{"producer_epoch": 4}, {"producer_id": 8}, {"started_at_ms": 1}, {"partitions": (A, B)}]
 )
-def test_another_transaction_in_the_same_state_is_a_change(change):
+def test_new_transaction_in_the_same_state_counts_as_a_change(change):
     assert len(changes({"pay": transaction()}, {"pay": transaction(**change)}, now_ms=NOW)) == 1
     assert changes({"pay": transaction()}, {"pay": transaction()}, now_ms=NOW) == []
 
@@ -422,7 +422,7 @@ def test_live_table_lists_open_transactions_oldest_first():
 
 
 class SeenEnoughError(Exception):
-    """Raised where a test has seen what it wanted to see."""
+    """Raised by a test to end the watch loop."""
 
 
 async def test_watch_writes_changes_between_polls():
@@ -451,7 +451,7 @@ async def test_watch_with_ids_describes_only_those_ids():
     assert (rows, client.done) == (["bill"], [])
 
 
-def test_a_terminal_is_drawn_over_in_place(told, monkeypatch):
+def test_watch_on_a_terminal_redraws_in_place(told, monkeypatch):
     client = ToldClient(transaction())
     looked = []
 
@@ -484,7 +484,7 @@ def test_watch_without_a_terminal_prints_one_line_per_change(told, monkeypatch):
     assert (first.split()[1:], second.split()[1:]) == (["Ongoing", "3", "1", "pay"], ["(forgotten)", "3", "1", "pay"])
 
 
-def test_an_error_of_a_broker_ends_the_command_with_its_code(told):
+def test_broker_error_sets_the_exit_code(told):
     class Refusing(ToldClient):
         async def list_transactions(self, **filters):
             raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)

@@ -1,4 +1,4 @@
-"""What came back against what was sent."""
+"""The demo's comparison of received records with sent records."""
 
 from demo.flight_table import Flight
 from demo.flights import Comparison, compare
@@ -6,11 +6,11 @@ from demo.flights import Comparison, compare
 A, B, C = Flight(b"a", b"1"), Flight(b"a", b"2"), Flight(None, b"1")
 
 
-def test_the_same_records_in_another_order_are_the_same() -> None:
+def test_record_order_is_ignored() -> None:
     assert compare([A, B, B, C], [B, C, B, A]) == Comparison(duplicates=0, missing=0, unexpected=0)
 
 
-def test_a_record_that_came_too_often_is_a_duplicate() -> None:
+def test_record_received_too_many_times_is_a_duplicate() -> None:
     assert compare([A, B], [A, B, B, B]) == Comparison(duplicates=2, missing=0, unexpected=0)
 
 

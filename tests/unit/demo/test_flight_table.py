@@ -1,4 +1,4 @@
-"""The flights as records, from a table made here."""
+"""Conversion of flights to records, using a small generated table."""
 
 import io
 import json
@@ -30,7 +30,7 @@ def make_archive(folder: Path) -> Path:
     return path
 
 
-def test_a_row_becomes_a_json_record_keyed_by_the_tail_number(tmp_path: Path) -> None:
+def test_row_becomes_a_json_record_keyed_by_tail_number(tmp_path: Path) -> None:
     first, _ = read_flights(make_archive(tmp_path))
 
     assert first.key == b"N14228"

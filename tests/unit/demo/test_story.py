@@ -1,4 +1,4 @@
-"""How the demo tells how far it is."""
+"""The demo's progress and step output."""
 
 import io
 
@@ -20,7 +20,7 @@ def test_progress_without_a_terminal_prints_lines() -> None:
     assert out.getvalue() == "   read 4 of 4 (100%)\n"
 
 
-def test_on_a_terminal_progress_is_a_bar_that_moves() -> None:
+def test_progress_on_a_terminal_draws_a_bar() -> None:
     out = Terminal()
     progress = Story(out).progress("read", total=4)
 

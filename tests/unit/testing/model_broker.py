@@ -1,7 +1,7 @@
-"""A naive Kafka in one class: what is right about transactions, and, by name, what can be wrong about them.
+"""A simple model of Kafka transactions, with named mutations that inject bugs.
 
-It carries out one call at a time. Markers are written one partition after the other, between calls, so that there are
-moments at which a transaction is decided and not everywhere ended.
+The model executes one call at a time. It writes markers between calls, one partition at a time, so a transaction can be
+prepared while some of its partitions have no marker yet.
 """
 
 from random import Random
@@ -53,7 +53,7 @@ class Log:
 
 
 class Entry:
-    """A transactional id."""
+    """The coordinator's state for one transactional id."""
 
     def __init__(self, producer_id):
         self.producer_id = producer_id
@@ -62,11 +62,11 @@ class Entry:
         self.places = set()
         self.to_mark = []
         self.is_commit = None
-        self.ended_by = -1  # the epoch of the producer whose transaction was last
+        self.ended_by = -1  # the producer epoch of the last ended transaction
 
 
 class ModelBroker:
-    """A `System`. Each mutation happens with that likelihood where it can."""
+    """A `System` whose mutation, if it has one, occurs with probability `likelihood` at each opportunity."""
 
     def __init__(self, *, transaction_version=2, mutation=None, seed=0, likelihood=0.5):
         assert mutation is None or mutation in MUTATIONS
@@ -77,13 +77,13 @@ class ModelBroker:
         self.chance = Random(f"model {seed}")
         self.logs = {OFFSETS: Log()}
         self.entries = {}
-        self.offsets = {}  # (group, place) -> (offset, position in the log of offsets)
-        self.pending = {}  # producer id -> {(group, place): (offset, position)}
+        self.offsets = {}  # (group, partition) -> (offset, position in the offsets log)
+        self.pending = {}  # producer id -> {(group, partition): (offset, position)}
         self.next_producer_id = 1000
         self.life = 0
-        self.held = {}  # place -> batch that is to be overtaken
+        self.held = {}  # partition -> batch that is held back for reordering
 
-    # --- the port ---------------------------------------------------------------------------------------------------
+    # --- the System interface ---------------------------------------------------------------------------------------
 
     def create_topic(self, name, partition_count):
         for index in range(partition_count):
@@ -155,7 +155,7 @@ class ModelBroker:
     # --- the coordinator --------------------------------------------------------------------------------------------
 
     def work_on_markers(self, *, all_of=None):
-        """Writes some of the markers that are due; all of them, of one."""
+        """Write some of the pending markers at random, and all pending markers of the entry `all_of`."""
         for entry in self.entries.values():
             while entry.to_mark and (entry is all_of or self.chance.random() < 0.4):
                 self.mark(entry, entry.to_mark.pop())
@@ -336,7 +336,7 @@ class ModelBroker:
         return NONE
 
     def append_perhaps_later(self, log, call):
-        """Mostly at once; where records are reordered, a batch waits for its successor of the same producer."""
+        """Append the batch. The reordering mutation may hold it back until after the partition's next batch."""
         held = self.held.pop(call.place, None)
         if held is None:
             if call.producer.producer_id >= 0 and self.goes_wrong("records are reordered"):

@@ -1,4 +1,4 @@
-"""What can be wrong about the model of a broker."""
+"""Bugs that can be injected into the model broker."""
 
 MUTATIONS = {
     "a marker is lost": {"missing-marker"},
@@ -37,6 +37,6 @@ MUTATIONS = {
     "replay loses an offset": {"lost-offset", "stale-offset"},
     "replay changes a batch": {"replay-differs"},
 }
-"""What can be wrong, and what shows it; one of the kinds at least."""
+"""Each mutation and the finding kinds that reveal it. The checker must report at least one of them."""
 
 AFTER_A_CRASH = {name for name in MUTATIONS if name.startswith("replay")}

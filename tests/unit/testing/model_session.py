@@ -1,10 +1,10 @@
-"""A connection to the model of a broker."""
+"""A connection to the model broker."""
 
 from contextlib import suppress
 
 
 class ModelSession:
-    """Carries a call out when it is sent, or when its answer is read, or, once dropped, perhaps never."""
+    """A session that executes a call when it is sent or when its response is read. A dropped call may never run."""
 
     def __init__(self, broker):
         self.broker = broker

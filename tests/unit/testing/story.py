@@ -1,4 +1,4 @@
-"""Histories written by hand, a line at a time."""
+"""A builder for small histories that tests pass to the checker."""
 
 from exactlog.testing import check
 from exactlog.testing.history import join
@@ -31,7 +31,7 @@ PID = 7
 
 
 def data(offset, *values, pid=PID, epoch=0, sequence=-1, is_transactional=True, leader_epoch=0):
-    """A batch of a transaction."""
+    """Return a transactional batch."""
     return Batch(
         base_offset=offset,
         last_offset=offset + len(values) - 1,
@@ -45,17 +45,17 @@ def data(offset, *values, pid=PID, epoch=0, sequence=-1, is_transactional=True, 
 
 
 def plain(offset, *values):
-    """A batch of nobody's."""
+    """Return a batch without a producer id."""
     return data(offset, *values, pid=-1, epoch=-1, is_transactional=False)
 
 
 def idempotent(offset, *values, pid=PID, epoch=0, sequence=0):
-    """A batch of an idempotent producer."""
+    """Return a batch from an idempotent producer."""
     return data(offset, *values, pid=pid, epoch=epoch, sequence=sequence, is_transactional=False)
 
 
 def marker(offset, kind, *, pid=PID, epoch=1, coordinator_epoch=0, leader_epoch=0):
-    """A marker; with transactions of version 2 its epoch is one above that of the data."""
+    """Return a marker. In transaction version 2, its epoch is one higher than the epoch of the data."""
     return Batch(
         base_offset=offset,
         last_offset=offset,
@@ -77,14 +77,14 @@ def abort(offset, **fields):
 
 
 class Story:
-    """What happened; each method is a request and its outcome, unless it is told to leave that for later."""
+    """A history builder. Most methods add a request and its outcome; `ask` and `answer` add them separately."""
 
     def __init__(self):
         self.events = []
         self.op = 0
 
     def ask(self, kind, **fields):
-        """A request whose outcome comes later, or never."""
+        """Add a request without its outcome, and return its operation number."""
         self.op += 1
         self.events.append(kind(op=self.op, worker=fields.pop("worker", "w"), **fields))
         return self.op
@@ -148,7 +148,7 @@ class Story:
         return self.answer(EndOffsetRead, op, offset=offset)
 
     def log(self, *batches, of=0, start=None, end=None, stable=None, is_final=True, topic="t"):
-        """A reading of a log; the high watermark is behind the last batch, the last stable offset there too."""
+        """Add a read of a log. The high watermark and last stable offset default to the end of the last batch."""
         first = batches[0].base_offset if batches else 0
         end = (batches[-1].next_offset if batches else 0) if end is None else end
         op = self.ask(ReadLog, topic=topic, partition=of, is_final=is_final)
@@ -166,11 +166,11 @@ class Story:
 
     @property
     def kinds(self):
-        """What is found."""
+        """The finding kinds that the checker reports for this history."""
         return {str(kind) for kind in self.report().kinds}
 
 
 def transaction(*values, at=0, is_commit=True, **fields):
-    """A story of one transaction in one partition, without the reading of its log."""
+    """Return a history with one transaction in one partition, and no read of the log."""
     story = Story().init().begin("a", **fields).send(*values, at=at, within="a")
     return story.end("a", is_commit=is_commit)

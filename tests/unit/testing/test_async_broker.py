@@ -1,4 +1,4 @@
-"""The asynchronous twin does what `Broker` does, and neither blocks nor is blocked."""
+"""`AsyncBroker` mirrors `Broker`, does not block the caller's event loop, and keeps serving if that loop blocks."""
 
 import asyncio
 import inspect
@@ -16,7 +16,7 @@ def public(kind):
     return {name: member for name, member in vars(kind).items() if not name.startswith("_")}
 
 
-def test_it_has_the_names_of_its_twin_with_their_parameters_and_documentation():
+def test_async_broker_has_the_methods_signatures_and_docstrings_of_broker():
     ours, theirs = public(AsyncBroker), public(Broker)
 
     assert ours.keys() == theirs.keys()
@@ -27,7 +27,7 @@ def test_it_has_the_names_of_its_twin_with_their_parameters_and_documentation():
         assert ours[name].__doc__ == method.__doc__
 
 
-async def test_what_is_written_is_read_and_outlives_a_crash():
+async def test_records_survive_a_kill_and_restart():
     async with AsyncBroker() as broker:
         address = broker.bootstrap_servers
         await broker.create_topic("orders", partitions=2)
@@ -52,7 +52,7 @@ async def test_what_is_written_is_read_and_outlives_a_crash():
     assert not directory.exists()
 
 
-async def test_a_synchronous_client_that_blocks_the_loop_is_served():
+async def test_synchronous_client_that_blocks_the_loop_is_served():
     async with AsyncBroker(config={"in.memory": True}) as broker:
         producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
         producer.produce("orders", b"v")
@@ -61,7 +61,7 @@ async def test_a_synchronous_client_that_blocks_the_loop_is_served():
         assert "topic orders: 0: 0 to 1" in await broker.describe()
 
 
-async def test_errors_reach_who_awaits():
+async def test_errors_reach_the_awaiting_caller():
     async with AsyncBroker(config={"in.memory": True}) as broker:
         await broker.create_topic("orders")
         with pytest.raises(KafkaError) as caught:
@@ -70,7 +70,7 @@ async def test_errors_reach_who_awaits():
     assert caught.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
 
 
-async def test_a_producer_is_refused_by_order_and_comes_again():
+async def test_producer_retries_after_an_injected_error():
     async with AsyncBroker(config={"in.memory": True}) as broker:
         await broker.create_topic("orders")
         async with aiokafka.AIOKafkaProducer(
@@ -83,7 +83,7 @@ async def test_a_producer_is_refused_by_order_and_comes_again():
 
 
 class SlowNode:
-    """Begins to start and goes on when it may; any port."""
+    """A fake node whose `start` blocks until the test sets `may_go_on`."""
 
     port, bootstrap_servers, stop_reason = 4711, "127.0.0.1:4711", None
 
@@ -99,7 +99,7 @@ class SlowNode:
         self.done.append("stop")
 
 
-async def test_one_that_is_cancelled_while_it_starts_is_stopped_again():
+async def test_broker_cancelled_during_startup_is_stopped():
     node = SlowNode()
 
     async def use():
@@ -116,14 +116,14 @@ async def test_one_that_is_cancelled_while_it_starts_is_stopped_again():
     assert node.done == ["start", "stop"]
 
 
-async def test_what_was_begun_is_finished_before_anything_else_begins_however_often_it_is_cancelled():
+async def test_startup_finishes_before_stop_despite_repeated_cancellation():
     node = SlowNode()
     broker = AsyncBroker(make_node=lambda *_: node)
     starting = asyncio.create_task(broker.start())
     await asyncio.to_thread(node.begun.wait)
     for _ in range(3):
         starting.cancel()
-        for _ in range(5):  # turns of the loop in which it could end
+        for _ in range(5):  # give the task event loop iterations in which it could finish
             await asyncio.sleep(0)
     is_left_alone = starting.done()
     node.may_go_on.set()

@@ -10,7 +10,7 @@ from exactlog.testing.loop_thread import LoopDiedError
 
 
 class FakeNode:
-    """Records what is done to it; `port` 0 becomes 4711."""
+    """A fake node that records its calls. Port 0 becomes 4711."""
 
     def __init__(self, config, clock):
         self.config, self.clock = config, clock
@@ -54,7 +54,7 @@ def make_node(nodes):
     return make
 
 
-def test_a_broker_runs_inside_the_with_statement(nodes, make_node):
+def test_broker_runs_inside_the_with_statement(nodes, make_node):
     with Broker(make_node=make_node) as broker:
         assert broker.bootstrap_servers == "127.0.0.1:4711"
         assert broker.port == 4711
@@ -64,7 +64,7 @@ def test_a_broker_runs_inside_the_with_statement(nodes, make_node):
     assert nodes[0].done == ["start", "stop"]
 
 
-def test_configuration_is_given_by_keys_and_plain_values(nodes, make_node):
+def test_configuration_accepts_dotted_keys_and_python_values(nodes, make_node):
     with Broker(
         config={"flush.mode": "none", "num.partitions": 3, "auto.create.topics.enable": False}, make_node=make_node
     ):
@@ -78,14 +78,14 @@ def test_invalid_configuration_is_rejected_with_its_source(make_node):
         Broker(config={"flush.mod": "none"}, make_node=make_node)
 
 
-def test_the_environment_does_not_reach_a_test_broker(nodes, make_node, monkeypatch):
+def test_environment_does_not_configure_a_test_broker(nodes, make_node, monkeypatch):
     monkeypatch.setenv("EXACTLOG_NUM_PARTITIONS", "7")
 
     with Broker(make_node=make_node):
         assert nodes[0].config.num_partitions == 1
 
 
-def test_a_temporary_directory_outlives_kill_and_restart_and_is_removed_at_the_end(nodes, make_node):
+def test_temporary_directory_survives_kill_and_restart_and_is_removed_on_exit(nodes, make_node):
     with Broker(make_node=make_node) as broker:
         directory = broker.data_dir
         broker.kill()
@@ -98,14 +98,14 @@ def test_a_temporary_directory_outlives_kill_and_restart_and_is_removed_at_the_e
     assert [node.done for node in nodes] == [["start", "kill"], ["start", "stop"]]
 
 
-def test_a_directory_that_was_given_stays(make_node, tmp_path):
+def test_explicit_data_directory_is_kept(make_node, tmp_path):
     with Broker(tmp_path, make_node=make_node) as broker:
         assert broker.data_dir == tmp_path
 
     assert (tmp_path / "lock").exists()
 
 
-def test_in_memory_there_is_no_directory(make_node, nodes):
+def test_in_memory_broker_has_no_data_directory(make_node, nodes):
     with Broker(config={"in.memory": True}, make_node=make_node) as broker:
         assert broker.data_dir is None
         assert nodes[0].config.data_dir is None
@@ -145,7 +145,7 @@ def test_broker_that_shut_itself_down_reports_why_until_restarted(nodes, make_no
         assert broker.metrics() == {"exactlog_topics": 2.0}
 
 
-def test_a_broker_that_was_never_started_says_so(make_node):
+def test_broker_that_was_never_started_raises_not_running(make_node):
     broker = Broker(make_node=make_node)
 
     with pytest.raises(BrokerNotRunningError):
@@ -174,7 +174,7 @@ def test_timers_run_before_and_after_the_clock_moves(nodes, make_node):
     assert after - before >= 3_600_000
 
 
-def test_the_clock_can_be_moved_while_no_broker_runs(nodes, make_node):
+def test_clock_can_be_advanced_while_the_broker_is_stopped(nodes, make_node):
     broker = Broker(make_node=make_node)
     broker.clock.advance_ms(1_000)
     with broker:

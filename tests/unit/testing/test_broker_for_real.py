@@ -26,7 +26,7 @@ async def consume(broker, topic):
         return [found.record.value async for found in client.consume({place: start.offset}, ends={place: end.offset})]
 
 
-async def test_a_created_topic_can_be_written_and_read():
+async def test_created_topic_accepts_records_and_has_its_configuration():
     with Broker() as broker:
         broker.create_topic("orders", partitions=2, config={"segment.bytes": 1_000_000})
         await produce(broker, "orders", b"a")
@@ -38,7 +38,7 @@ async def test_a_created_topic_can_be_written_and_read():
     assert {config.value for config in described.configs if not config.is_default} == {"1000000"}
 
 
-def test_a_topic_that_cannot_be_created_is_an_error(exactlog_broker, exactlog_topic):
+def test_create_topic_raises_for_a_duplicate_name_or_unknown_setting(exactlog_broker, exactlog_topic):
     with pytest.raises(KafkaError) as caught:
         exactlog_broker.create_topic(exactlog_topic)
     assert caught.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
@@ -47,7 +47,7 @@ def test_a_topic_that_cannot_be_created_is_an_error(exactlog_broker, exactlog_to
         exactlog_broker.create_topic("fresh", config={"segment.byte": 1})
 
 
-async def test_what_was_acknowledged_survives_a_crash_and_the_address_stays():
+async def test_acknowledged_records_and_the_address_survive_a_crash():
     with Broker() as broker:
         address = broker.bootstrap_servers
         broker.create_topic("orders")
@@ -60,7 +60,7 @@ async def test_what_was_acknowledged_survives_a_crash_and_the_address_stays():
         assert await consume(broker, "orders") == [b"a", b"b"]
 
 
-async def test_a_killed_broker_does_not_listen():
+async def test_killed_broker_does_not_listen():
     with Broker() as broker:
         broker.kill()
 
@@ -68,7 +68,7 @@ async def test_a_killed_broker_does_not_listen():
             pass
 
 
-async def test_records_survive_a_restart_in_the_directory_that_was_given(tmp_path):
+async def test_records_survive_a_restart_in_an_explicit_directory(tmp_path):
     with Broker(tmp_path) as broker:
         broker.create_topic("orders")
         await produce(broker, "orders", b"a")
@@ -79,7 +79,7 @@ async def test_records_survive_a_restart_in_the_directory_that_was_given(tmp_pat
         assert await consume(broker, "orders") == [b"a"]
 
 
-async def test_in_memory_a_restart_forgets():
+async def test_in_memory_broker_loses_its_topics_on_restart():
     with Broker(config={"in.memory": True}) as broker:
         broker.create_topic("orders")
         assert broker.metrics()["exactlog_topics"] == 1
@@ -87,12 +87,12 @@ async def test_in_memory_a_restart_forgets():
         assert broker.metrics()["exactlog_topics"] == 0
 
 
-def test_two_brokers_do_not_share_a_directory(tmp_path):
+def test_second_broker_on_the_same_directory_is_rejected(tmp_path):
     with Broker(tmp_path), pytest.raises(DirectoryLockedError):
         Broker(tmp_path).start()
 
 
-async def test_the_brokers_time_can_be_moved():
+async def test_advancing_the_clock_changes_log_append_time():
     with Broker() as broker:
         broker.create_topic("orders", config={"message.timestamp.type": "LogAppendTime"})
         broker.clock.advance_ms(10 * 365 * 86_400_000)
@@ -104,7 +104,7 @@ async def test_the_brokers_time_can_be_moved():
     assert abs(record.timestamp_ms - broker.clock.now_ms()) < 3_600_000
 
 
-def test_what_a_broker_holds_can_be_read():
+def test_describe_summarizes_topics_and_groups():
     with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
         for number in range(12):
             raw.create_topic(f"topic-{number}", partitions=10)
@@ -126,7 +126,7 @@ def test_what_a_broker_holds_can_be_read():
     assert "  group idle: Empty, no members\n    committed: orders-0 0" in text
 
 
-def test_many_brokers_run_side_by_side():
+def test_several_brokers_run_independently():
     with Broker() as one, Broker() as other:
         one.create_topic("mine")
 

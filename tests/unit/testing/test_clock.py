@@ -11,13 +11,13 @@ class StandingClock:
         return 5
 
 
-def test_an_unmoved_clock_shows_real_time():
+def test_clock_shows_real_time_until_it_is_advanced():
     clock = MovableClock(StandingClock())
 
     assert (clock.now_ms(), clock.monotonic_ms()) == (1_000, 5)
 
 
-def test_moving_it_moves_both_times_forward():
+def test_advance_moves_wall_and_monotonic_time():
     clock = MovableClock(StandingClock())
 
     clock.advance_ms(60_000)

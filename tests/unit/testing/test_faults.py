@@ -19,7 +19,7 @@ def test_crash_points_are_listed_with_descriptions():
     assert listed["storage.create.after_rename"] == CREATE_AFTER_RENAME.description
 
 
-def test_an_exception_is_raised_at_the_point_and_only_within_the_block():
+def test_armed_point_raises_its_exception_only_within_the_block():
     with armed(CREATE_AFTER_RENAME.name, Crash("here"), at=2) as order:
         CREATE_AFTER_RENAME.reach()
         assert not order.has_fired
@@ -30,7 +30,7 @@ def test_an_exception_is_raised_at_the_point_and_only_within_the_block():
     CREATE_AFTER_RENAME.reach()
 
 
-def test_a_function_is_called_at_the_point():
+def test_armed_point_calls_its_function():
     called = []
     with armed(CREATE_AFTER_RENAME.name, lambda: called.append(1)):
         CREATE_AFTER_RENAME.reach()

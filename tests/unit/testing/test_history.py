@@ -36,7 +36,7 @@ def send(op, value="x"):
     return Send(op=op, worker="w", topic="t", partition=0, values=(value,))
 
 
-def test_a_history_has_a_header_and_a_line_for_each_event(path):
+def test_history_has_a_header_and_one_line_per_event(path):
     with Recorder(path) as recorder:
         op = recorder.request(send(recorder.next_op()))
         recorder.outcome(Sent(op=op, base_offset=0))
@@ -50,7 +50,7 @@ def test_a_history_has_a_header_and_a_line_for_each_event(path):
     ]
 
 
-def test_a_request_and_its_outcome_are_put_together_with_their_lines(path):
+def test_load_joins_each_request_with_its_outcome_and_line_numbers(path):
     with Recorder(path) as recorder:
         recorder.request(send(1))
         recorder.request(send(2, "y"))
@@ -71,7 +71,7 @@ def test_request_without_an_outcome_is_unknown(path):
     assert [(found.is_unknown, found.ended) for found in load(path).operations] == [(True, NEVER)] * 2
 
 
-def test_what_is_recorded_is_in_the_file_before_the_recorder_is_closed(path):
+def test_events_are_written_before_the_recorder_is_closed(path):
     recorder = Recorder(path)
     recorder.request(send(1))
 
@@ -79,7 +79,7 @@ def test_what_is_recorded_is_in_the_file_before_the_recorder_is_closed(path):
     recorder.close()
 
 
-def test_lines_of_many_threads_stay_whole(path):
+def test_concurrent_threads_write_whole_lines(path):
     with Recorder(path) as recorder:
 
         def work():
@@ -133,7 +133,7 @@ def test_unknown_fields_are_ignored():
     assert decode_event(b'{"type":"note","text":"a","colour":"red"}', number=1) == Note(text="a")
 
 
-def test_every_request_has_an_outcome_and_every_kind_of_line_its_own_type():
+def test_event_types_have_unique_tags_and_every_request_has_an_outcome_type():
     kinds = [*Event.__args__, Header]
 
     assert len({kind.__struct_config__.tag for kind in kinds}) == len(kinds)
@@ -151,11 +151,11 @@ def test_every_request_has_an_outcome_and_every_kind_of_line_its_own_type():
         ),
     ],
 )
-def test_an_event_is_read_as_it_was_written(event):
+def test_event_round_trips(event):
     assert decode_event(encode_event(event), number=1) == event
 
 
-def test_the_page_of_the_format_shows_a_history_that_can_be_read():
+def test_format_page_example_is_a_valid_history():
     page = (PROJECT / "docs" / "formats" / "history_format.md").read_text()
     shown = page.split("```json\n")[1].split("```")[0]
     events = [decode_event(line, number=number) for number, line in enumerate(shown.encode().splitlines(), start=1)]
@@ -164,7 +164,7 @@ def test_the_page_of_the_format_shows_a_history_that_can_be_read():
     assert join(enumerate(events[1:], start=2)).operations
 
 
-def test_the_page_of_the_format_names_every_field():
+def test_format_page_documents_every_field():
     page = (PROJECT / "docs" / "formats" / "history_format.md").read_text()
     named = [
         (kind.__struct_config__.tag, field.encode_name)

@@ -40,7 +40,7 @@ def _raise_system_exit():
     raise SystemExit(3)
 
 
-def test_work_is_done_on_the_loops_own_thread(loop_thread):
+def test_work_runs_on_the_loop_thread(loop_thread):
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
 
@@ -63,7 +63,7 @@ def test_cancelled_work_does_not_count_as_loop_death(loop_thread):
     assert loop_thread.call(name_of_thread) == "loop-under-test"
 
 
-def test_a_loop_that_dies_under_the_work_fails_it_and_names_the_cause(loop_thread, deaths):
+def test_loop_death_fails_the_running_call_and_chains_the_cause(loop_thread, deaths):
     with pytest.raises(LoopDiedError, match="loop-under-test") as caught:
         loop_thread.call(die)
 
@@ -87,7 +87,7 @@ def test_call_from_the_loop_thread_is_rejected(loop_thread):
         loop_thread.call(call_from_the_loop)
 
 
-def test_closing_ends_the_thread_without_a_death(deaths):
+def test_close_ends_the_thread_without_calling_on_death(deaths):
     thread = LoopThread("closed", on_death=lambda: deaths.append("died"))
 
     thread.close()
@@ -139,11 +139,11 @@ def test_blocked_thread_is_reported_and_abandoned(monkeypatch, deaths):
 
     with pytest.raises(StalledError, match="in block"):
         thread.call(block, timeout_s=1)
-    thread.close()  # returns all the same
+    thread.close()  # returns although the thread is still blocked
     may_go_on.set()
 
 
-def test_without_uvloop_the_loop_is_asyncios_own(monkeypatch):
+def test_event_loop_falls_back_to_asyncio_without_uvloop(monkeypatch):
     monkeypatch.setitem(sys.modules, "uvloop", None)
 
     loop = new_event_loop()

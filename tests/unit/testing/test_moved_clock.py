@@ -1,4 +1,4 @@
-"""When the clock of a broker is moved, what it waits for by its clock ends."""
+"""Advancing a broker's clock fires its timeouts."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def raw(broker):
         yield client
 
 
-def test_a_long_poll_ends(broker, raw):
+def test_long_poll_times_out(broker, raw):
     topic = raw.create_topic()
     raw.produce(topic, batch_of(b"v"))
     fetches = RequestCount(broker, "Fetch")
@@ -37,7 +37,7 @@ def test_a_long_poll_ends(broker, raw):
     assert (told.error_code, told.high_watermark, len(told.records)) == (0, 1, 0)
 
 
-def test_a_member_that_has_not_been_heard_of_is_expelled(broker, raw):
+def test_member_without_heartbeats_is_removed(broker, raw):
     form_group(Member(raw, "group"))
 
     broker.clock.advance_ms(SESSION_TIMEOUT_MS - 10_000)
@@ -47,7 +47,7 @@ def test_a_member_that_has_not_been_heard_of_is_expelled(broker, raw):
     assert describe(raw, "group").members == ()
 
 
-def test_a_rebalance_that_waits_for_a_member_ends_without_it(broker, raw):
+def test_rebalance_completes_without_a_silent_member(broker, raw):
     with RawClient(broker.port) as other_raw:
         silent, comes = Member(raw, "group"), Member(other_raw, "group")
         form_group(silent)
@@ -60,7 +60,7 @@ def test_a_rebalance_that_waits_for_a_member_ends_without_it(broker, raw):
         assert [member.member_id for member in comes.joined.members] == [comes.member_id]
 
 
-def test_a_connection_that_was_quiet_for_too_long_is_closed(broker, raw):
+def test_idle_connection_is_closed(broker, raw):
     raw.create_topic()
 
     broker.clock.advance_ms(60_000)
@@ -71,7 +71,7 @@ def test_a_connection_that_was_quiet_for_too_long_is_closed(broker, raw):
     assert raw.is_closed()
 
 
-def test_records_that_are_too_old_go(broker):
+def test_retention_deletes_expired_records(broker):
     with RawClient(broker.port) as raw:
         topic = raw.create_topic(retention_ms=60_000, segment_bytes=1_048_576)
         raw.produce(topic, batch_of(b"old", timestamp_ms=broker.clock.now_ms()))

@@ -22,7 +22,7 @@ print(sorted((set(sys.modules) - before) & set({HEAVY!r})))
     assert shown.stdout.strip() == "[]"
 
 
-def test_the_package_knows_its_names_without_importing_them():
+def test_package_imports_its_modules_lazily():
     program = "import exactlog.testing, sys; print('exactlog.testing.broker' in sys.modules)"
 
     shown = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
@@ -30,7 +30,7 @@ def test_the_package_knows_its_names_without_importing_them():
     assert shown.stdout.strip() == "False"
 
 
-def test_a_name_the_package_does_not_have_is_an_attribute_error():
+def test_unknown_package_attribute_raises_attribute_error():
     import exactlog.testing
 
     with pytest.raises(AttributeError, match="'Breaker'"):
@@ -39,7 +39,7 @@ def test_a_name_the_package_does_not_have_is_an_attribute_error():
 
 @pytest.fixture
 def run_suite(tmp_path):
-    """Runs a suite of somebody else; gives what pytest prints."""
+    """Return a function that runs pytest on a user's test file and returns the output."""
 
     def run(text, *options):
         suite = tmp_path / "test_suite.py"
@@ -56,7 +56,7 @@ def run_suite(tmp_path):
 WITHOUT_ASYNC_PLUGINS = ("-p", "no:asyncio", "-p", "no:anyio")
 
 
-def test_the_fixtures_work_in_a_suite_of_somebody_else(run_suite):
+def test_fixtures_work_in_a_users_test_suite(run_suite):
     shown = run_suite(
         """
 import pytest
@@ -80,7 +80,7 @@ def test_names_differ(exactlog_topic, exactlog_group):
     assert "3 passed" in shown, shown
 
 
-def test_the_tests_of_the_documentation_pass(run_suite):
+def test_documented_example_tests_pass(run_suite):
     page = (PROJECT / "docs" / "testing-your-app.md").read_text()
     examples = [block.text for block in blocks(page) if "def test_" in block.text]
 
@@ -88,7 +88,7 @@ def test_the_tests_of_the_documentation_pass(run_suite):
     assert len(examples) == 3
 
 
-def test_faults_are_ordered_from_the_shared_broker_and_end_with_their_test(run_suite):
+def test_faults_fixture_uses_the_shared_broker_and_is_cleared_after_each_test(run_suite):
     shown = run_suite(
         """
 def test_order(exactlog_broker, exactlog_faults):
@@ -104,7 +104,7 @@ def test_next(exactlog_broker):
     assert "2 passed" in shown, shown
 
 
-def test_the_clock_is_that_of_a_broker_of_the_tests_own(run_suite):
+def test_clock_fixture_advances_only_the_per_test_broker(run_suite):
     shown = run_suite(
         """
 import time
@@ -125,7 +125,7 @@ def test_next(exactlog_own_broker):
 
 
 @pytest.mark.slow
-def test_every_worker_of_xdist_has_a_broker_of_its_own(run_suite):
+def test_each_xdist_worker_has_its_own_broker(run_suite):
     shown = run_suite(
         """
 import pytest
@@ -142,7 +142,7 @@ def test_worker(exactlog_broker, exactlog_topic, worker_id, n):
     assert "4 passed" in shown, shown
 
 
-def test_a_test_that_fails_is_shown_with_what_its_broker_holds(run_suite):
+def test_failure_report_includes_the_brokers_state(run_suite):
     shown = run_suite(
         """
 def test_fails(exactlog_broker):

@@ -1,4 +1,4 @@
-"""What a test orders happens to the requests it names, once for each, and to nobody else."""
+"""An injected fault applies once to each request that it matches, and to no other request."""
 
 import re
 import threading
@@ -49,7 +49,7 @@ def topic(raw):
 
 
 def produce_one(broker, topic, value=b"v", **config):
-    """Sends one record as a user would; gives the error it ended with."""
+    """Produce one record with a real client, and return its delivery error or None."""
     errors = []
     producer = Producer(
         {
@@ -71,7 +71,7 @@ def end_of(raw, topic):
     return raw.list_offset(topic, -1).offset
 
 
-# --- what real clients make of it -----------------------------------------------------------------------------------
+# --- behavior of real clients ---------------------------------------------------------------------------------------
 
 
 def test_producer_rejected_twice_delivers_exactly_once(broker, raw, topic):
@@ -103,14 +103,14 @@ def test_batch_retried_after_a_lost_response_is_deduplicated(broker, raw, topic,
     assert end_of(raw, topic) == 1
 
 
-def test_without_idempotence_the_same_loss_is_a_duplicate(broker, raw, topic):
+def test_batch_retried_after_a_lost_response_is_duplicated_without_idempotence(broker, raw, topic):
     with broker.faults.drop_response("Produce", times=1):
         assert produce_one(broker, topic, **{"enable.idempotence": False}) is None
 
     assert end_of(raw, topic) == 2
 
 
-def test_a_consumer_whose_fetch_is_dropped_comes_again(broker, raw, topic):
+def test_consumer_retries_a_dropped_fetch(broker, raw, topic):
     raw.produce(topic, batch_of(b"v"))
     consumer = Consumer(
         {
@@ -139,7 +139,7 @@ def test_consumer_with_a_fetch_session_continues_after_errors(broker, raw, topic
     assert next(consumer).value == b"before"
     with broker.faults.fail("Fetch", ErrorCode.NOT_LEADER_OR_FOLLOWER, topic=topic.name, times=3) as fault:
         while fault.hits < 3:
-            assert consumer.poll(timeout_ms=10) == {}  # it fetches in here only
+            assert consumer.poll(timeout_ms=10) == {}  # kafka-python fetches only inside poll()
         raw.produce(topic, batch_of(b"after"))
         assert next(consumer).value == b"after"
     consumer.close()
@@ -156,7 +156,7 @@ def test_failed_metadata_response_still_lists_the_broker(broker, raw, topic):
     assert [(found.name, found.error_code) for found in answer.topics] == [(topic.name, ErrorCode.LEADER_NOT_AVAILABLE)]
 
 
-# --- which requests -------------------------------------------------------------------------------------------------
+# --- request selection ----------------------------------------------------------------------------------------------
 
 
 def test_fault_applies_to_one_api(broker, raw, topic):
@@ -167,7 +167,7 @@ def test_fault_applies_to_one_api(broker, raw, topic):
 
 
 @pytest.mark.parametrize("version", [12, BY_ID])
-def test_a_topic_is_known_by_its_name_and_by_its_id(broker, raw, topic, version):
+def test_topic_filter_matches_requests_by_name_and_by_id(broker, raw, topic, version):
     other = raw.create_topic()
     broker.faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, topic=topic.name)
 
@@ -204,7 +204,7 @@ def test_fault_can_select_by_predicate(broker, raw, topic):
     assert produce_one(broker, topic) is None
 
 
-def test_a_function_that_fails_closes_the_connection_and_is_logged(broker, raw, topic, caplog):
+def test_predicate_that_raises_closes_the_connection_and_is_logged(broker, raw, topic, caplog):
     broker.faults.fail("Produce", ErrorCode.INVALID_RECORD, when=lambda request: request.no_such_field)
 
     with pytest.raises(ConnectionClosed):
@@ -230,7 +230,7 @@ def test_session_fetch_matches_all_partitions_of_its_session(broker, raw, topic)
     assert first.session_id != 0
     assert fault.hits == 1
     assert refused.error_code == ErrorCode.NONE
-    assert refused.session_id == 0  # a client opens another one then
+    assert refused.session_id == 0  # the client then opens a new session
     assert refused.responses[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
@@ -239,7 +239,7 @@ def fields_of_fetch(topic):
     return {"topics": asked.topics, "max_bytes": asked.max_bytes}
 
 
-# --- how long -------------------------------------------------------------------------------------------------------
+# --- fault lifetime -------------------------------------------------------------------------------------------------
 
 
 def test_fault_lasts_for_its_block(broker, raw, topic):
@@ -289,14 +289,14 @@ def test_faults_survive_a_broker_crash():
             assert raw.ask(ListGroupsRequest(), 4).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
 
 
-def test_two_brokers_do_not_disturb_each_other(broker, raw):
+def test_faults_of_one_broker_do_not_affect_another(broker, raw):
     with Broker(config={"in.memory": True}) as other, other.faults.drop("ListGroups"):
         assert raw.ask(ListGroupsRequest(), 4).error_code == ErrorCode.NONE
         with RawClient(other.port) as unlucky, pytest.raises(ConnectionClosed):
             unlucky.ask(ListGroupsRequest(), 4)
 
 
-# --- answers that never come ----------------------------------------------------------------------------------------
+# --- dropped requests and responses ---------------------------------------------------------------------------------
 
 
 def test_dropped_request_is_not_executed(broker, raw, topic):
@@ -313,10 +313,10 @@ def test_fault_on_a_request_without_a_response_closes_the_connection(broker, raw
         unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, is_answered=False)
         assert unlucky.is_closed()
 
-    wait_until(lambda: end_of(raw, topic) == end)  # with acks=0 the connection ends before the records are committed
+    wait_until(lambda: end_of(raw, topic) == end)  # with acks=0, the connection closes before the records are committed
 
 
-# --- answers that come later ----------------------------------------------------------------------------------------
+# --- delayed responses ----------------------------------------------------------------------------------------------
 
 
 def test_delayed_response_blocks_only_its_own_connection(broker, raw, topic):
@@ -328,7 +328,7 @@ def test_delayed_response_blocks_only_its_own_connection(broker, raw, topic):
 
         delay.remove()
 
-        assert slow.receive().error_code == ErrorCode.NONE  # RawClient checks that the order is right
+        assert slow.receive().error_code == ErrorCode.NONE  # RawClient checks the order of responses
         assert slow.receive().error_code == ErrorCode.NONE
 
 
@@ -396,7 +396,7 @@ def test_stopping_broker_releases_delayed_responses():
 # --- groups ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_group_can_be_made_to_rebalance(broker, raw):
+def test_rebalance_makes_heartbeats_return_rebalance_in_progress(broker, raw):
     member = Member(raw, "restless")
     form_group(member)
     assert member.heartbeat() == ErrorCode.NONE
@@ -413,12 +413,12 @@ def test_rebalance_of_a_missing_group_fails(broker):
     assert caught.value.kafka_error is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-def test_no_group_rebalances_without_a_broker():
+def test_rebalance_requires_a_running_broker():
     with pytest.raises(BrokerNotRunningError):
         Broker().faults.rebalance("any")
 
 
-# --- orders that make no sense --------------------------------------------------------------------------------------
+# --- invalid faults -------------------------------------------------------------------------------------------------
 
 
 def test_unknown_api_is_rejected_with_a_suggestion(broker):

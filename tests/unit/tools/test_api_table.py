@@ -1,4 +1,4 @@
-"""The table of what works, made from docstrings."""
+"""The table of supported APIs, generated from the handlers' docstrings."""
 
 import re
 
@@ -15,15 +15,15 @@ Versions: 3 flexible.
 """
 
 
-def test_what_is_not_done_is_one_line_without_its_full_stop() -> None:
+def test_not_done_section_becomes_one_line_without_its_full_stop() -> None:
     assert not_done(DOC) == "version 5, and the bump of the epoch"
 
 
-def test_a_handler_that_leaves_nothing_out_has_an_empty_cell() -> None:
+def test_handler_without_a_not_done_section_has_an_empty_cell() -> None:
     assert not_done("Metadata (key 3), versions 0 to 13.\n\nDoes: all of it.\n") == ""
 
 
-def test_the_table_takes_the_place_of_the_old_one() -> None:
+def test_generated_table_replaces_the_old_one() -> None:
     page = with_table(f"# Title\n\n{BEGIN}\nthe table of last week\n{END}\n\nafter\n")
 
     assert page.startswith(f"# Title\n\n{BEGIN}\n| API |")
@@ -31,7 +31,7 @@ def test_the_table_takes_the_place_of_the_old_one() -> None:
     assert "last week" not in page
 
 
-def test_a_page_without_marks_is_refused() -> None:
+def test_page_without_markers_is_rejected() -> None:
     with pytest.raises(ValueError, match=re.escape(BEGIN)):
         with_table("# Title\n")
 

@@ -1,4 +1,4 @@
-"""Which Python makes the virtual environment, and what is said when none can."""
+"""How `tools/find-python` chooses an interpreter, and what it reports if none is suitable."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 
 from tests.peers import PROJECT
 
-# Stands in for an interpreter: tells a version, and whether it is recent and complete.
+# A fake interpreter. It reports its version, whether it is too old, and whether a module is missing.
 STAND_IN = """\
 #!/bin/sh
 case "$2" in
@@ -22,7 +22,7 @@ esac
 
 @pytest.fixture
 def find_python(tmp_path: Path):
-    """Runs the script where only the stand-ins in a folder are on the PATH."""
+    """Return a function that runs the script with only the fake interpreters on the PATH."""
     tools = tmp_path / "tools"
     tools.mkdir()
     for name in ("sh", "tail"):
@@ -43,7 +43,7 @@ def stand_in(folder: Path, name: str, *, version: str = "3.11.4", too_old: int =
     return program
 
 
-def test_the_first_suitable_python_is_taken(tmp_path: Path, find_python) -> None:
+def test_first_suitable_python_is_chosen(tmp_path: Path, find_python) -> None:
     stand_in(tmp_path, "python3", version="3.10.2", too_old=1)
     suitable = stand_in(tmp_path, "python3.12", version="3.12.1")
 
@@ -52,7 +52,7 @@ def test_the_first_suitable_python_is_taken(tmp_path: Path, find_python) -> None
     assert (result.returncode, result.stdout) == (0, f"{suitable}\n")
 
 
-def test_what_is_too_old_is_named(tmp_path: Path, find_python) -> None:
+def test_python_that_is_too_old_is_named_in_the_error(tmp_path: Path, find_python) -> None:
     stand_in(tmp_path, "python3", version="3.10.2", too_old=1)
 
     result = find_python()
@@ -62,7 +62,7 @@ def test_what_is_too_old_is_named(tmp_path: Path, find_python) -> None:
     assert "python3 (3.10.2)" in result.stderr
 
 
-def test_a_missing_venv_module_is_named_with_its_remedy(tmp_path: Path, find_python) -> None:
+def test_missing_venv_module_is_named_with_the_install_command(tmp_path: Path, find_python) -> None:
     stand_in(tmp_path, "python3", missing="ensurepip")
 
     result = find_python()
@@ -72,7 +72,7 @@ def test_a_missing_venv_module_is_named_with_its_remedy(tmp_path: Path, find_pyt
     assert "apt-get install python3-venv" in result.stderr
 
 
-def test_a_python_that_is_asked_for_by_name_is_taken(find_python) -> None:
+def test_explicitly_named_python_is_chosen(find_python) -> None:
     result = find_python(sys.executable)
 
     assert (result.returncode, result.stdout) == (0, f"{sys.executable}\n")

@@ -1,4 +1,4 @@
-"""What `consume` and `log read` print of transactions."""
+"""How `consume` and `log read` print transactional records and markers."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def partition(exactlog_broker, exactlog_topic):
 
 @pytest.fixture(params=["consume", "log read"])
 def read(request, run, exactlog_topic, partition):
-    """Reads the topic by a running broker, or its directory beside it; the rows."""
+    """Return a function that reads the topic's rows, either through the broker or from the partition directory."""
     command = ("consume", exactlog_topic) if request.param == "consume" else ("log", "read", partition)
 
     def read_rows(*options):
@@ -34,7 +34,7 @@ def values(rows):
     return [row["value"] for row in rows]
 
 
-def test_committed_records_are_read_unless_told_otherwise(read, writer):
+def test_isolation_defaults_to_read_committed(read, writer):
     writer.write(1, b"aborted")
     writer.write(2, b"committed")
     writer.abort(1)
@@ -47,7 +47,7 @@ def test_committed_records_are_read_unless_told_otherwise(read, writer):
     assert values(read("--isolation", "read_uncommitted")) == ["aborted", "committed", "open", "behind it"]
 
 
-def test_a_record_says_what_is_known_of_its_transaction(read, writer):
+def test_record_includes_its_transaction_and_producer_fields(read, writer):
     writer.write(7, b"a", b"b")
     writer.write(7, b"c")
     writer.commit(7)
@@ -63,7 +63,7 @@ def test_a_record_says_what_is_known_of_its_transaction(read, writer):
     ]
 
 
-def test_markers_are_printed_on_request_and_say_how_the_transaction_ended(read, writer):
+def test_control_option_prints_commit_and_abort_markers(read, writer):
     writer.write(1, b"a")
     writer.abort(1)
     writer.write(1, b"b")
@@ -75,7 +75,7 @@ def test_markers_are_printed_on_request_and_say_how_the_transaction_ended(read, 
     assert [row["offset"] for row in everything] == [0, 1, 2, 3]
 
 
-def test_an_isolation_level_there_is_not_is_a_wrong_use(run, exactlog_topic, partition, writer):
+def test_unknown_isolation_level_is_a_usage_error(run, exactlog_topic, partition, writer):
     writer.plain(b"a")
 
     for command in (("consume", exactlog_topic), ("log", "read", partition)):
@@ -83,7 +83,7 @@ def test_an_isolation_level_there_is_not_is_a_wrong_use(run, exactlog_topic, par
         assert (ran.code, ran.error["code"]) == (2, "usage")
 
 
-def test_a_reader_that_stops_at_the_end_does_not_wait_for_an_open_transaction(run, exactlog_topic, writer):
+def test_consume_without_follow_does_not_wait_for_an_open_transaction(run, exactlog_topic, writer):
     writer.plain(b"a")
     writer.write(1, b"b")
 
@@ -91,7 +91,7 @@ def test_a_reader_that_stops_at_the_end_does_not_wait_for_an_open_transaction(ru
     assert values(run("consume", exactlog_topic, "--to", 2).rows) == ["a"]
 
 
-def test_what_was_open_as_of_a_version_is_not_printed_for_that_version(run, partition, writer):
+def test_as_of_hides_records_whose_transaction_was_open_at_that_version(run, partition, writer):
     writer.write(1, b"a")
     writer.plain(b"b")
     writer.commit(1)
@@ -101,7 +101,7 @@ def test_what_was_open_as_of_a_version_is_not_printed_for_that_version(run, part
     assert values(run("log", "read", partition, "--as-of", 3).rows) == ["a", "b"]
 
 
-def test_people_see_which_line_is_a_marker(run, partition, writer):
+def test_table_output_labels_transaction_markers(run, partition, writer):
     writer.write(1, b"a")
     writer.commit(1)
 

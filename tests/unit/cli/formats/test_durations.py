@@ -7,7 +7,7 @@ from exactlog.cli.formats.durations import format_duration, is_duration, parse_d
 @pytest.mark.parametrize(
     ("text", "duration_ms"), [("250ms", 250), ("90s", 90_000), ("1h30m", 5_400_000), ("2d1ms", 172_800_001), ("0s", 0)]
 )
-def test_a_duration_is_a_sum_of_units(text, duration_ms):
+def test_duration_is_the_sum_of_its_parts(text, duration_ms):
     assert parse_duration_ms(text) == duration_ms
 
 

@@ -21,7 +21,7 @@ async def test_lines_exclude_their_newline(content, lines):
     assert await all_lines(io.BytesIO(content)) == lines
 
 
-async def test_lines_longer_than_a_chunk_are_put_together(monkeypatch):
+async def test_lines_longer_than_a_chunk_are_reassembled(monkeypatch):
     monkeypatch.setattr(line_source, "CHUNK_BYTES", 3)
 
     assert await all_lines(io.BytesIO(b"abcdefgh\nij\nk")) == [b"abcdefgh", b"ij", b"k"]
@@ -35,7 +35,7 @@ async def test_overlong_line_is_rejected_before_it_fills_memory(monkeypatch):
         await all_lines(io.BytesIO(b"x" * 100))
 
 
-async def test_a_file_is_read_to_its_end(tmp_path):
+async def test_file_is_read_to_its_end(tmp_path):
     path = tmp_path / "lines"
     path.write_bytes(b"a\nb\n")
 
@@ -43,7 +43,7 @@ async def test_a_file_is_read_to_its_end(tmp_path):
         assert await all_lines(stream) == [b"a", b"b"]
 
 
-async def test_lines_of_a_pipe_come_as_they_are_written():
+async def test_lines_from_a_pipe_are_yielded_as_they_arrive():
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as stream:
         chunks = read_line_chunks(stream)
@@ -72,7 +72,7 @@ async def test_pipe_read_can_be_cancelled():
     os.close(writing)
 
 
-async def test_the_null_device_is_empty():
+async def test_null_device_has_no_lines():
     with os.fdopen(os.open(os.devnull, os.O_RDONLY), "rb") as stream:
         assert await all_lines(stream) == []
 

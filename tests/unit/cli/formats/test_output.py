@@ -19,7 +19,7 @@ ROWS = [{"topic": "orders", "partitions": 3, "internal": False}, {"topic": "a", 
 COLUMNS = ["topic", "partitions", "internal"]
 
 
-def test_a_table_is_aligned_with_numbers_to_the_right(capsys):
+def test_table_is_aligned_with_numbers_on_the_right(capsys):
     write_rows(ROWS, columns=COLUMNS, output="table")
 
     assert capsys.readouterr().out == (
@@ -37,7 +37,7 @@ def test_json_is_one_array_and_jsonl_one_object_a_line(capsys):
     assert [json.loads(line) for line in capsys.readouterr().out.splitlines()] == ROWS
 
 
-def test_no_rows_are_a_heading_or_an_empty_array(capsys):
+def test_empty_result_prints_a_heading_or_an_empty_array(capsys):
     write_rows([], columns=COLUMNS, output="table")
     assert capsys.readouterr().out == "TOPIC  PARTITIONS  INTERNAL\n"
 
@@ -45,7 +45,7 @@ def test_no_rows_are_a_heading_or_an_empty_array(capsys):
     assert capsys.readouterr().out == "[]\n"
 
 
-def test_one_thing_is_a_list_of_its_members_or_an_object(capsys):
+def test_single_object_prints_as_field_lines_or_a_json_object(capsys):
     write_object({"version": 3, "log_start_offset": 0}, output="table")
     assert capsys.readouterr().out == "version           3\nlog_start_offset  0\n"
 
@@ -53,7 +53,7 @@ def test_one_thing_is_a_list_of_its_members_or_an_object(capsys):
     assert capsys.readouterr().out == '{"version":3}\n'
 
 
-def test_text_beyond_ascii_is_printed_as_it_is(capsys):
+def test_non_ascii_text_is_not_escaped(capsys):
     write_rows([{"topic": "é"}], columns=["topic"], output="json")
 
     assert capsys.readouterr().out == '[{"topic":"é"}]\n'
@@ -71,12 +71,12 @@ def test_text_beyond_ascii_is_printed_as_it_is(capsys):
         ({"a": 1}, '{"a":1}'),
     ],
 )
-def test_a_cell_says_its_value_on_one_line(value, shown):
+def test_cell_formats_any_value_on_one_line(value, shown):
     assert cell(value) == shown
 
 
 @given(st.lists(st.text(), min_size=1))
-def test_no_text_breaks_the_lines_of_a_table(texts):
+def test_table_has_one_printable_line_per_row_for_any_text(texts):
     lines = list(table_lines([{"a": text} for text in texts], columns=["a"]))
 
     assert len(lines) == len(texts) + 1
@@ -90,7 +90,7 @@ class ClosedStream:
     flush = write
 
 
-def test_output_nobody_reads_is_told_as_such(monkeypatch):
+def test_broken_pipe_raises_output_closed(monkeypatch):
     monkeypatch.setattr(sys, "stdout", ClosedStream())
     with pytest.raises(OutputClosed):
         write_line("x")

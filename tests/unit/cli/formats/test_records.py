@@ -28,7 +28,7 @@ def rows_of(records, *, delta_version=None, **batch):
     return [record_row(ORDERS, record, batch=header, delta_version=delta_version) for record in decode_records(content)]
 
 
-def test_a_record_is_printed_with_all_its_fields_in_order():
+def test_record_row_has_all_fields_in_order():
     [row] = rows_of([NewRecord(b"v", key=b"k", headers=[("h", b"x"), ("n", None)], timestamp_ms=5)], base_offset=9)
 
     assert tuple(row) == RECORD_FIELDS
@@ -86,7 +86,7 @@ def test_missing_timestamp_is_null():
     assert (row["timestamp"], row["value"]) == (None, None)
 
 
-def test_bytes_are_text_where_they_are_utf_8():
+def test_bytes_print_as_text_if_valid_utf_8_and_as_base64_otherwise():
     assert encode_bytes("é".encode()) == "é"
     assert encode_bytes(b"") == ""
     assert encode_bytes(b"\xff\x00") == {"base64": "/wA="}
@@ -103,7 +103,7 @@ new_records = st.builds(
 
 
 @given(new_records)
-def test_a_printed_record_can_be_read_again(record):
+def test_printed_record_parses_back_to_the_same_record(record):
     [row] = rows_of([record])
 
     again = parse_record(json.dumps(row), number=1)
@@ -111,7 +111,7 @@ def test_a_printed_record_can_be_read_again(record):
     assert (again.record, again.partition) == (record, 3)
 
 
-def test_every_field_of_a_read_record_is_optional():
+def test_input_record_fields_are_all_optional():
     assert parse_record("{}", number=1).record == NewRecord(None)
 
 
@@ -171,6 +171,6 @@ def test_records_print_as_json_lines_array_or_table(capsys):
     assert printed(capsys, rows, "table").splitlines() == [RECORD_HEADING, *map(record_line, rows)]
 
 
-def test_no_records_are_an_empty_array(capsys):
+def test_empty_record_list_prints_an_empty_array(capsys):
     assert json.loads(printed(capsys, [], "json")) == []
     assert printed(capsys, [], "jsonl") == ""

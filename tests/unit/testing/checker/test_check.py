@@ -22,7 +22,7 @@ def send(op, *values, **fields):
     return Send(op=op, worker="w", topic="t", partition=0, values=values, **fields)
 
 
-def test_a_history_in_a_file_is_checked(tmp_path):
+def test_history_file_is_checked(tmp_path):
     path = write(tmp_path / "history.jsonl", *Story().send("x", at=0).log(start=0, end=0).events)
 
     report = check.history(path)

@@ -1,4 +1,4 @@
-"""The checker is silent about a right model, whatever happens to it, and finds every fault of a wrong one."""
+"""The checker reports nothing for a correct model broker under any faults, and detects every mutation of it."""
 
 import pytest
 from hypothesis import given, settings
@@ -10,13 +10,13 @@ from tests.unit.testing.model_broker import ModelBroker
 from tests.unit.testing.model_mutations import AFTER_A_CRASH, MUTATIONS
 
 ALLOWED_TO_MISS = {
-    "a fenced epoch may write",  # the partition that knows the newer epoch refuses all the same
-    "an abort after a commit succeeds",  # shows only if the answer comes
-    "offsets hold before the commit",  # shows only if the transaction is aborted
-    "replay forgets producers",  # shows only if somebody sends again what it sent before
-    "replay loses an offset",  # shows only if nobody commits another one before it is read
+    "a fenced epoch may write",  # a partition that knows the newer epoch still rejects the write
+    "an abort after a commit succeeds",  # visible only if the response arrives
+    "offsets hold before the commit",  # visible only if the transaction is aborted
+    "replay forgets producers",  # visible only if a producer retries an earlier batch
+    "replay loses an offset",  # visible only if the offset is read before the next commit
 }
-"""What happens without harm at times."""
+"""Mutations that sometimes have no visible effect."""
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +35,7 @@ def path(tmp_path_factory):
     crashes=st.integers(0, 3),
 )
 @settings(max_examples=30)
-def test_a_right_broker_is_never_blamed(  # noqa: PLR0917
+def test_correct_broker_gives_no_findings(  # noqa: PLR0917
     path, seed, version, partitions, writers, copiers, lost, patience, crashes
 ):
     workload = Workload(
@@ -55,7 +55,7 @@ def test_a_right_broker_is_never_blamed(  # noqa: PLR0917
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS)
-def test_a_wrong_broker_is_found_out(mutation, path):
+def test_mutated_broker_is_detected(mutation, path):
     caught = 0
     for seed in range(12):
         version = 1 + seed % 2
@@ -74,7 +74,7 @@ def test_a_wrong_broker_is_found_out(mutation, path):
     assert caught, "it was not found out, or did not happen"
 
 
-def test_a_workload_is_the_same_for_the_same_seed(path):
+def test_workload_is_deterministic_for_a_seed(path):
     def history_of(seed):
         run(Workload(seed=seed, crashes=1), ModelBroker(seed=5), path)
         return path.read_bytes()
@@ -85,7 +85,7 @@ def test_a_workload_is_the_same_for_the_same_seed(path):
     assert history_of(2) != first
 
 
-def test_a_workload_ends_transactions_in_every_way(path):
+def test_workload_covers_every_transaction_outcome(path):
     run(Workload(seed=3, rounds=40), ModelBroker(seed=3), path)
 
     text = path.read_text()

@@ -5,18 +5,18 @@ import pytest
 from tests.unit.testing.story import DONE, FAILED, UNKNOWN, Story, abort, commit, data, idempotent, plain, transaction
 
 
-def test_an_acknowledged_record_that_is_not_in_the_log_is_lost():
+def test_acknowledged_record_missing_from_the_log_is_lost():
     assert Story().send("x", at=0).log(start=0, end=0).kinds == {"lost-write"}
 
 
-def test_an_acknowledged_record_of_a_committed_transaction_that_is_not_in_the_log_is_lost():
+def test_committed_transactional_record_missing_from_the_log_is_lost():
     story = transaction("x", "y").log(start=0, end=0)
 
     assert story.kinds == {"lost-write"}
     assert "'x'" in str(story.report())
 
 
-def test_a_committed_record_that_an_abort_marker_follows_is_lost():
+def test_committed_record_followed_by_an_abort_marker_is_lost():
     assert transaction("x").log(data(0, "x"), abort(1)).kinds == {"lost-write", "wrong-marker"}
 
 
@@ -25,11 +25,11 @@ def test_unacknowledged_record_may_be_missing(outcome):
     assert Story().send("x", outcome=outcome).log(start=0, end=0).kinds == set()
 
 
-def test_a_record_acknowledged_after_the_log_was_read_need_not_be_in_it():
+def test_record_acknowledged_after_the_log_read_may_be_missing():
     assert Story().log(start=0, end=0).send("x", at=0).kinds == set()
 
 
-def test_a_record_below_the_log_start_is_not_lost():
+def test_record_below_the_log_start_is_not_lost():
     assert Story().send("x", at=0).send("y", at=1).log(plain(1, "y"), start=1).kinds == set()
 
 
@@ -39,13 +39,13 @@ def test_record_stored_twice_is_a_duplicate():
     assert "duplicate" in story.kinds
 
 
-def test_a_record_in_two_partitions_is_a_duplicate_and_one_of_them_a_phantom():
+def test_record_in_two_partitions_is_a_duplicate_and_a_phantom():
     story = Story().send("x", at=0).log(idempotent(0, "x")).log(idempotent(0, "x"), of=1)
 
     assert story.kinds == {"duplicate", "phantom-record"}
 
 
-def test_a_producer_without_an_id_may_write_twice_when_it_tries_again():
+def test_non_idempotent_producer_may_write_duplicates():
     assert Story().send("x", at=0, is_idempotent=False).log(plain(0, "x"), plain(1, "x")).kinds == set()
 
 
@@ -53,11 +53,11 @@ def test_record_that_was_never_sent_is_a_phantom():
     assert Story().log(plain(0, "x")).kinds == {"phantom-record"}
 
 
-def test_rejected_record_in_the_log_is_found():
+def test_rejected_record_in_the_log_is_reported():
     assert Story().send("x", outcome=FAILED).log(idempotent(0, "x")).kinds == {"refused-write"}
 
 
-def test_record_at_another_offset_than_acknowledged_is_found():
+def test_record_at_another_offset_than_acknowledged_is_reported():
     assert Story().send("x", at=0).send("y", at=0).log(plain(0, "x"), plain(1, "y")).kinds == {"wrong-offset"}
 
 
@@ -65,13 +65,13 @@ def test_record_without_an_acknowledged_offset_may_be_anywhere():
     assert Story().send("x", at=0).send("y").log(plain(0, "x"), plain(1, "y")).kinds == set()
 
 
-def test_records_of_one_producer_that_change_places_are_reordered():
+def test_swapped_records_of_one_producer_are_reported():
     story = Story().send("x").send("y").log(plain(0, "y"), plain(1, "x"))
 
     assert story.kinds == {"reordered"}
 
 
-def test_records_of_one_batch_that_change_places_are_reordered():
+def test_swapped_records_of_one_batch_are_reported():
     assert Story().send("x", "y").log(plain(0, "y", "x")).kinds == {"reordered"}
 
 
@@ -85,25 +85,25 @@ def test_records_in_different_partitions_may_be_in_any_order():
     assert story.log(plain(0, "x")).log(plain(0, "y"), of=1).kinds == set()
 
 
-def test_two_readings_of_a_log_that_differ_are_found():
+def test_log_reads_that_differ_are_reported():
     story = Story().send("x", at=0).send("y", at=0, outcome=UNKNOWN)
 
     assert "replay-differs" in story.log(plain(0, "x")).log(plain(0, "y")).kinds
 
 
-def test_a_reading_that_has_lost_the_end_of_the_log_is_found():
+def test_log_read_that_is_shorter_than_an_earlier_one_is_reported():
     story = Story().send("x").send("y", outcome=UNKNOWN).log(plain(0, "x"), plain(1, "y")).log(plain(0, "x"))
 
     assert story.kinds == {"high-watermark-back", "stable-offset-back"}
 
 
-def test_a_marker_that_becomes_another_is_found():
+def test_marker_that_changes_type_is_reported():
     story = Story().begin("a").send("x", at=0, within="a").end("a", outcome=UNKNOWN)
 
     assert "replay-differs" in story.log(data(0, "x"), abort(1)).log(data(0, "x"), commit(1)).kinds
 
 
-def test_a_log_that_grows_and_is_trimmed_reads_the_same_where_it_was_read_before():
+def test_log_may_grow_and_be_trimmed_between_reads():
     story = Story().send("x", at=0).send("y", at=1).log(plain(0, "x"), plain(1, "y"), is_final=False)
 
     assert story.send("z", at=2).log(plain(1, "y"), plain(2, "z"), start=1).kinds == set()
@@ -117,21 +117,21 @@ def test_a_log_that_grows_and_is_trimmed_reads_the_same_where_it_was_read_before
         (plain(1, "y"), plain(0, "x")),
     ],
 )
-def test_batches_that_do_not_follow_each_other_are_found(batches):
+def test_non_contiguous_batches_are_reported(batches):
     story = Story().send("x", worker="a").send("y", worker="b").log(*batches, start=0, end=3)
 
     assert "offsets-broken" in story.kinds
 
 
-def test_high_watermark_past_the_last_batch_is_found():
+def test_high_watermark_past_the_last_batch_is_reported():
     assert "offsets-broken" in Story().send("x").log(plain(0, "x"), end=5).kinds
 
 
-def test_a_log_start_within_the_first_batch_is_right():
+def test_log_start_inside_the_first_batch_is_valid():
     assert Story().send("x", "y", at=0).log(plain(0, "x", "y"), start=1).kinds == set()
 
 
-def test_a_record_is_looked_for_in_its_own_partition():
+def test_lost_record_is_reported_in_its_own_partition():
     story = Story().send("x", at=0).send("y", to=1, at=0).log(plain(0, "x")).log(start=0, end=0, of=1)
 
     assert [(str(found.kind), found.where) for found in story.report().findings] == [("lost-write", "t-1@0")]

@@ -1,4 +1,4 @@
-"""What a power cut, a kill, a full or a broken disk leaves of the files of a `FailingFilesystem`."""
+"""The state of a `FailingFilesystem` after a power cut, a kill, a full disk or an I/O error."""
 
 import errno
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +15,7 @@ SEEDS = range(300)
 
 @pytest.fixture
 def files():
-    """A file system with two directories whose names are certain."""
+    """A file system with two durable directories."""
     files = FailingFilesystem()
     make_directories(files, "/d", "/e")
     files.clear()
@@ -23,19 +23,19 @@ def files():
 
 
 def found_names(files, directory, seeds=SEEDS):
-    """Every set of names that power cuts leave in a directory."""
+    """Return each directory listing that a power cut leaves, over all seeds."""
     return {tuple(sorted(files.after_power_cut(Random(seed)).list_names(directory))) for seed in seeds}
 
 
 def found_contents(files, path, seeds=SEEDS):
-    """Everything that power cuts leave in a file."""
+    """Return each file content that a power cut leaves, over all seeds."""
     return {files.after_power_cut(Random(seed)).read_file(path) for seed in seeds}
 
 
-# --- bytes over a power cut ---------------------------------------------------------------------------------------
+# --- file contents after a power cut ------------------------------------------------------------------------------
 
 
-def test_only_synced_bytes_under_synced_names_are_certain(files):
+def test_only_synced_bytes_under_synced_names_are_durable(files):
     synced = written(files, "/d/synced", b"certain")
     written(files, "/d/no bytes", b"lost", synced=False)
     files.sync_directory("/d")
@@ -45,7 +45,7 @@ def test_only_synced_bytes_under_synced_names_are_certain(files):
     assert tree(files.after_power_cut()) == {"/d": None, "/e": None, "/d/no bytes": b"", "/d/synced": b"certain"}
 
 
-def test_one_sync_of_all_makes_bytes_and_names_below_a_directory_certain(files):
+def test_sync_all_makes_bytes_and_names_below_a_directory_durable(files):
     make_directories(files, "/d/f")
     written(files, "/d/f/a", b"certain", synced=False)
     written(files, "/d/b", b"too", synced=False)
@@ -57,7 +57,7 @@ def test_one_sync_of_all_makes_bytes_and_names_below_a_directory_certain(files):
     assert tree(files.after_power_cut()) == found
 
 
-def test_a_failed_sync_of_all_drops_everything_below(files):
+def test_failed_sync_all_drops_all_unsynced_changes_below_the_directory(files):
     written(files, "/d/a", b"lost", synced=False)
     with pytest.raises(OSError, match="Input/output error"), files.fail("sync_all"):
         files.sync_all("/d")
@@ -66,7 +66,7 @@ def test_a_failed_sync_of_all_drops_everything_below(files):
     assert files.after_power_cut().list_names("/d") == []
 
 
-def test_a_power_cut_that_is_only_looked_at_changes_nothing(files):
+def test_after_power_cut_does_not_change_the_original(files):
     file = written(files, "/d/a", b"lost", synced=False)
     files.after_power_cut()
     files.after_power_cut(Random(1))
@@ -76,7 +76,7 @@ def test_a_power_cut_that_is_only_looked_at_changes_nothing(files):
     assert "after_power_cut" not in str(files.operations)
 
 
-def test_an_unsynced_write_is_torn_at_the_bounds_of_sectors_and_a_lost_sector_reads_as_zeros(files):
+def test_unsynced_write_tears_at_sector_boundaries_and_lost_sectors_are_zeros(files):
     file = written(files, "/d/a")
     files.sync_directory("/d")
     a, b, zeros = b"a" * 512, b"b" * 100, bytes(512)
@@ -85,7 +85,7 @@ def test_an_unsynced_write_is_torn_at_the_bounds_of_sectors_and_a_lost_sector_re
     assert found_contents(files, "/d/a") == {b"", a, zeros, a + b, a + bytes(100), zeros + b, bytes(612)}
 
 
-def test_a_later_write_may_be_found_where_an_earlier_one_is_not(files):
+def test_later_write_may_survive_when_an_earlier_one_is_lost(files):
     file = written(files, "/d/a")
     files.sync_directory("/d")
     file.write_at((b"1" * 512,), 0)
@@ -94,7 +94,7 @@ def test_a_later_write_may_be_found_where_an_earlier_one_is_not(files):
     assert bytes(512) + b"2" * 512 in found_contents(files, "/d/a")
 
 
-def test_writes_to_one_sector_are_found_in_their_order(files):
+def test_writes_to_one_sector_survive_in_order(files):
     file = written(files, "/d/a", b"----")
     files.sync_directory("/d")
     file.write_at((b"1",), 0)
@@ -103,7 +103,7 @@ def test_writes_to_one_sector_are_found_in_their_order(files):
     assert found_contents(files, "/d/a") == {b"----", b"1---", b"12--"}
 
 
-def test_an_unsynced_truncation_may_be_lost_whole_or_in_its_bytes(files):
+def test_unsynced_truncation_may_be_lost_or_leave_zeros(files):
     file = written(files, "/d/a", b"12345")
     files.sync_directory("/d")
     file.truncate(2)
@@ -112,7 +112,7 @@ def test_an_unsynced_truncation_may_be_lost_whole_or_in_its_bytes(files):
     assert found_contents(files, "/d/a") == {b"12345", b"12", b"12\0\0\0"}
 
 
-def test_what_was_cut_off_and_synced_does_not_come_back(files):
+def test_synced_truncation_never_restores_the_old_bytes(files):
     file = written(files, "/d/a", b"12345")
     files.sync_directory("/d")
     file.truncate(2)
@@ -132,7 +132,7 @@ def test_smaller_sectors_tear_smaller_writes():
 
 
 @pytest.mark.parametrize("sync", ["sync", "sync_data"])
-def test_a_sync_covers_bytes_and_size_by_whatever_handle_they_were_written(files, sync):
+def test_sync_covers_bytes_and_size_written_through_any_handle(files, sync):
     file = written(files, "/d/a", b"12345", synced=False)
     file.write_at((b"end",), 2_000)
     getattr(files.open("/d/a"), sync)()
@@ -141,16 +141,16 @@ def test_a_sync_covers_bytes_and_size_by_whatever_handle_they_were_written(files
     assert found_contents(files, "/d/a") == {file.read_at(3_000, 0)}
 
 
-def test_a_sync_of_a_file_that_has_no_other_name_does_not_save_its_name(files):
+def test_file_sync_does_not_make_its_name_durable(files):
     written(files, "/d/a", b"bytes")
 
     assert files.after_power_cut().list_names("/d") == []
 
 
-# --- names over a power cut ---------------------------------------------------------------------------------------
+# --- directory entries after a power cut --------------------------------------------------------------------------
 
 
-def test_each_name_is_made_and_lost_on_its_own(files):
+def test_unsynced_directory_entries_survive_independently(files):
     written(files, "/d/old")
     files.sync_directory("/d")
     written(files, "/d/new")
@@ -160,7 +160,7 @@ def test_each_name_is_made_and_lost_on_its_own(files):
     assert found_names(files, "/d") == {("old",), ("new",), ("new", "old"), ()}
 
 
-def test_a_replaced_name_is_the_old_or_the_new_file(files):
+def test_replaced_name_refers_to_the_old_or_the_new_file(files):
     written(files, "/d/a", b"old")
     files.sync_directory("/d")
     written(files, "/d/b", b"new")
@@ -169,7 +169,7 @@ def test_a_replaced_name_is_the_old_or_the_new_file(files):
     assert found_contents(files, "/d/a") == {b"old", b"new"}
 
 
-def test_a_rename_may_leave_both_names_but_never_none(files):
+def test_rename_may_leave_both_names_but_never_neither(files):
     written(files, "/d/a", b"x")
     files.sync_directory("/d")
     files.rename("/d/a", "/d/b")
@@ -186,7 +186,7 @@ def test_a_rename_may_leave_both_names_but_never_none(files):
         (["/d", "/e"], {("b",)}),
     ],
 )
-def test_a_rename_to_another_directory_leaves_no_name_only_if_the_old_directory_alone_was_synced(files, synced, found):
+def test_rename_across_directories_loses_the_file_only_if_just_the_source_is_synced(files, synced, found):
     written(files, "/d/a", b"x")
     files.sync_directory("/d")
     files.rename("/d/a", "/e/b")
@@ -198,7 +198,7 @@ def test_a_rename_to_another_directory_leaves_no_name_only_if_the_old_directory_
     assert {(*cut.list_names("/d"), *cut.list_names("/e")) for cut in cuts} == found
 
 
-def test_a_file_that_was_renamed_again_and_again_is_found_under_one_of_its_names(files):
+def test_repeatedly_renamed_file_survives_under_one_of_its_names(files):
     written(files, "/d/a", b"x")
     files.sync_directory("/d")
     for source, target in [("/d/a", "/e/b"), ("/e/b", "/d/c"), ("/d/c", "/d/a"), ("/d/a", "/e/d")]:
@@ -209,7 +209,7 @@ def test_a_file_that_was_renamed_again_and_again_is_found_under_one_of_its_names
         assert b"x" in tree(files.after_power_cut(Random(seed))).values()
 
 
-def test_a_linked_file_is_one_file_under_each_name_that_is_found(files):
+def test_hard_links_still_share_one_file_after_a_power_cut(files):
     file = written(files, "/d/a", b"x" * 2_000)
     files.link("/d/a", "/e/b")
     for directory in ("/d", "/e"):
@@ -222,7 +222,7 @@ def test_a_linked_file_is_one_file_under_each_name_that_is_found(files):
         assert left.read_file("/d/a") == left.read_file("/e/b")
 
 
-def test_a_renamed_directory_has_one_name_with_all_that_is_in_it(files):
+def test_renamed_directory_survives_under_one_name_with_its_contents(files):
     files.make_directories("/d/sub")
     written(files, "/d/sub/a", b"x")
     for directory in ("/d/sub", "/d"):
@@ -239,7 +239,7 @@ def test_a_renamed_directory_has_one_name_with_all_that_is_in_it(files):
     assert tree(files.after_power_cut()) == {"/d": None, "/e": None, "/e/sub": None, "/e/sub/a": b"x"}
 
 
-def test_a_directory_whose_own_name_is_not_certain_may_be_gone_with_all_that_is_in_it(files):
+def test_directory_with_an_unsynced_name_may_be_lost_with_its_contents(files):
     files.make_directories("/d/sub")
     written(files, "/d/sub/a")
     files.sync_directory("/d/sub")
@@ -248,7 +248,7 @@ def test_a_directory_whose_own_name_is_not_certain_may_be_gone_with_all_that_is_
     assert found_names(files, "/d") == {(), ("sub",)}
 
 
-def test_what_moved_out_of_a_directory_before_that_was_removed_is_found(files):
+def test_file_moved_out_of_a_removed_directory_survives(files):
     files.make_directories("/d/sub")
     written(files, "/d/sub/a", b"x")
     for directory in ("/d/sub", "/d"):
@@ -261,7 +261,7 @@ def test_what_moved_out_of_a_directory_before_that_was_removed_is_found(files):
     assert {"/d": None, "/e": None, "/e/a": b"x"} in cuts
 
 
-def test_what_moved_into_a_directory_before_that_was_renamed_is_found_in_it(files):
+def test_directory_moved_into_a_renamed_directory_survives_inside_it(files):
     written(files, "/d/a", b"x")
     files.sync_directory("/d")
     files.rename("/d", "/e/d")
@@ -272,7 +272,7 @@ def test_what_moved_into_a_directory_before_that_was_renamed_is_found_in_it(file
     assert {tuple(cut) for cut in cuts} == {("/e/d/a",), ("/f/d/a",)}
 
 
-def test_a_directory_in_whose_place_came_others_that_were_renamed_too_is_found(files):
+def test_renamed_directory_survives_when_its_old_name_is_reused(files):
     written(files, "/d/a", b"x")
     files.sync_directory("/d")
     files.rename("/d", "/new")
@@ -284,10 +284,10 @@ def test_a_directory_in_whose_place_came_others_that_were_renamed_too_is_found(f
         assert list(files_below(files.after_power_cut(Random(seed))).values()) == [b"x"]
 
 
-# --- what else is left ---------------------------------------------------------------------------------------------
+# --- state after a kill --------------------------------------------------------------------------------------------
 
 
-def test_a_killed_process_leaves_all_that_it_handed_to_the_system(files):
+def test_kill_preserves_all_completed_operations(files):
     file = written(files, "/d/a", b"x" * 2_000, synced=False)
     file.truncate(1_500)
     files.link("/d/a", "/e/b")
@@ -299,7 +299,7 @@ def test_a_killed_process_leaves_all_that_it_handed_to_the_system(files):
     assert tree(files)["/e/b"] == b"x" * 1_500
 
 
-def test_what_is_left_is_all_that_a_new_one_starts_with_and_durable(files):
+def test_filesystem_created_from_a_crash_state_is_a_durable_copy(files):
     written(files, "/d/a", b"x", synced=False)
     files.link("/d/a", "/d/b")
     left = files.after_kill()
@@ -314,7 +314,7 @@ def test_what_is_left_is_all_that_a_new_one_starts_with_and_durable(files):
 # --- failures ------------------------------------------------------------------------------------------------------
 
 
-def test_an_operation_fails_as_often_as_ordered_where_ordered(files):
+def test_injected_failure_respects_path_pattern_times_and_after(files):
     file = written(files, "/d/a", b"12345")
     other = written(files, "/d/b", b"12345")
     failure = files.fail("read_at", path_pattern="*/a", error=errno.ENOMEM, times=2, after=1)
@@ -328,7 +328,7 @@ def test_an_operation_fails_as_often_as_ordered_where_ordered(files):
     assert failure.count == 2
 
 
-def test_an_operation_fails_until_its_failure_is_lifted(files):
+def test_unlimited_failure_lasts_until_it_is_removed(files):
     with files.fail("list_names", "make_directories", times=None):
         for refused in (files.list_names, files.make_directories) * 3:
             with pytest.raises(OSError, match="Input/output error"):
@@ -354,7 +354,7 @@ def test_an_operation_fails_until_its_failure_is_lifted(files):
         ("size", lambda files: files.open("/d/a").size()),
     ],
 )
-def test_an_operation_that_fails_changes_nothing_and_can_be_tried_again(files, name, carry_out):
+def test_failed_operation_changes_nothing_and_can_be_retried(files, name, carry_out):
     written(files, "/d/a", b"kept")
     before = tree(files)
     files.fail(name)
@@ -365,14 +365,14 @@ def test_an_operation_that_fails_changes_nothing_and_can_be_tried_again(files, n
     carry_out(files)
 
 
-def test_what_cannot_fail_cannot_be_ordered_to(files):
+def test_fail_rejects_unknown_or_unsupported_operations(files):
     for names in (["fsync"], ["read_at", "exists"], []):
         with pytest.raises(ValueError, match="sync_directory"):
             files.fail(*names)
 
 
 @pytest.mark.parametrize("sync", ["sync", "sync_data"])
-def test_after_a_failed_sync_a_later_one_succeeds_though_the_bytes_are_not_on_the_disk(files, sync):
+def test_sync_after_a_failed_sync_succeeds_without_persisting_the_bytes(files, sync):
     file = written(files, "/d/a", b"old")
     files.sync_directory("/d")
     file.write_at((b"new and longer",), 0)
@@ -387,7 +387,7 @@ def test_after_a_failed_sync_a_later_one_succeeds_though_the_bytes_are_not_on_th
     assert b"new and longer" in found_contents(files, "/d/a")
 
 
-def test_what_is_written_again_after_a_failed_sync_is_made_durable_by_the_next():
+def test_sector_rewritten_after_a_failed_sync_is_persisted_by_the_next_sync():
     files = FailingFilesystem(sector_bytes=4)
     file = written(files, "/a", b"----")
     files.sync_directory("/")
@@ -401,7 +401,7 @@ def test_what_is_written_again_after_a_failed_sync_is_made_durable_by_the_next()
     assert found_contents(files, "/a") == {b"----5678", b"12345678"}
 
 
-def test_after_a_failed_sync_of_a_directory_a_later_one_does_not_save_its_names(files):
+def test_directory_sync_after_a_failed_one_does_not_persist_earlier_names(files):
     written(files, "/d/a")
     files.fail("sync_directory")
     with pytest.raises(OSError, match="Input/output error"):
@@ -414,7 +414,7 @@ def test_after_a_failed_sync_of_a_directory_a_later_one_does_not_save_its_names(
     assert found_names(files, "/d") == {("b",)}
 
 
-def test_a_sync_that_a_test_makes_fail_by_itself_drops_its_bytes_too(files):
+def test_sync_failed_by_the_before_hook_also_drops_its_bytes(files):
     file = written(files, "/d/a", b"x", synced=False)
     files.sync_directory("/d")
 
@@ -433,7 +433,7 @@ def test_a_sync_that_a_test_makes_fail_by_itself_drops_its_bytes_too(files):
 # --- a full disk ---------------------------------------------------------------------------------------------------
 
 
-def test_a_write_is_done_as_far_as_there_is_room(files):
+def test_write_to_a_nearly_full_disk_is_partial(files):
     files.capacity_bytes = 8
     file = written(files, "/d/a", b"12345")
     with pytest.raises(OSError, match="No space left on device"):
@@ -443,7 +443,7 @@ def test_a_write_is_done_as_far_as_there_is_room(files):
     assert files.used_bytes == 8
 
 
-def test_what_needs_no_room_is_done_on_a_full_disk(files):
+def test_operations_that_need_no_space_succeed_on_a_full_disk(files):
     file = written(files, "/d/a", b"12345")
     files.capacity_bytes = files.used_bytes
     file.write_at((b"!",), 0)
@@ -453,7 +453,7 @@ def test_what_needs_no_room_is_done_on_a_full_disk(files):
     assert files.read_file("/d/b") == b"!2345"
 
 
-def test_nothing_new_gets_a_name_on_a_full_disk(files):
+def test_creating_or_growing_files_fails_on_a_full_disk(files):
     written(files, "/d/a", b"12345")
     files.capacity_bytes = files.used_bytes
 
@@ -469,7 +469,7 @@ def test_nothing_new_gets_a_name_on_a_full_disk(files):
     assert tree(files) == {"/d": None, "/e": None, "/d/a": b"12345"}
 
 
-def test_room_comes_back_with_what_is_removed_cut_off_or_added(files):
+def test_remove_truncate_and_more_capacity_free_space(files):
     files.capacity_bytes = 10
     first, second = written(files, "/d/a", b"12345"), written(files, "/d/b", b"12345")
     files.remove("/d/a")
@@ -486,7 +486,7 @@ def test_room_comes_back_with_what_is_removed_cut_off_or_added(files):
     assert first.read_at(5, 0) == b"12345"
 
 
-def test_a_file_takes_its_room_once_however_many_names_it_has(files):
+def test_hard_links_use_no_extra_space(files):
     written(files, "/d/a", b"12345")
     files.link("/d/a", "/d/b")
 
@@ -496,7 +496,7 @@ def test_a_file_takes_its_room_once_however_many_names_it_has(files):
 # --- flipped bits --------------------------------------------------------------------------------------------------
 
 
-def test_a_flipped_bit_is_read_and_is_found_after_a_power_cut(files):
+def test_flipped_bit_is_read_back_and_survives_a_power_cut(files):
     file = written(files, "/d/a", b"AAAA")
     files.sync_directory("/d")
     file.write_at((b"BB",), 1)
@@ -507,7 +507,7 @@ def test_a_flipped_bit_is_read_and_is_found_after_a_power_cut(files):
     assert found_contents(files, "/d/a") == {b"@A\xc1A", b"@B\xc2A"}
 
 
-def test_a_random_bit_is_flipped_and_named(files):
+def test_flip_random_bit_returns_the_flipped_position(files):
     file = written(files, "/d/a", bytes(100))
     byte, bit = files.flip_random_bit("/d/a", Random(1))
 
@@ -515,7 +515,7 @@ def test_a_random_bit_is_flipped_and_named(files):
     assert files.flip_random_bit("/d/a", Random(2)) != (byte, bit)
 
 
-def test_there_is_no_bit_to_flip_where_there_is_no_byte(files):
+def test_bit_flip_in_an_empty_or_missing_file_is_rejected(files):
     written(files, "/d/a")
 
     for refused in (lambda: files.flip_bit("/d/a", 0, 0), lambda: files.flip_random_bit("/d/a", Random(1))):
@@ -525,10 +525,10 @@ def test_there_is_no_bit_to_flip_where_there_is_no_byte(files):
         files.flip_bit("/d/missing", 0, 0)
 
 
-# --- steps, crashes, syncs that wait -------------------------------------------------------------------------------
+# --- steps, crashes and held syncs ---------------------------------------------------------------------------------
 
 
-def test_operations_are_listed_in_order_with_the_bytes_they_move(files):
+def test_operations_are_recorded_in_order_with_their_byte_counts(files):
     file = files.open("/d/a", create=True)
     file.write_at((b"12", b"345"), 0)
     file.read_at(10, 3)
@@ -549,7 +549,7 @@ def test_operations_are_listed_in_order_with_the_bytes_they_move(files):
     assert files.names("link", "create") == ["create", "link"]
 
 
-def test_a_test_may_look_around_before_an_operation(files):
+def test_before_hook_sees_the_state_before_the_operation(files):
     seen = []
 
     def look(operation):
@@ -577,7 +577,7 @@ def steps(files):
     files.remove_directory("/d/sub")
 
 
-def test_a_crash_comes_at_any_operation_that_changes_something_and_nothing_is_done_from_then_on(files):
+def test_crash_can_happen_at_any_mutating_operation_and_stops_all_later_ones(files):
     dry, states = FailingFilesystem(files.after_kill()), []
     dry.before = lambda operation: states.append(tree(dry.after_kill())) if operation.name in STEPS else None
     steps(dry)
@@ -595,7 +595,7 @@ def test_a_crash_comes_at_any_operation_that_changes_something_and_nothing_is_do
         assert tree(crashing.after_kill()) == state
 
 
-def test_a_crash_ends_what_other_threads_are_doing(files):
+def test_crash_fails_operations_in_other_threads(files):
     file = written(files, "/d/a", b"x", synced=False)
     files.sync_directory("/d")
     with ThreadPoolExecutor(1) as threads:
@@ -612,7 +612,7 @@ def test_a_crash_ends_what_other_threads_are_doing(files):
 
 
 @pytest.mark.parametrize("sync", ["sync", "sync_data", "sync_directory"])
-def test_a_sync_that_is_held_back_ends_when_it_is_let_go(files, sync):
+def test_held_sync_completes_when_it_is_released(files, sync):
     file = written(files, "/d/a", b"x", synced=False)
     with ThreadPoolExecutor(1) as threads:
         with files.syncs_held():
@@ -625,12 +625,12 @@ def test_a_sync_that_is_held_back_ends_when_it_is_let_go(files, sync):
         file.sync()
 
 
-def test_waiting_for_a_sync_that_does_not_come_ends(files):
+def test_wait_for_sync_times_out(files):
     with files.syncs_held(), pytest.raises(TimeoutError):
         files.wait_for_sync(timeout_s=0)
 
 
-def test_threads_may_share_it(files):
+def test_filesystem_is_thread_safe(files):
     def work(number):
         file = files.open(f"/d/{number % 5}", create=True)
         file.write_at((b"%d" % number,), number)
