@@ -1,4 +1,4 @@
-"""What every durability engine does with a round, whatever lies behind it."""
+"""The contract that every durability engine meets for a group commit (a "round" in the code)."""
 
 import errno
 import json
@@ -47,7 +47,7 @@ def filesystem():
 
 @pytest.fixture(params=[files_engine, journal_engine])
 def make_engine(request):
-    """Makes engines of one kind; they end with the test."""
+    """Return a factory for engines of one kind. They are closed after the test."""
     made = []
 
     def make(filesystem):
@@ -69,20 +69,20 @@ def rounds():
     return Rounds()
 
 
-# --- what is in place afterwards ---------------------------------------------------------------------------------
+# --- stored files ------------------------------------------------------------------------------------------------
 
 
-def test_an_engine_says_whether_it_is_atomic_across_partitions(engine):
+def test_engine_declares_whether_it_is_atomic_across_partitions(engine):
     assert engine.is_atomic_across_partitions in (True, False)
 
 
-def test_an_empty_round_has_no_outcome(engine, filesystem):
+def test_empty_group_commit_does_no_io(engine, filesystem):
     assert engine.commit([]) == []
     assert filesystem.operations == []
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_bytes_and_documents_are_in_place(engine, filesystem, rounds, durable):
+def test_group_commit_writes_segments_and_commit_files(engine, filesystem, rounds, durable):
     assert engine.commit([rounds.write(*rounds.three_groups(), durable=durable)]) == [Stored()]
 
     files = content_of(filesystem)
@@ -95,14 +95,14 @@ def test_bytes_and_documents_are_in_place(engine, filesystem, rounds, durable):
     }
 
 
-def test_the_next_round_goes_on_where_the_last_one_ended(engine, filesystem, rounds):
+def test_consecutive_group_commits_append_to_the_same_segment(engine, filesystem, rounds):
     for _ in range(3):
         assert engine.commit([rounds.write(rounds.group())]) == [Stored()]
 
     assert filesystem.read_file(f"{DIRECTORY}/00000000000000000000.log") == b"1" * 10 + b"2" * 10 + b"3" * 10
 
 
-def test_what_was_committed_replays_into_a_table(engine, filesystem, rounds):
+def test_commit_files_replay_into_the_table_state(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group(), rounds.group(new_segment=True))])
 
     table = TableState(table=NAME)
@@ -117,7 +117,7 @@ def test_what_was_committed_replays_into_a_table(engine, filesystem, rounds):
     ]
 
 
-def test_each_partition_has_its_own_outcome_in_order(engine, filesystem, rounds):
+def test_outcomes_are_returned_in_the_order_of_the_partitions(engine, filesystem, rounds):
     other, empty = other_rounds(), Rounds()
     write, other_write = rounds.write(rounds.group()), other.write(other.group())
 
@@ -127,8 +127,8 @@ def test_each_partition_has_its_own_outcome_in_order(engine, filesystem, rounds)
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_bytes_alone_and_a_document_alone_are_rounds_too(engine, filesystem, rounds, durable):
-    """Where the version follows later."""
+def test_data_and_its_commit_file_can_be_written_separately(engine, filesystem, rounds, durable):
+    """This happens when a version is published after its data is committed."""
     group = rounds.group()
 
     assert engine.commit([rounds.write(GroupWrite(group.segments, None), durable=durable)]) == [Stored()]
@@ -139,14 +139,14 @@ def test_bytes_alone_and_a_document_alone_are_rounds_too(engine, filesystem, rou
     assert durable == bool(SYNCS.intersection(filesystem.names()))
 
 
-def test_what_need_not_be_durable_is_not_synced(engine, filesystem, rounds):
+def test_non_durable_write_is_not_synced(engine, filesystem, rounds):
     engine.commit([rounds.write(*rounds.three_groups(), durable=False)])
 
     assert filesystem.names(*SYNCS) == []
 
 
-def test_no_document_is_ever_seen_half_written(engine, filesystem, rounds):
-    """Whoever lists the directory before any operation finds whole documents under their names, in order, no gap."""
+def test_partial_commit_file_is_never_visible(engine, filesystem, rounds):
+    """Before every operation, the directory lists only complete commit files with consecutive versions."""
     groups = [rounds.group(), rounds.group(), rounds.group()]
     seen = []
 
@@ -163,8 +163,8 @@ def test_no_document_is_ever_seen_half_written(engine, filesystem, rounds):
     assert set(seen) == {0, 1, 2, 3}
 
 
-def test_no_document_has_its_name_before_something_was_synced_in_the_end(engine, filesystem, rounds):
-    """All that a version says is durable when somebody else can see it."""
+def test_commit_file_is_not_published_before_the_first_sync(engine, filesystem, rounds):
+    """A version's data must be durable before another process can see the version."""
     names_at_sync = []
 
     def look(operation):
@@ -178,10 +178,10 @@ def test_no_document_has_its_name_before_something_was_synced_in_the_end(engine,
     assert filesystem.list_names(DELTA_LOG) == [f"{1:020d}.json"]
 
 
-# --- a name that is taken ----------------------------------------------------------------------------------------
+# --- a commit file that already exists ---------------------------------------------------------------------------
 
 
-def test_our_own_document_under_the_name_is_our_earlier_success(engine, filesystem, rounds):
+def test_existing_commit_file_of_our_own_counts_as_success(engine, filesystem, rounds):
     write = rounds.write(rounds.group(), rounds.group())
     assert engine.commit([write]) == [Stored()]
     before = content_of(filesystem)
@@ -191,7 +191,7 @@ def test_our_own_document_under_the_name_is_our_earlier_success(engine, filesyst
     assert content_of(filesystem) == before
 
 
-def test_a_foreign_document_under_the_name_stops_the_partition_and_both_are_named(engine, filesystem, rounds):
+def test_foreign_commit_file_stops_the_partition_and_names_both_writers(engine, filesystem, rounds):
     group = rounds.group()
     theirs = json.loads(group.commit.content)
     stranger = History()
@@ -213,7 +213,7 @@ def test_a_foreign_document_under_the_name_stops_the_partition_and_both_are_name
     assert filesystem.list_names(DELTA_LOG) == [group.commit.name], "nothing is published behind it, nothing left aside"
 
 
-def test_a_foreign_document_stops_no_other_partition_of_the_round(engine, filesystem, rounds):
+def test_foreign_commit_file_does_not_affect_other_partitions(engine, filesystem, rounds):
     other, group = other_rounds(), rounds.group()
     filesystem.open(f"{DELTA_LOG}/{group.commit.name}", create=True)
     write = other.write(other.group())
@@ -225,7 +225,7 @@ def test_a_foreign_document_stops_no_other_partition_of_the_round(engine, filesy
 
 
 @pytest.mark.parametrize("rival", [b"", b"{", b"not a document\n"])
-def test_an_unreadable_document_under_the_name_stops_the_partition_too(engine, filesystem, rounds, rival):
+def test_unreadable_existing_commit_file_counts_as_foreign(engine, filesystem, rounds, rival):
     group = rounds.group()
     filesystem.open(f"{DELTA_LOG}/{group.commit.name}", create=True).write_at((rival,), 0)
 
@@ -236,12 +236,12 @@ def test_an_unreadable_document_under_the_name_stops_the_partition_too(engine, f
     assert group.commit.name in outcome.reason
 
 
-# --- a refused write ---------------------------------------------------------------------------------------------
+# --- failed writes -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_full_disk_at_any_write_leaves_whole_groups_and_nothing_of_the_refused_ones(make_engine, durable):
-    """And what was refused can be written when there is room again. What cannot be undone is final."""
+def test_full_disk_at_any_step_leaves_only_complete_write_groups(make_engine, durable):
+    """The failed groups can be written once there is space. A write that cannot be rolled back is fatal."""
     kinds = []
     for step in range(STEPS_MAX):
         filesystem, rounds = watched_filesystem(), Rounds()
@@ -271,7 +271,7 @@ def test_a_full_disk_at_any_write_leaves_whole_groups_and_nothing_of_the_refused
     assert kinds.count(WriteFailed) >= 6
 
 
-def test_a_refused_write_of_bytes_that_cannot_be_cut_off_is_as_final_as_a_failed_sync(engine, filesystem, rounds):
+def test_failed_rollback_acts_like_a_failed_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
     def refuse(operation):
@@ -284,10 +284,10 @@ def test_a_refused_write_of_bytes_that_cannot_be_cut_off_is_as_final_as_a_failed
     assert isinstance(outcome, SyncFailed)
 
 
-# --- a failed sync -----------------------------------------------------------------------------------------------
+# --- failed syncs ------------------------------------------------------------------------------------------------
 
 
-def test_a_failed_sync_of_whatever_is_final_and_never_tried_again(make_engine):
+def test_failed_sync_at_any_step_is_fatal_and_never_retried(make_engine):
     for step in range(STEPS_MAX):
         filesystem, rounds = watched_filesystem(), Rounds()
         fail = failing_at(step, SYNCS, BROKEN)
@@ -307,7 +307,7 @@ def test_a_failed_sync_of_whatever_is_final_and_never_tried_again(make_engine):
     assert step >= 1
 
 
-def test_documents_are_not_published_when_the_first_sync_failed(engine, filesystem, rounds):
+def test_commit_files_are_not_published_after_a_failed_sync(engine, filesystem, rounds):
     filesystem.before = failing_at(0, {"sync", "sync_data"}, BROKEN)
 
     (outcome,) = engine.commit([rounds.write(rounds.group())])
@@ -316,8 +316,8 @@ def test_documents_are_not_published_when_the_first_sync_failed(engine, filesyst
     assert all(name.startswith(".") for name in filesystem._filesystem.list_names(DELTA_LOG))
 
 
-def test_a_sync_alone_is_a_round_that_changes_no_byte(engine, filesystem, rounds):
-    """Flush mode `interval`: what earlier rounds wrote is synced, while newer bytes already stand behind it."""
+def test_sync_only_write_changes_no_file(engine, filesystem, rounds):
+    """Flush mode `interval` syncs earlier writes, although newer data may already follow them in the segment."""
     first_group, second_group = rounds.group(), rounds.group()
     for group in (first_group, second_group):
         engine.commit([rounds.write(GroupWrite(group.segments, None), durable=False)])
@@ -332,7 +332,7 @@ def test_a_sync_alone_is_a_round_that_changes_no_byte(engine, filesystem, rounds
     assert content_of(filesystem) == before
 
 
-def test_a_sync_of_a_segment_that_cannot_be_opened_is_a_failed_sync_and_cuts_nothing(make_engine, filesystem, rounds):
+def test_sync_of_an_unopenable_segment_fails_and_truncates_nothing(make_engine, filesystem, rounds):
     group = rounds.group()
     make_engine(filesystem).commit([rounds.write(GroupWrite(group.segments, None), durable=False)])
     (segment,) = group.segments
@@ -346,7 +346,7 @@ def test_a_sync_of_a_segment_that_cannot_be_opened_is_a_failed_sync_and_cuts_not
     assert content_of(filesystem) == before
 
 
-def test_how_long_syncs_took_is_told_once(engine, filesystem, rounds):
+def test_sync_durations_are_returned_once(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group())])
 
     assert all(seconds >= 0 for seconds in engine.take_sync_seconds())

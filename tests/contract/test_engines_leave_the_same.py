@@ -1,4 +1,4 @@
-"""Whichever engine carried the rounds out: a data directory that was closed holds the same."""
+"""Both durability engines leave the same data in a cleanly closed data directory."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -34,7 +34,7 @@ steps = st.one_of(
 
 
 class Run:
-    """What happens to two partitions, carried out on one of the engines."""
+    """Applies the steps of a script to two partitions on one of the engines."""
 
     def __init__(self, *, is_journaled):
         self.disk = DataDirectory(config=CONFIG, is_journaled=is_journaled, checkpoint_interval=3, leader_epoch=1)
@@ -98,7 +98,7 @@ def carried_out(script, *, is_journaled):
 
 
 def table_of(filesystem, place):
-    """What a table holds, however its versions are cut."""
+    """Return the content of a table, independent of how it is divided into versions."""
     with DataDirectory(filesystem, config=CONFIG, leader_epoch=1) as disk:
         partition = disk.open(KEYS[place])
         assert partition.table.next_offset == partition.high_watermark, "all of it has a version"
@@ -115,13 +115,13 @@ def table_of(filesystem, place):
 
 
 def segments_of(filesystem, directory):
-    """The bytes of those that are in the table: when the others go depends on checkpoints, which depend on versions."""
+    """Return the bytes of the live segments. When removed segments are deleted depends on the version count."""
     names = [segment.name for segment in TableReader(filesystem, directory).snapshot().segments]
     return {name: filesystem.read_file(f"{directory}/{name}") for name in names}
 
 
 @given(st.lists(steps, max_size=40))
-def test_segments_are_the_same_bytes_and_tables_have_the_same_content(script):
+def test_engines_produce_identical_segments_and_tables_for_any_script(script):
     try:
         journal_engine.DIRECT_BYTES_MIN, before = LONG_FROM, journal_engine.DIRECT_BYTES_MIN
         on_files, files = carried_out(script, is_journaled=False)
@@ -137,7 +137,7 @@ def test_segments_are_the_same_bytes_and_tables_have_the_same_content(script):
         assert table_of(files, place) == table_of(journaled, place)
 
 
-def test_a_run_with_all_of_it_leaves_the_same():
+def test_engines_produce_identical_results_for_a_script_with_every_step():
     script = [("plain", place, 100) for place in (0, 1, 0, 1, 0)]
     script += [("round",), ("transactional", 0, 1), ("transactional", 1, 1), ("transactional", 0, 2), ("round",)]
     script += [("marker", 0, 1, False), ("marker", 1, 1, True), ("publish", 0), ("plain", 0, 200), ("round",)]

@@ -1,4 +1,4 @@
-"""What a region needs of a log: every backend gives it alike."""
+"""The contract that every WAL backend meets for a region."""
 
 import pytest
 
@@ -34,13 +34,13 @@ async def values(backend, topic, start=None, end=None):
     return [record.value async for record in backend.read(topic, start, bounds.end if end is None else end)]
 
 
-async def test_a_topic_that_was_created_is_listed_with_its_settings(backend, topic):
+async def test_created_topic_is_listed_with_its_settings(backend, topic):
     assert topic in await backend.list_topics()
     configs = await backend.topic_configs(topic)
     assert {name: configs[name] for name in TOPIC_CONFIGS} == TOPIC_CONFIGS
 
 
-async def test_a_topic_that_is_there_stays_as_it_is(backend, topic, writer):
+async def test_creating_an_existing_topic_changes_nothing(backend, topic, writer):
     await writer.append(topic, [(b"k", b"v")])
 
     await backend.create_topic(topic, {"retention.ms": "1000"})
@@ -49,19 +49,19 @@ async def test_a_topic_that_is_there_stays_as_it_is(backend, topic, writer):
     assert (await backend.topic_configs(topic))["retention.ms"] == "-1"
 
 
-async def test_what_is_not_there_is_not_found(backend):
+async def test_missing_topic_is_not_found(backend):
     with pytest.raises(NotFoundError):
         await backend.topic_configs("nowhere")
 
 
-async def test_a_new_topic_is_empty(backend, topic):
+async def test_new_topic_is_empty(backend, topic):
     bounds = await backend.bounds(topic)
 
     assert (bounds.start, bounds.stable_end, bounds.end) == (0, 0, 0)
     assert await values(backend, topic) == []
 
 
-async def test_records_lie_where_their_append_says(backend, topic, writer):
+async def test_append_returns_the_offsets_of_its_records(backend, topic, writer):
     first = await writer.append(topic, [(b"a", b"1"), (b"b", b"2")])
     second = await writer.append(topic, [(b"c", b"3")])
     bounds = await backend.bounds(topic)
@@ -74,28 +74,28 @@ async def test_records_lie_where_their_append_says(backend, topic, writer):
     assert second[0] >= 2
 
 
-async def test_a_read_is_of_the_offsets_it_names(backend, topic, writer):
+async def test_read_returns_the_half_open_offset_range(backend, topic, writer):
     offsets = await writer.append(topic, [(b"k", bytes([number])) for number in range(5)])
 
     assert await values(backend, topic, offsets[1], offsets[3]) == [b"\x01", b"\x02"]
     assert await values(backend, topic, offsets[3], offsets[3]) == []
 
 
-async def test_what_was_appended_is_read_at_once(backend, topic, writer):
+async def test_appended_record_is_readable_immediately(backend, topic, writer):
     for number in range(20):
         (offset,) = await writer.append(topic, [(b"k", str(number).encode())])
 
         assert await values(backend, topic, offset, offset + 1) == [str(number).encode()]
 
 
-async def test_an_append_of_many_records_is_whole(backend, topic, writer):
+async def test_large_append_is_stored_completely(backend, topic, writer):
     offsets = await writer.append(topic, [(b"k", bytes(1_000))] * 3_000)
 
     assert offsets == list(range(3_000))
     assert len(await values(backend, topic, end=3_000)) == 3_000
 
 
-async def test_records_that_were_deleted_are_gone(backend, topic, writer):
+async def test_deleted_records_cannot_be_read(backend, topic, writer):
     offsets = await writer.append(topic, [(b"k", bytes([number])) for number in range(5)])
 
     await backend.delete_before(topic, offsets[3])
@@ -107,7 +107,7 @@ async def test_records_that_were_deleted_are_gone(backend, topic, writer):
     assert refused.value.oldest == offsets[3]
 
 
-async def test_deleting_never_runs_backwards(backend, topic, writer):
+async def test_deletion_never_moves_the_log_start_back(backend, topic, writer):
     offsets = await writer.append(topic, [(b"k", bytes([number])) for number in range(5)])
     await backend.delete_before(topic, offsets[3])
 
@@ -116,7 +116,7 @@ async def test_deleting_never_runs_backwards(backend, topic, writer):
     assert (await backend.bounds(topic)).start == offsets[3]
 
 
-async def test_everything_can_be_deleted_and_offsets_go_on(backend, topic, writer):
+async def test_offsets_continue_after_all_records_are_deleted(backend, topic, writer):
     offsets = await writer.append(topic, [(b"k", b"1"), (b"k", b"2")])
     await backend.delete_before(topic, offsets[-1] + 1)
     assert await values(backend, topic) == []
@@ -127,7 +127,7 @@ async def test_everything_can_be_deleted_and_offsets_go_on(backend, topic, write
     assert await values(backend, topic, end=behind + 1) == [b"3"]
 
 
-async def test_whoever_takes_the_id_fences_the_writer_before(backend, topic, writer):
+async def test_new_writer_with_the_same_id_fences_the_old_one(backend, topic, writer):
     await writer.append(topic, [(b"k", b"first")])
     other = await backend.writer(f"writer of {topic}")
 
@@ -141,7 +141,7 @@ async def test_whoever_takes_the_id_fences_the_writer_before(backend, topic, wri
     await writer.close()
 
 
-async def test_writers_of_other_ids_do_not_meet(backend, topic, writer):
+async def test_writers_with_different_ids_do_not_fence_each_other(backend, topic, writer):
     other = await backend.writer(f"another writer of {topic}")
 
     await other.append(topic, [(b"k", b"1")])
@@ -150,7 +150,7 @@ async def test_writers_of_other_ids_do_not_meet(backend, topic, writer):
     assert await values(backend, topic, end=last + 1) == [b"1", b"2"]
 
 
-async def test_an_append_that_is_refused_leaves_nothing_and_the_writer_goes_on(backend, topic, writer):
+async def test_rejected_append_writes_nothing_and_leaves_the_writer_usable(backend, topic, writer):
     with pytest.raises(ExactlogError):
         await writer.append("no name / of a topic", [(b"k", b"1")])
 

@@ -1,4 +1,4 @@
-"""A region whose commits get no answer, on every broker: each write counts once or not, for whoever owns it then."""
+"""A region whose EndTxn requests or responses are lost: on every broker, each write is stored at most once."""
 
 import pytest
 
@@ -54,7 +54,7 @@ async def other(url, namespace):
 
 @pytest.fixture
 def lose(monkeypatch):
-    """Lets requests that end transactions get lost, or their answers, so many times."""
+    """Return a function `(way, times)` that drops that many EndTxn requests or responses."""
     exchange = WireConnection._exchange
     left = {"unsent": 0, "unanswered": 0}
 
@@ -83,7 +83,7 @@ async def payloads(region):
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_commit_that_is_lost_once_is_tried_again_and_counts_once(lose, region, way):
+async def test_commit_lost_once_is_retried_and_stored_once(lose, region, way):
     lose(way, 1)
 
     assert await region.write(3, [b"second"]) == 2
@@ -93,7 +93,7 @@ async def test_a_commit_that_is_lost_once_is_tried_again_and_counts_once(lose, r
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_once(lose, region, way):
+async def test_unknown_commit_is_resolved_later_and_stored_once(lose, region, way):
     lose(way, 1_000_000)
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
         await region.write(3, [b"second"])
@@ -108,7 +108,7 @@ async def test_a_commit_of_which_nothing_is_known_is_found_out_about_and_counts_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
-async def test_whoever_takes_a_region_decides_what_became_of_a_commit_that_was_left_open(lose, other, wal, region, way):
+async def test_takeover_resolves_an_unknown_commit_of_the_previous_owner(lose, other, wal, region, way):
     last = {"unsent": 1, "unanswered": 2}[way]
     lose(way, 1_000_000)
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
@@ -128,7 +128,7 @@ async def test_whoever_takes_a_region_decides_what_became_of_a_commit_that_was_l
     assert await payloads(again) == list(enumerate(expected, start=1))
 
 
-async def test_a_region_moves_to_and_fro_and_every_owner_before_is_fenced(url, namespace, other):
+async def test_each_takeover_fences_the_previous_owner(url, namespace, other):
     async with Wal.open(url, namespace=namespace, clean_interval_s=None) as a:
         region = await a.open_region(1, create=True)
         for turn in range(1, 7):

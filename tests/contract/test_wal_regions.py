@@ -1,4 +1,4 @@
-"""HoraeDB's shared scenarios of its write-ahead logs, on every backend: sequences and counts are exact everywhere."""
+"""HoraeDB's shared WAL test scenarios on every backend, with exact sequences and counts."""
 
 import asyncio
 
@@ -48,7 +48,7 @@ async def sequences(entries):
     return [entry.sequence async for entry in entries]
 
 
-# --- the region --------------------------------------------------------------------------------------------------
+# --- regions -----------------------------------------------------------------------------------------------------
 
 
 async def test_five_tables_are_written_and_scanned_in_order(region):
@@ -61,7 +61,7 @@ async def test_five_tables_are_written_and_scanned_in_order(region):
     assert entries == [(table, number, values[number - 1]) for table in range(5) for number in range(1, 6)]
 
 
-async def test_a_mark_is_in_the_one_snapshot_of_the_meta_topic(backend, namespace, wal, region):
+async def test_durable_marks_leave_one_snapshot_in_the_meta_topic(backend, namespace, wal, region):
     for table in range(5):
         assert await region.write(table, payloads(5)) == 5
         assert await region.write(table, payloads(5)) == 10
@@ -82,7 +82,7 @@ async def test_a_mark_is_in_the_one_snapshot_of_the_meta_topic(backend, namespac
     assert [entry.sequence async for entry in region.scan([0])] == [6, 7, 8, 9, 10]
 
 
-async def test_a_region_that_is_opened_again_knows_what_it_knew(wal, region):
+async def test_reopened_region_has_the_same_metadata(wal, region):
     for table in range(5):
         await region.write(table, payloads(5))
     await region.mark_deleted(1, 3)
@@ -98,7 +98,7 @@ async def test_a_region_that_is_opened_again_knows_what_it_knew(wal, region):
 # --- read and write ----------------------------------------------------------------------------------------------
 
 
-async def test_what_was_written_is_read(region):
+async def test_written_entries_are_read_back(region):
     assert await region.write(3, payloads(10)) == 10
 
     assert await told(region.read(3)) == list(enumerate(payloads(10), start=1))
@@ -106,7 +106,7 @@ async def test_what_was_written_is_read(region):
 
 
 @pytest.mark.parametrize("size", [1, 2, 4, 10, 100])
-async def test_batches_of_any_size_are_scanned(region, size):
+async def test_scan_batches_honours_the_batch_size(region, size):
     await region.write(3, payloads(10))
 
     batches = [batch async for batch in region.scan_batches(batch_size=size)]
@@ -127,7 +127,7 @@ async def test_batches_of_any_size_are_scanned(region, size):
         (Included(11), Max, range(0)),
     ],
 )
-async def test_a_read_keeps_to_its_bounds(region, start, end, expected):
+async def test_read_honours_its_bounds(region, start, end, expected):
     await region.write(2, payloads(3))
     await region.write(3, payloads(4))
     await region.write(2, payloads(3))
@@ -136,7 +136,7 @@ async def test_a_read_keeps_to_its_bounds(region, start, end, expected):
     assert await sequences(region.read(3, start, end)) == list(expected)
 
 
-async def test_ten_writers_in_parallel_on_five_tables(region):
+async def test_concurrent_writes_to_a_table_are_not_interleaved(region):
     async def write(writer):
         return await region.write(writer % 5, [f"{writer}-{number}".encode() for number in range(10)])
 
@@ -153,7 +153,7 @@ async def test_ten_writers_in_parallel_on_five_tables(region):
         assert len(first) == len(second) == 1
 
 
-async def test_two_batches_and_reads_that_overlap(region):
+async def test_read_ranges_can_span_two_writes(region):
     await region.write(3, payloads(10))
     await region.write(3, payloads(40, start=10))
 
@@ -163,7 +163,7 @@ async def test_two_batches_and_reads_that_overlap(region):
     assert await sequences(region.read(3)) == list(range(1, 51))
 
 
-async def test_a_batch_of_several_tables_is_one_append(region):
+async def test_multi_table_batch_is_stored_contiguously_in_table_order(region):
     assert await region.write_batch({1: payloads(2), 2: payloads(3)}) == {1: 2, 2: 3}
     assert await region.write_batch({2: payloads(1), 1: payloads(1)}) == {1: 3, 2: 4}
 
@@ -178,14 +178,14 @@ async def test_a_batch_of_several_tables_is_one_append(region):
     ]
 
 
-async def test_a_scan_of_some_tables_is_of_those(region):
+async def test_scan_can_be_limited_to_some_tables(region):
     for table in range(4):
         await region.write(table, payloads(2))
 
     assert {entry.table async for entry in region.scan([1, 3])} == {1, 3}
 
 
-async def test_many_regions_side_by_side(wal):
+async def test_regions_are_independent(wal):
     opened = await asyncio.gather(*(wal.open_region(number, create=True) for number in range(4)))
     await asyncio.gather(*(region.write(1, payloads(number + 1)) for number, region in enumerate(opened)))
 
@@ -198,7 +198,7 @@ async def test_many_regions_side_by_side(wal):
 # --- delete ------------------------------------------------------------------------------------------------------
 
 
-async def test_after_everything_is_deleted_nothing_is_read_and_the_sequence_stays(wal, region):
+async def test_fully_deleted_table_is_empty_and_keeps_its_sequence(wal, region):
     await region.write(3, payloads(10))
     await region.mark_deleted(3, 10)
     await region.clean()
@@ -208,7 +208,7 @@ async def test_after_everything_is_deleted_nothing_is_read_and_the_sequence_stay
     assert await region.sequence_num(3) == 10
 
 
-async def test_after_half_is_deleted_the_other_half_is_read(region):
+async def test_entries_after_the_mark_stay_readable(region):
     last = await region.write(3, payloads(10))
 
     await region.mark_deleted(3, last // 2)
@@ -217,7 +217,7 @@ async def test_after_half_is_deleted_the_other_half_is_read(region):
     assert [entry.sequence async for entry in region.scan()] == [6, 7, 8, 9, 10]
 
 
-async def test_to_delete_in_one_table_leaves_the_other(region):
+async def test_deletion_in_one_table_does_not_affect_another(region):
     await region.write(3, payloads(10))
     await region.write(4, payloads(10))
     await region.mark_deleted(3, 10)
@@ -227,7 +227,7 @@ async def test_to_delete_in_one_table_leaves_the_other(region):
     assert await told(region.read(4)) == list(enumerate(payloads(10), start=1))
 
 
-async def test_sequences_rise_over_writes_deletions_and_openings(wal, region):
+async def test_sequences_increase_across_deletions_and_reopening(wal, region):
     assert await region.write(3, payloads(10)) == 10
     assert await region.write(3, payloads(10)) == 20
     await region.mark_deleted(3, 20)
@@ -243,7 +243,7 @@ async def test_sequences_rise_over_writes_deletions_and_openings(wal, region):
     assert await sequences(again.read(3)) == list(range(31, 41))
 
 
-async def test_a_region_that_was_flushed_and_cleaned_opens_with_its_sequences(wal, region):
+async def test_fully_cleaned_region_reopens_with_its_sequences(wal, region):
     await region.write(3, payloads(10))
     await region.mark_deleted(3, 10)
     await region.clean()
@@ -255,7 +255,7 @@ async def test_a_region_that_was_flushed_and_cleaned_opens_with_its_sequences(wa
     assert await again.write(3, payloads(1)) == 11
 
 
-async def test_an_empty_region_opens_again(wal, region):
+async def test_empty_region_can_be_reopened(wal, region):
     await wal.close_region(REGION)
 
     again = await wal.open_region(REGION)
@@ -267,7 +267,7 @@ async def test_an_empty_region_opens_again(wal, region):
 # --- owners ------------------------------------------------------------------------------------------------------
 
 
-async def test_a_region_moves_from_a_to_b_and_back(backend, namespace, wal):
+async def test_region_moves_to_another_owner_and_back(backend, namespace, wal):
     async with Wal.open(backend, namespace=namespace) as other:
         a = await wal.open_region(REGION, create=True)
         assert await a.write(3, payloads(10)) == 10
@@ -283,7 +283,7 @@ async def test_a_region_moves_from_a_to_b_and_back(backend, namespace, wal):
         assert await sequences(a.read(3)) == list(range(16, 31))
 
 
-async def test_an_owner_that_was_followed_writes_no_more(backend, namespace, wal, region):
+async def test_fenced_owner_cannot_write_clean_or_mark(backend, namespace, wal, region):
     await region.write(3, payloads(10))
     async with Wal.open(backend, namespace=namespace) as other:
         b = await other.open_region(REGION)
@@ -302,7 +302,7 @@ async def test_an_owner_that_was_followed_writes_no_more(backend, namespace, wal
         assert await sequences(b.read(3)) == list(range(6, 13))
 
 
-async def test_an_owner_that_was_followed_deletes_nothing_of_what_the_other_needs(backend, namespace, wal, region):
+async def test_fenced_owner_deletes_no_entries(backend, namespace, wal, region):
     await region.write(3, payloads(10))
     await region.mark_deleted(3, 8)
     async with Wal.open(backend, namespace=namespace) as other:
@@ -314,7 +314,7 @@ async def test_an_owner_that_was_followed_deletes_nothing_of_what_the_other_need
         assert await sequences(b.read(3)) == list(range(1, 11))
 
 
-async def test_a_region_that_was_lost_is_opened_again_in_the_same_log(backend, namespace, wal, region):
+async def test_fenced_owner_can_reopen_the_region(backend, namespace, wal, region):
     await region.write(3, payloads(1))
     async with Wal.open(backend, namespace=namespace) as other:
         await (await other.open_region(REGION)).write(3, payloads(1))
@@ -326,7 +326,7 @@ async def test_a_region_that_was_lost_is_opened_again_in_the_same_log(backend, n
         assert await again.write(3, payloads(1)) == 3
 
 
-async def test_to_look_at_a_region_leaves_it_with_its_owner(backend, namespace, wal, region):
+async def test_read_only_open_does_not_fence_the_owner(backend, namespace, wal, region):
     await region.write(3, payloads(3))
     async with Wal.open(backend, namespace=namespace) as other:
         seen = await other.open_region(REGION, read_only=True)
@@ -335,7 +335,7 @@ async def test_to_look_at_a_region_leaves_it_with_its_owner(backend, namespace, 
         assert await region.write(3, payloads(1)) == 4
 
 
-async def test_nothing_is_deleted_before_an_open_reader(wal, region):
+async def test_clean_keeps_entries_that_an_open_scan_needs(wal, region):
     await region.write(3, payloads(1_000))
     scan = region.scan()
     first = await anext(scan)

@@ -1,4 +1,4 @@
-"""The backends that a region can have, for the suites that all of them pass."""
+"""The WAL backends on which the contract tests run."""
 
 import contextlib
 import uuid
@@ -12,12 +12,12 @@ from exactlog.wal.embedded_backend import EmbeddedBackend
 
 WIRE_BACKENDS = ("wire", pytest.param("apache_kafka", marks=pytest.mark.peer))
 BACKENDS = ("memory", "embedded", *WIRE_BACKENDS)
-BROKERS = {"wire": "exactlog_broker", "apache_kafka": "apache_kafka"}  # the fixtures that have them
+BROKERS = {"wire": "exactlog_broker", "apache_kafka": "apache_kafka"}  # fixture names
 
 
 @contextlib.asynccontextmanager
 async def backend_of(kind, tmp_path, request):
-    """A backend of that kind; those over the wire are of a broker in another thread, or of an Apache Kafka."""
+    """Yield a backend of this kind. The wire backends connect to an exactlog broker thread or to Apache Kafka."""
     match kind:
         case "memory":
             backend = MemoryBackend()
@@ -31,5 +31,5 @@ async def backend_of(kind, tmp_path, request):
 
 
 def new_namespace():
-    """A namespace that nobody has used."""
+    """Return an unused namespace."""
     return f"ns{uuid.uuid4().hex[:12]}"

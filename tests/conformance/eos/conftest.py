@@ -23,13 +23,13 @@ def bootstrap(request, broker_name):
 
 @pytest.fixture
 def judge(bootstrap):
-    """What the broker holds in the end."""
+    """An independent client that reads what the broker has stored."""
     return Judge(bootstrap)
 
 
 @pytest.fixture(params=FACES)
 async def face(request, bootstrap):
-    """One of the client libraries; what it opens is closed after the test."""
+    """One of the client libraries. The clients that it opens are closed after the test."""
     face = FACES[request.param](bootstrap)
     yield face
     await face.close()
@@ -37,7 +37,7 @@ async def face(request, bootstrap):
 
 @pytest.fixture
 def expel(bootstrap):
-    """Takes a member out of its group behind its back."""
+    """Return a function that removes a member from its group without that member's knowledge."""
 
     def expel_member(group, member_id):
         with RawClient(int(bootstrap.rpartition(":")[2])) as raw:
@@ -50,13 +50,13 @@ def expel(bootstrap):
 
 @pytest.fixture
 def let_time_pass(request, broker_name):
-    """Moves the broker's clock, where it can be moved; Apache Kafka takes its time."""
+    """Return a function that advances exactlog's clock. It does nothing for Apache Kafka, which uses real time."""
     return request.getfixturevalue("exactlog_broker").clock.advance_ms if broker_name == "exactlog" else lambda _: None
 
 
 @pytest.fixture
 def shop(request, face, judge):
-    """Six orders in two partitions, no invoice yet, and a client to work on them."""
+    """A topic with six orders in two partitions, an empty invoice topic, and a client library."""
     test = "".join(letter if letter.isalnum() else "-" for letter in request.node.name)
     name = f"{test[:60]}-{uuid.uuid4().hex[:8]}"
     shop = Shop(face, judge, name)

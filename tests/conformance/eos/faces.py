@@ -1,4 +1,4 @@
-"""The two client libraries behind one face, as far as tests of transactions need them."""
+"""A common interface to confluent-kafka and aiokafka for the transaction tests."""
 
 import asyncio
 import time
@@ -11,12 +11,12 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 PATIENCE_S = 60
 ALL = [b"0", b"1", b"2", b"3", b"4", b"5"]
-QUIET = {"log_level": 0}  # errors are what these tests are about
-HEARTBEAT_MS = 3_000  # nobody learns of a rebalance by accident while a test wants it unknown
+QUIET = {"log_level": 0}  # these tests cause errors on purpose
+HEARTBEAT_MS = 3_000  # long, so that a heartbeat does not reveal a rebalance by accident
 
 
 class Read(NamedTuple):
-    """A record, whichever client has read it."""
+    """A consumed record, independent of the client library."""
 
     partition: int
     offset: int
@@ -24,7 +24,7 @@ class Read(NamedTuple):
 
 
 class ConfluentFace:
-    """confluent-kafka."""
+    """The adapter for confluent-kafka."""
 
     name = "confluent-kafka"
 
@@ -48,7 +48,7 @@ class ConfluentFace:
         return consumer
 
     def _join(self, consumer):
-        """Polls until there are partitions, and gives back what was read by that."""
+        """Poll until the consumer has partitions, and seek back to any record that this consumes."""
         deadline = time.monotonic() + PATIENCE_S
         while not consumer.assignment() and time.monotonic() < deadline:
             if (message := consumer.poll(0.1)) is not None:
@@ -67,7 +67,7 @@ class ConfluentFace:
         return found
 
     async def take_part(self, consumer):
-        """Lets the client see what its group wants of it."""
+        """Poll once, so that the consumer can take part in a rebalance."""
         await asyncio.to_thread(consumer.poll, 0.05)
 
     def partitions(self, consumer):
@@ -86,7 +86,7 @@ class ConfluentFace:
 
 
 class AiokafkaFace:
-    """aiokafka."""
+    """The adapter for aiokafka."""
 
     name = "aiokafka"
 
@@ -122,13 +122,13 @@ class AiokafkaFace:
         while len(found) < count and time.monotonic() < deadline:
             try:
                 batches = await consumer.getmany(timeout_ms=100, max_records=count - len(found))
-            except IllegalStateError:  # a rebalance took a partition away in that moment
+            except IllegalStateError:  # a rebalance has just revoked a partition
                 continue
             found += [Read(r.partition, r.offset, r.value) for batch in batches.values() for r in batch]
         return found
 
     async def take_part(self, consumer):
-        """It does so by itself."""
+        """Sleep briefly, because aiokafka rebalances in the background."""
         await asyncio.sleep(0.05)
 
     def partitions(self, consumer):
@@ -145,18 +145,18 @@ class AiokafkaFace:
         for client in reversed(self.open):
             try:
                 await client.stop()
-            except (ProducerFenced, asyncio.CancelledError):  # a zombie is told once more; a fetch waits to be repeated
+            except (ProducerFenced, asyncio.CancelledError):  # from a fenced producer, or a pending fetch retry
                 if asyncio.current_task().cancelling():
                     raise
                 connections = client.client if isinstance(client, AIOKafkaProducer) else client._client
-                await connections.close()  # it leaves them open then
+                await connections.close()  # a failed stop leaves them open
 
 
 FACES = {face.name: face for face in (ConfluentFace, AiokafkaFace)}
 
 
 class Judge:
-    """What a broker holds in the end, read by a client that has no part in the transactions."""
+    """Sets up topics and reads the results with clients that take no part in the transactions."""
 
     def __init__(self, bootstrap):
         self.bootstrap = bootstrap
@@ -174,7 +174,7 @@ class Judge:
         assert producer.flush(PATIENCE_S) == 0
 
     def values(self, topic, *, isolation="read_committed", partitions=1):
-        """All values, sorted, as far as that isolation sees them once no transaction is open."""
+        """Wait until no transaction is open, and return the sorted values visible at this isolation level."""
         places = [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(partitions)]
         self._wait_until_decided(places)
         found = []
@@ -205,7 +205,7 @@ class Judge:
         return Consumer({"bootstrap.servers": self.bootstrap, **QUIET, "enable.partition.eof": True, **settings})
 
     def committed(self, group, topic, *, partitions=1):
-        """The committed offsets of a group, by partition; those of an open transaction are waited for."""
+        """Return a group's committed offset for each partition, after waiting for pending transactional commits."""
         places = [TopicPartition(topic, partition) for partition in range(partitions)]
         with Consumer(
             {"bootstrap.servers": self.bootstrap, **QUIET, "group.id": group, "enable.auto.commit": False}
@@ -214,7 +214,7 @@ class Judge:
 
 
 class Shop:
-    """Orders are read, and an invoice is written for each; no other test uses its names."""
+    """A consume-transform-produce scenario that writes one invoice per order. Its names are unique to the test."""
 
     def __init__(self, face, judge, name):
         self.face = face
@@ -230,7 +230,7 @@ class Shop:
         return await self.face.consumer(self.name, self.orders)
 
     async def work(self, txn, consumer, *, count=6):
-        """Reads orders, sends their invoices, and waits until they are in the log."""
+        """Read orders, send their invoices, and wait until the broker has acknowledged them."""
         records = await self.face.read(consumer, count)
         for record in records:
             await txn.send(self.invoices, record.value, key=b"k", headers=[("offset", b"%d" % record.offset)])

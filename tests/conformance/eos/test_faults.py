@@ -1,4 +1,4 @@
-"""Answers that get lost, and a broker that dies, at the worst moments."""
+"""`transaction` with lost responses, forced rebalances and broker crashes."""
 
 import asyncio
 
@@ -13,11 +13,11 @@ pytestmark = pytest.mark.xdist_group("kafka")
 
 @pytest.fixture(params=["exactlog"])
 def broker_name(request):
-    """The one broker whose answers can be ordered to go wrong."""
+    """Use only exactlog, because Apache Kafka has no fault injection."""
     return request.param
 
 
-async def test_a_commit_whose_answer_is_lost_is_committed_once(shop, exactlog_faults):
+async def test_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     with exactlog_faults.drop_answer("EndTxn", transactional_id=shop.name, times=2) as fault:
@@ -30,7 +30,7 @@ async def test_a_commit_whose_answer_is_lost_is_committed_once(shop, exactlog_fa
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
-async def test_a_commit_that_is_never_answered_is_told_and_can_be_looked_up(shop, exactlog_faults, is_committed):
+async def test_commit_without_any_response_is_unknown_and_offsets_show_the_outcome(shop, exactlog_faults, is_committed):
     producer, consumer = await shop.producer(), await shop.consumer()
     read = []
 
@@ -53,7 +53,7 @@ async def test_a_commit_that_is_never_answered_is_told_and_can_be_looked_up(shop
     assert shop.sent() == ALL
 
 
-async def test_offsets_whose_answer_is_lost_are_committed_once(shop, exactlog_faults):
+async def test_offset_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     with exactlog_faults.drop_answer("TxnOffsetCommit", group_id=shop.name, times=1) as fault:
@@ -65,7 +65,7 @@ async def test_offsets_whose_answer_is_lost_are_committed_once(shop, exactlog_fa
     assert shop.committed() == [3, 3]
 
 
-async def test_members_that_are_told_to_join_again_do_not_commit(shop, exactlog_faults):
+async def test_forced_rebalance_prevents_the_commit(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async def share():
@@ -84,7 +84,7 @@ async def test_members_that_are_told_to_join_again_do_not_commit(shop, exactlog_
 
 @pytest.mark.parametrize("moment", ["before the end", "after it"])
 @pytest.mark.parametrize("face_name", FACES)
-async def test_a_broker_that_dies_changes_nothing(face_name, moment):
+async def test_broker_crash_loses_and_duplicates_no_record(face_name, moment):
     with Broker(config={"flush.mode": "commit"}) as broker:
         judge = Judge(broker.bootstrap_servers)
         judge.create_topic("orders", partitions=2)
@@ -104,7 +104,7 @@ async def test_a_broker_that_dies_changes_nothing(face_name, moment):
             while judge.committed("billing", "orders", partitions=2) != [3, 3]:
                 try:
                     await transaction(producer, consumer, retries=20).run(work)
-                except FatalError:  # a transaction that did not survive the restart
+                except FatalError:  # the transaction did not survive the restart
                     producer = await face.producer("billing")
         finally:
             await face.close()

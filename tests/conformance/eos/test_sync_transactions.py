@@ -14,13 +14,13 @@ pytestmark = pytest.mark.xdist_group("kafka")
 
 @pytest.fixture(params=[ConfluentFace.name])
 def face(bootstrap):
-    """The one library that has blocking calls."""
+    """Use only confluent-kafka, because aiokafka has no blocking calls."""
     return ConfluentFace(bootstrap)
 
 
 @pytest.fixture
 def producer(shop, bootstrap):
-    """As it comes from its constructor."""
+    """A producer on which `init_transactions` has not been called."""
     return Producer({"bootstrap.servers": bootstrap, **QUIET, "transactional.id": shop.name})
 
 
@@ -38,7 +38,7 @@ def invoice(shop, txn, messages):
 
 
 def join(consumer):
-    """What is read by it stands at its place again."""
+    """Join the group by reading one record, then seek back to that record."""
     (first,) = read(consumer, 1)
     consumer.seek(TopicPartition(first.topic(), first.partition(), first.offset()))
 
@@ -50,7 +50,7 @@ def read(consumer, count=6):
     return messages
 
 
-def test_what_was_read_before_the_block_is_committed_with_what_is_sent(shop: Shop, producer, consumer):
+def test_records_read_before_the_block_are_committed_with_its_output(shop: Shop, producer, consumer):
     for count in (4, 2):
         messages = read(consumer, count)
         with transaction_sync(producer, consumer) as txn:
@@ -60,7 +60,7 @@ def test_what_was_read_before_the_block_is_committed_with_what_is_sent(shop: Sho
     assert shop.committed() == [3, 3]
 
 
-def test_an_error_in_the_block_takes_everything_back(shop, producer, consumer):
+def test_interrupt_in_the_block_aborts_and_rewinds(shop, producer, consumer):
     first = read(consumer)
 
     def fail():
@@ -78,7 +78,7 @@ def test_an_error_in_the_block_takes_everything_back(shop, producer, consumer):
     assert shop.sent() == ALL
 
 
-def test_work_is_done_again_if_that_may_help(shop, producer, consumer):
+def test_run_repeats_the_work_after_an_abortable_error(shop, producer, consumer):
     attempts = []
 
     def work(txn):
@@ -96,7 +96,7 @@ def test_work_is_done_again_if_that_may_help(shop, producer, consumer):
     assert shop.sent() == ALL
 
 
-def test_a_zombie_is_told_that_it_is_one(shop, producer, bootstrap):
+def test_fenced_producer_raises_fenced_error_at_the_end_of_the_block(shop, producer, bootstrap):
     def be_taken_over():
         with transaction_sync(producer) as txn:
             txn.send(shop.invoices, b"of the zombie")
@@ -110,7 +110,7 @@ def test_a_zombie_is_told_that_it_is_one(shop, producer, bootstrap):
     assert shop.sent() == []
 
 
-def test_a_zombie_that_goes_on_sending_is_told_why_it_cannot(shop, producer, bootstrap):
+def test_fenced_producer_raises_fenced_error_on_send(shop, producer, bootstrap):
     def go_on():
         with transaction_sync(producer) as txn:
             txn.send(shop.invoices, b"of the zombie")
@@ -129,7 +129,7 @@ def test_a_zombie_that_goes_on_sending_is_told_why_it_cannot(shop, producer, boo
     assert shop.sent() == []
 
 
-def test_a_full_queue_is_waited_for(shop, bootstrap):
+def test_send_waits_while_the_producer_queue_is_full(shop, bootstrap):
     settings = {"transactional.id": shop.name, "queue.buffering.max.messages": 10}
     producer = Producer({"bootstrap.servers": bootstrap, **QUIET, **settings})
 

@@ -1,4 +1,4 @@
-"""What `transaction` promises, with real clients and real brokers."""
+"""The guarantees of `transaction`, with real clients and real brokers."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.xdist_group("kafka")
 NOTHING = [-1001, -1001]
 
 
-async def test_records_of_several_topics_and_the_offsets_become_visible_as_one(shop):
+async def test_records_of_several_topics_and_offsets_commit_together(shop):
     audit = shop.judge.create_topic(f"{shop.name}-audit", partitions=2)
     producer, consumer = await shop.producer(), await shop.consumer()
 
@@ -27,7 +27,7 @@ async def test_records_of_several_topics_and_the_offsets_become_visible_as_one(s
     assert shop.committed() == [3, 3]
 
 
-async def test_an_error_in_the_block_takes_everything_back(shop):
+async def test_error_in_the_block_aborts_and_rewinds(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     mistake = ValueError("a mistake")
     read = []
@@ -48,7 +48,7 @@ async def test_an_error_in_the_block_takes_everything_back(shop):
     assert shop.sent("read_uncommitted") == sorted(ALL + ALL)
 
 
-async def test_an_error_right_after_a_commit_goes_back_to_that_commit(shop):
+async def test_abort_right_after_a_commit_rewinds_to_that_commit(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     read = []
 
@@ -66,7 +66,7 @@ async def test_an_error_right_after_a_commit_goes_back_to_that_commit(shop):
     assert shop.committed() == [3, 3]
 
 
-async def test_where_nothing_is_committed_the_reset_policy_holds_again(shop):
+async def test_abort_without_committed_offsets_rewinds_by_the_reset_policy(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async def fail():
@@ -81,7 +81,7 @@ async def test_where_nothing_is_committed_the_reset_policy_holds_again(shop):
     assert len(await shop.face.read(consumer, 6)) == 6
 
 
-async def test_after_a_crash_before_the_commit_nothing_is_lost_or_doubled(shop):
+async def test_client_crash_before_the_commit_loses_and_duplicates_no_record(shop):
     crashed_consumer = await shop.consumer()
     crashed = await transaction(await shop.producer(), crashed_consumer).__aenter__()
     await shop.work(crashed, crashed_consumer)
@@ -96,7 +96,7 @@ async def test_after_a_crash_before_the_commit_nothing_is_lost_or_doubled(shop):
     assert shop.committed() == [3, 3]
 
 
-async def test_a_zombie_is_told_that_it_is_one(shop):
+async def test_fenced_producer_raises_fenced_error_and_commits_nothing(shop):
     zombie, consumer = await shop.producer(), await shop.consumer()
     heirs = []
 
@@ -122,7 +122,7 @@ async def test_a_zombie_is_told_that_it_is_one(shop):
     assert shop.committed() == NOTHING
 
 
-async def test_a_zombie_is_told_so_though_its_block_has_failed_too(shop):
+async def test_fenced_error_takes_precedence_over_the_error_of_the_block(shop):
     zombie = await shop.producer()
 
     async def fail():
@@ -138,7 +138,7 @@ async def test_a_zombie_is_told_so_though_its_block_has_failed_too(shop):
     assert "ZeroDivisionError" in caught.value.__notes__[0]
 
 
-async def test_a_rebalance_in_the_middle_aborts(shop):
+async def test_rebalance_during_the_block_aborts_the_transaction(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     joining = []
 
@@ -161,7 +161,7 @@ async def test_a_rebalance_in_the_middle_aborts(shop):
     assert shop.committed() == [3, 3]
 
 
-async def test_a_member_that_does_not_know_of_a_rebalance_does_not_commit(shop, expel):
+async def test_removed_member_cannot_commit(shop, expel):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async def be_expelled():
@@ -176,7 +176,7 @@ async def test_a_member_that_does_not_know_of_a_rebalance_does_not_commit(shop, 
     assert shop.committed() == NOTHING
 
 
-async def test_work_is_done_again_after_a_rebalance(shop, expel):
+async def test_run_repeats_the_work_after_a_rebalance(shop, expel):
     producer, consumer = await shop.producer(), await shop.consumer()
     attempts = []
 
@@ -194,7 +194,7 @@ async def test_work_is_done_again_after_a_rebalance(shop, expel):
     assert shop.committed() == [3, 3]
 
 
-async def test_offsets_can_be_given(shop):
+async def test_explicit_offsets_replace_the_consumer_positions(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async with transaction(producer, consumer) as txn:
@@ -207,7 +207,7 @@ async def test_offsets_can_be_given(shop):
     assert shop.committed() == [2, 2]
 
 
-async def test_offsets_of_partitions_that_the_consumer_does_not_have_are_refused(shop):
+async def test_offsets_of_unassigned_partitions_are_rejected(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async def commit_others():
@@ -220,7 +220,7 @@ async def test_offsets_of_partitions_that_the_consumer_does_not_have_are_refused
     assert shop.judge.committed(shop.name, shop.invoices) == [-1001]
 
 
-async def test_a_record_that_is_not_delivered_takes_the_others_with_it(shop):
+async def test_undeliverable_record_aborts_the_whole_transaction(shop):
     small = shop.judge.create_topic(f"{shop.name}-small", max_message_bytes=1_000)
     producer = await shop.producer()
 
@@ -239,7 +239,7 @@ async def test_a_record_that_is_not_delivered_takes_the_others_with_it(shop):
     assert shop.judge.values(small) == [b"next"]
 
 
-async def test_being_cancelled_takes_everything_back(shop):
+async def test_cancellation_aborts_and_rewinds(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     has_sent = asyncio.Event()
 
@@ -260,7 +260,7 @@ async def test_being_cancelled_takes_everything_back(shop):
 
 
 @pytest.mark.slow
-async def test_a_transaction_that_takes_too_long_is_not_committed(shop, let_time_pass):
+async def test_timed_out_transaction_is_not_committed(shop, let_time_pass):
     producer = await shop.producer(timeout_ms=5_000)
 
     async def be_late():
@@ -268,7 +268,7 @@ async def test_a_transaction_that_takes_too_long_is_not_committed(shop, let_time
             await txn.send(shop.invoices, b"late")
             await txn._client.deliver(timeout_s=PATIENCE_S)
             let_time_pass(20_000)
-            await asyncio.to_thread(shop.sent)  # returns when the coordinator has given the transaction up
+            await asyncio.to_thread(shop.sent)  # returns once the coordinator has aborted the transaction
 
     with pytest.raises((FencedError, AbortableError)):
         await be_late()

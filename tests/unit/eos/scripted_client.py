@@ -1,4 +1,4 @@
-"""A client that notes what it is asked, and fails where a test says so."""
+"""A fake client that records its calls and fails at the steps that a test chooses."""
 
 from exactlog.eos.client import Membership
 
@@ -6,7 +6,7 @@ PLACE = ("orders", 0)
 
 
 class ClientError(Exception):
-    """What a client library would raise; `meaning` is what it is sorted as."""
+    """Stands for a client library's exception. `meaning` is the error class that it is classified as."""
 
     def __init__(self, meaning):
         super().__init__("refused")
@@ -14,7 +14,7 @@ class ClientError(Exception):
 
 
 class ScriptedClient:
-    """Time passes only while it pauses or a step takes it all."""
+    """A fake client whose clock advances only in `pause`."""
 
     def __init__(self, *, has_consumer=True):
         self.has_consumer = has_consumer

@@ -219,7 +219,7 @@ class Coordinator:
 
 
 class ConsumerByHand:
-    """As much of an aiokafka consumer as is asked; its group lags behind what was committed."""
+    """A minimal fake aiokafka consumer. The group's committed offset changes only when the test sets it."""
 
     _group_id = "g"
     _enable_auto_commit = False
@@ -252,7 +252,7 @@ class ConsumerByHand:
 
 @pytest.fixture
 def committing_client(aiokafka_producer, monkeypatch):
-    """A client of a consumer by hand, with a producer that agrees to everything."""
+    """A client with a fake consumer, and a producer whose transactional calls all succeed."""
 
     async def agree(*_arguments):
         return None
@@ -328,7 +328,7 @@ async def test_transaction_without_offsets_keeps_remembered_ones(committing_clie
 
 
 class FencedProducer:
-    """As much of a confluent-kafka producer as is asked once it has been fenced."""
+    """A minimal fake confluent-kafka producer that has been fenced."""
 
     def begin_transaction(self):
         raise confluent_error(KafkaError._FENCED, fatal=True)

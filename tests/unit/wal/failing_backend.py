@@ -1,4 +1,4 @@
-"""A backend in memory that dies, or fails, at a step of what is asked of it."""
+"""An in-memory WAL backend that crashes or fails at a chosen step."""
 
 from exactlog.core.model.errors import UnavailableError
 from exactlog.wal.memory_backend import MemoryBackend
@@ -6,19 +6,19 @@ from exactlog.wal.ports import AppendUnsettledError
 
 
 class CrashedError(Exception):
-    """The program is dead from here on."""
+    """A simulated crash. Every later step raises it too."""
 
 
 class FailingBackend:
-    """A `WalBackend` over another one, which lives on.
+    """A `WalBackend` that wraps another one, whose data survives the simulated crash.
 
-    Each append and each deletion has two steps, before it and after it, which are counted from 0.
+    Each topic creation, append and deletion has two steps, before and after it. Steps are counted from 0.
 
     Attributes:
-        steps: the names of those that were passed.
-        crash_at: at this step the program dies: nothing is done any more.
-        fail: the next append fails in that way: "before", "unknown" (it is written) or "unknown-lost" (it is not).
-        settling_fails: how often it cannot be found out what became of an append.
+        steps: the names of the steps reached so far.
+        crash_at: the index of the step that crashes.
+        fail: how the next append fails: "before", "unknown" (it is written) or "unknown-lost" (it is not).
+        settling_fails: how many of the next `settle` calls fail.
     """
 
     def __init__(self, inner=None, *, crash_at=None):

@@ -1,8 +1,8 @@
-"""A program that writes to a region, marks and cleans, and is killed at one of its steps, for good.
+"""A program that writes, marks and cleans a region, and kills itself with SIGKILL at a chosen step.
 
     python killed_writer.py BOOTSTRAP NAMESPACE STEP
 
-A step is before or after a request that changes something; what is done is printed once it is promised.
+There is a step before and after each request that changes state. Acknowledged writes and marks are printed.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ WRITTEN = {3: [b"a", b"b", b"c", b"d"], 4: [b"x", b"y", b"z"]}
 
 
 class Steps:
-    """Counts steps, and dies at one of them."""
+    """Counts steps, and kills the process at the chosen one."""
 
     def __init__(self, deadly):
         self.deadly = deadly
@@ -34,7 +34,7 @@ class Steps:
 
 
 class Stepping:
-    """Anything, with a step before and after each of its calls that change something."""
+    """A proxy that takes a step before and after each call that changes state."""
 
     def __init__(self, inner, steps):
         self._inner = inner

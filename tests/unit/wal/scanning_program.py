@@ -1,4 +1,4 @@
-"""A program that scans a region, and says how many entries it had and how its memory grew.
+"""A program that scans a region, and prints the entry count and the growth of its peak memory.
 
 python -m tests.unit.wal.scanning_program BOOTSTRAP NAMESPACE
 """
@@ -10,7 +10,7 @@ import sys
 from exactlog.wal import Wal
 from tests.support.memory_peak import peak_bytes
 
-WARM_UP = 100_000  # entries: until then buffers grow to their size
+WARM_UP = 100_000  # entries read before measuring, while buffers reach their full size
 
 
 async def main(bootstrap, namespace):

@@ -46,7 +46,7 @@ async def payloads(region):
 
 
 async def is_stable(wal, namespace):
-    """Whether readers come up to the end: nothing stays open. Markers may follow the answer to who commits."""
+    """Return whether the last stable offset reaches the log end. It polls, because markers can follow the response."""
     for _ in range(100):
         bounds = await wal._open_backend().bounds(RegionTopics(namespace, 1).data)
         if bounds.stable_end == bounds.end:

@@ -14,7 +14,7 @@ from tests.contract.wal_backends import new_namespace
 
 
 class Ran:
-    """How a command ended, and what it printed."""
+    """The exit code and output of a command."""
 
     def __init__(self, code, out, err):
         self.code, self.out, self.err = code, out, err

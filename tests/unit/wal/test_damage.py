@@ -1,4 +1,4 @@
-"""A region of whose bytes some are wrong: it works, or says where that is, and an operator can go on without them."""
+"""Corrupt batches in a region: it either works or reports the offset, and an operator can skip the batch."""
 
 import contextlib
 import random
@@ -15,7 +15,7 @@ from exactlog.wal import Wal
 from tests.contract.wal_backends import new_namespace
 
 REGION = 1
-ROUNDS_MAX = 4  # what an operator has to do to one damage
+ROUNDS_MAX = 4  # the most retries that an operator needs for one corrupt batch
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def opened(exactlog_broker, topics):
 
 @pytest.fixture
 def damage(monkeypatch):
-    """Flips bits of stored batches: {(topic, offset of the batch): (byte, bit)}."""
+    """Corrupt fetched batches. The returned dict maps (topic, base offset) to the (byte, bit) to flip."""
     flips = {}
     fetch = Reading._fetch
 
@@ -52,14 +52,14 @@ def damage(monkeypatch):
 
 @pytest.fixture
 async def written(opened):
-    """A region with entries before and behind its snapshots; what lies in each batch of the data topic."""
+    """Write entries before and after a snapshot, and return all of them with their offsets."""
     async with opened() as wal:
         region = await wal.open_region(REGION, create=True)
         for number in range(6):
             if number == 3:
                 await region.write_snapshot()
             await region.write_batch({3: [b"%d" % number] * 3, 4 + number % 2: [b"other"] * 2})
-        region._is_closed = True  # as one that is killed: there is no further snapshot
+        region._is_closed = True  # as after a kill, no final snapshot is written
         return await told(region)
 
 
@@ -71,7 +71,7 @@ async def told(region):
 
 
 async def batches(opened, topic):
-    """Offset and size of each batch, markers too."""
+    """Return the header of each batch in the topic, including transaction markers."""
     async with opened() as wal:
         reader = wal._backend._client
         place = TopicPartition(topic, 0)
@@ -83,7 +83,7 @@ async def batches(opened, topic):
 
 
 async def go_on(opened, expected):
-    """Open and scan as an operator does it, told by the errors alone; how often that took, and what was there."""
+    """Open and scan the region, following only the errors' advice. Return the retry count and the entries."""
     skips, is_loss_accepted = [], False
     for round_number in range(ROUNDS_MAX + 1):
         try:
@@ -100,7 +100,7 @@ async def go_on(opened, expected):
 
 
 def flips_of(batch, seed):
-    """Most bits of a header that no checksum covers, and one bit of every third byte else."""
+    """Yield three bits of each header byte that the checksum does not cover, and one of every third other byte."""
     chance = random.Random(seed)
     for byte in range(17):
         yield from ((byte, bit) for bit in chance.sample(range(8), 3))
@@ -111,9 +111,7 @@ def flips_of(batch, seed):
 @pytest.mark.parametrize(
     "which", [pytest.param(which, marks=() if which == 1 else pytest.mark.slow) for which in range(12)]
 )
-async def test_a_flipped_bit_of_the_data_topic_is_found_and_takes_its_batch_at_most(
-    opened, written, damage, topics, which
-):
+async def test_bit_flip_in_the_data_topic_loses_at_most_its_batch(opened, written, damage, topics, which):
     all_batches = await batches(opened, topics.data)
     assert len(all_batches) == 12
     batch = all_batches[which]
@@ -132,7 +130,7 @@ async def test_a_flipped_bit_of_the_data_topic_is_found_and_takes_its_batch_at_m
 
 
 @pytest.mark.slow
-async def test_a_flipped_bit_of_the_meta_topic_is_found(opened, written, damage, topics):
+async def test_bit_flip_in_the_meta_topic_loses_no_entry(opened, written, damage, topics):
     for batch in await batches(opened, topics.meta):
         for flip in flips_of(batch, 0):
             damage[topics.meta, batch.base_offset] = flip
@@ -142,7 +140,7 @@ async def test_a_flipped_bit_of_the_meta_topic_is_found(opened, written, damage,
         damage.clear()
 
 
-async def test_a_batch_that_fails_its_checksum_is_passed_over_as_one_and_for_good(opened, written, damage, topics):
+async def test_batch_with_a_bad_checksum_is_skipped_whole_and_permanently(opened, written, damage, topics):
     batch = (await batches(opened, topics.data))[8]
     damage[topics.data, batch.base_offset] = (BATCH_OVERHEAD + 2, 0)
     first, last = batch.base_offset, batch.next_offset - 1
@@ -163,9 +161,7 @@ async def test_a_batch_that_fails_its_checksum_is_passed_over_as_one_and_for_goo
         assert region._meta.skipped_offsets == set()
 
 
-async def test_damage_that_comes_while_a_region_is_open_is_named_and_it_can_be_cleaned_all_the_same(
-    opened, damage, topics
-):
+async def test_corruption_in_an_open_region_is_reported_and_can_be_cleaned_away(opened, damage, topics):
     async with opened() as wal:
         region = await wal.open_region(REGION, create=True)
         await region.write(3, [b"a"])

@@ -1,4 +1,4 @@
-"""A broker that dies at each step of its own under a writer, and is started again: nothing acknowledged is lost."""
+"""A broker that is killed at each fault point during WAL writes, and restarted, loses no acknowledged write."""
 
 import asyncio
 import itertools
@@ -30,14 +30,14 @@ POINTS = {
     "txn.marker.after_all": "journal",
     "txn.end.before_complete": "files",
 }
-"""Where it dies, and under which commit engine."""
+"""The fault points at which the broker is killed, and the commit engine for each."""
 
-OCCURRENCE = 5  # the start itself comes by some of them
+OCCURRENCE = 5  # startup itself reaches some of the points
 TABLE = 3
 
 
 class Writer:
-    """Writes one entry after another, and marks and cleans now and then; what fails is looked at and done again."""
+    """Writes entries one by one, and regularly marks and cleans. After a failure it checks the outcome."""
 
     def __init__(self, region):
         self.region = region
@@ -59,7 +59,7 @@ class Writer:
             await self.look()
 
     async def look(self):
-        """Whether a write that failed is there; while the broker is away nobody knows."""
+        """Find out whether a failed write was stored. Do nothing while the broker is down."""
         try:
             found = await self.region.sequence_num(TABLE)
         except ExactlogError:
@@ -77,7 +77,7 @@ def expected(first, last):
 
 
 @pytest.mark.parametrize("point", POINTS)
-async def test_a_broker_that_dies_at_any_step_loses_nothing_that_was_acknowledged(tmp_path, point):
+async def test_broker_killed_at_any_fault_point_loses_no_acknowledged_write(tmp_path, point):
     options = ("--set", f"commit.engine={POINTS[point]}")
     settings = ClientSettings()
     with ServedBroker(tmp_path / "data", log=tmp_path / "log", options=options) as broker:

@@ -1,4 +1,4 @@
-"""The example of a store on a region: killed, it has everything that it said it had."""
+"""The example table store keeps every acknowledged value after a kill."""
 
 import json
 import signal
@@ -26,7 +26,7 @@ def shown(store):
 
 
 @pytest.mark.slow
-def test_a_store_that_is_killed_recovers_and_a_flushed_table_is_not_replayed(store):
+def test_killed_store_recovers_and_does_not_replay_flushed_tables(store):
     assert store("put", 1, "a", "one").returncode == 0
 
     killed = store("fill", 2, 20)
@@ -44,5 +44,5 @@ def test_a_store_that_is_killed_recovers_and_a_flushed_table_is_not_replayed(sto
     assert shown(store) == {"replayed": 2, "tables": expected}
 
 
-def test_a_command_that_is_none_is_told(store):
+def test_unknown_command_prints_the_usage(store):
     assert "table_store.py DIR put" in store("nothing").stderr

@@ -18,7 +18,7 @@ def opened(backend):
 
 
 async def story(backend):
-    """Writes of two tables, a mark, a clean-up, a drop: every step that a region has. What was promised, on the way."""
+    """Run writes to two tables, marks, clean-ups and a drop. Yield the acknowledged state after each call."""
     promised = {"written": {}, "marked": {}}
     wal = await opened(backend).__aenter__()
     region = await wal.open_region(1, create=True)
@@ -119,7 +119,7 @@ async def test_snapshot_is_durable_before_records_are_deleted():
         assert not [step for step in STEPS[since:deletion] if step.startswith(f"append {DATA}")]
 
 
-# --- appends that fail -------------------------------------------------------------------------------------------
+# --- failed appends ----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

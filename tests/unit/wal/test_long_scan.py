@@ -1,4 +1,4 @@
-"""A scan takes as much memory for many entries as for few."""
+"""The memory use of a scan does not depend on the number of entries."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ BATCH = 5_000
 
 
 class LongLog(MemoryBackend):
-    """A region of which no record is kept: each is made when it is read."""
+    """A backend that generates records as they are read, so that it stores none."""
 
     async def bounds(self, topic):
         end = COUNT if "_data_" in topic else 0
@@ -32,7 +32,7 @@ class LongLog(MemoryBackend):
 
 
 @pytest.mark.slow
-async def test_a_scan_of_many_small_entries_takes_constant_memory():
+async def test_scan_of_many_small_entries_uses_constant_memory():
     loop = asyncio.get_running_loop()
     log = LongLog()
     for topic in ("wal_meta_1", "wal_data_1"):
@@ -54,7 +54,7 @@ async def test_a_scan_of_many_small_entries_takes_constant_memory():
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("entry_count", [MILLION, pytest.param(10 * MILLION, marks=pytest.mark.long)])
-async def test_a_scan_of_millions_of_entries_over_a_broker_takes_constant_memory(exactlog_own_broker, entry_count):
+async def test_scan_of_millions_of_entries_from_a_broker_uses_constant_memory(exactlog_own_broker, entry_count):
     bootstrap, namespace = exactlog_own_broker.bootstrap_servers, new_namespace()
     async with Wal.open(f"kafka://{bootstrap}", namespace=namespace) as wal:
         region = await wal.open_region(1, create=True)

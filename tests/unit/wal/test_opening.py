@@ -34,7 +34,7 @@ def opened(backend, **options):
 
 
 async def written(backend, *, last=5, mark=None):
-    """A region with entries of table 3, closed again."""
+    """Write entries to table 3 of a region, and close it."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"%d" % number for number in range(1, last + 1)])
@@ -46,7 +46,7 @@ async def entries(region):
     return [(entry.table, entry.sequence) async for entry in region.scan()]
 
 
-# --- finding -----------------------------------------------------------------------------------------------------
+# --- lookup and creation -----------------------------------------------------------------------------------------
 
 
 async def test_missing_region_is_not_found_and_not_created(backend):
@@ -112,7 +112,7 @@ def test_namespace_must_be_a_topic_name_prefix(namespace):
         Wal.open("memory:", namespace=namespace)
 
 
-# --- recovering --------------------------------------------------------------------------------------------------
+# --- recovery ----------------------------------------------------------------------------------------------------
 
 
 async def test_recovery_from_a_horaedb_snapshot(backend):
@@ -151,7 +151,7 @@ async def test_duplicate_entry_is_skipped_and_reported(backend):
     assert (told[-1].offset, told[-1].end, told[-1].entry_count) == (7, 7, 6)
 
 
-# --- what cannot be read -----------------------------------------------------------------------------------------
+# --- unreadable and lost records ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ async def test_invalid_record_is_reported_and_can_be_skipped(backend, key, value
         assert await region.write(3, [b"f"]) == 6
         assert len(await entries(region)) == 6
 
-    async with opened(backend) as wal:  # once is enough
+    async with opened(backend) as wal:  # the skip is remembered
         region = await wal.open_region(1)
         assert len(await entries(region)) == 6
         assert [entry.sequence async for entry in region.read(3)] == [1, 2, 3, 4, 5, 6]
@@ -270,7 +270,7 @@ async def test_trim_past_the_snapshot_reports_the_lost_entries(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1)
         await region.write(3, [b"c", b"d", b"e"])
-        region._is_closed = True  # it dies: no snapshot
+        region._is_closed = True  # as after a crash, no snapshot is written
     await backend.delete_before(DATA, 4)
 
     async with opened(backend) as wal:
@@ -309,7 +309,7 @@ async def test_data_topic_recreated_while_open_fails_the_next_write(backend):
             await wal.open_region(1)
 
 
-# --- closing, looking --------------------------------------------------------------------------------------------
+# --- closed and read-only regions --------------------------------------------------------------------------------
 
 
 async def test_closed_region_rejects_calls(backend):

@@ -1,4 +1,4 @@
-"""Faults that others reported of write-ahead logs on Kafka, and of their like: what ours does in each case."""
+"""Regression tests for faults that were publicly reported in other write-ahead logs on Kafka."""
 
 import asyncio
 
@@ -33,7 +33,7 @@ async def sequences(region):
     return [entry.sequence async for entry in region.scan()]
 
 
-async def test_a_region_that_came_back_does_not_know_what_it_knew_before(backend):
+async def test_returning_owner_cannot_overwrite_a_newer_snapshot(backend):
     """horaedb 441, 422: a shard moves from A to B and back, and A's stale metadata overwrites B's newer snapshot."""
     async with opened(backend) as a, opened(backend) as b:
         at_a = await a.open_region(1, create=True)
@@ -50,7 +50,7 @@ async def test_a_region_that_came_back_does_not_know_what_it_knew_before(backend
         assert await again.write(3, [b"x"]) == 21
 
 
-async def test_a_fully_flushed_region_opens_at_once(backend):
+async def test_fully_flushed_region_opens_without_hanging(backend):
     """horaedb 1061: opening hangs on a topic that is empty with a high watermark above 0."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
@@ -64,8 +64,8 @@ async def test_a_fully_flushed_region_opens_at_once(backend):
         assert await (await wal.open_region(1)).write(3, [b"x"]) == 11
 
 
-async def test_a_table_that_never_writes_again_does_not_keep_the_log(backend):
-    """horaedb 1048: a table that is silent pins the lowest offset, and logs are never cleaned."""
+async def test_idle_flushed_table_does_not_pin_the_log(backend):
+    """horaedb 1048: an idle table pins the lowest offset, so the log is never cleaned."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(1, [b"once"])
@@ -77,8 +77,8 @@ async def test_a_table_that_never_writes_again_does_not_keep_the_log(backend):
             assert (await region.stats()).log_start == 1 + number * 10
 
 
-async def test_the_metadata_never_points_below_the_log(backend):
-    """horaedb 643: records are deleted before the snapshot is durable, and a crash leaves it pointing at nothing."""
+async def test_clean_deletes_nothing_if_its_snapshot_fails(backend):
+    """horaedb 643: records are deleted before the snapshot is durable, so after a crash it refers to deleted data."""
     failing = FailingBackend(backend)
     async with opened(failing) as wal:
         region = await wal.open_region(1, create=True)
@@ -95,20 +95,20 @@ async def test_the_metadata_never_points_below_the_log(backend):
         assert await sequences(await wal.open_region(1)) == list(range(1, 11))
 
 
-async def test_a_flush_whose_mark_was_lost_is_marked_again(backend):
-    """horaedb 350: a crash between flush and mark keeps the log long; the mark is set again after recovery."""
+async def test_mark_lost_in_a_crash_can_be_set_again(backend):
+    """horaedb 350: after a crash between a flush and its mark, the log is not trimmed."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"] * 10)
-        region._is_closed = True  # it dies between the two
+        region._is_closed = True  # a crash between the flush and the mark
     async with opened(backend) as wal:
         region = await wal.open_region(1)
         await region.mark_deleted(3, 10)
         assert (await region.clean()).deleted_before == 10
 
 
-async def test_retention_that_deleted_what_was_not_flushed_is_told_exactly(backend):
-    """horaedb 366, greptimedb 4934 and 6093: retention deletes what is needed; the start fails."""
+async def test_unflushed_entries_deleted_by_retention_are_reported_exactly(backend):
+    """horaedb 366, greptimedb 4934 and 6093: retention deletes entries that are still needed, and startup fails."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"] * 10)
@@ -121,8 +121,8 @@ async def test_retention_that_deleted_what_was_not_flushed_is_told_exactly(backe
     assert refused.value.lost == {3: (3, 6)}
 
 
-async def test_replay_passes_over_what_was_flushed_and_not_yet_deleted(backend):
-    """horaedb 282: deletion is lazy, so replay has to leave out what is at or below the flushed sequence."""
+async def test_replay_skips_flushed_entries_that_are_not_deleted_yet(backend):
+    """horaedb 282: deletion is lazy, so replay must skip entries at or below the flushed sequence."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(1, [b"pins the log"])
@@ -134,8 +134,8 @@ async def test_replay_passes_over_what_was_flushed_and_not_yet_deleted(backend):
         assert [(entry.table, entry.sequence) async for entry in region.scan()] == [(1, 1), (3, 8), (3, 9), (3, 10)]
 
 
-async def test_updates_of_a_table_that_was_closed_or_moved_are_refused(backend):
-    """horaedb 504, 998: writes to a table come through after it was closed, or its shard moved."""
+async def test_write_to_a_dropped_or_moved_table_is_rejected(backend):
+    """horaedb 504, 998: writes to a table succeed after it was closed or its shard was moved."""
     async with opened(backend) as wal, opened(backend) as other:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"])
@@ -147,8 +147,8 @@ async def test_updates_of_a_table_that_was_closed_or_moved_are_refused(backend):
             await region.write(4, [b"late"])
 
 
-async def test_a_write_that_timed_out_and_was_written_gives_its_sequences_once(backend):
-    """A produce that times out and was written leaves the sequence behind; the retry uses it a second time."""
+async def test_timed_out_write_that_was_stored_does_not_reuse_its_sequence(backend):
+    """If a stored write times out and the sequence does not advance, the next write uses the same sequence."""
     failing = FailingBackend(backend)
     async with opened(failing) as wal:
         region = await wal.open_region(1, create=True)
@@ -160,8 +160,8 @@ async def test_a_write_that_timed_out_and_was_written_gives_its_sequences_once(b
         assert [(entry.sequence, entry.payload) async for entry in region.scan()] == [(1, b"a"), (2, b"b")]
 
 
-async def test_sequences_that_others_gave_twice_are_replayed_once(backend):
-    """The same, found in a log that such a writer left; greptimedb 8506: a duplicate breaks recovery."""
+async def test_duplicate_sequences_of_another_writer_are_replayed_once(backend):
+    """greptimedb 8506: a duplicate sequence in the log breaks recovery."""
     async with opened(backend) as wal:
         await wal.open_region(1, create=True)
     for sequence in (1, 2, 3, 2, 3, 4):
@@ -175,8 +175,8 @@ async def test_sequences_that_others_gave_twice_are_replayed_once(backend):
         assert await region.write(3, [b"x"]) == 5
 
 
-async def test_an_owner_that_was_followed_cannot_append(backend):
-    """A guard on the high watermark is no fence: the old owner appends after the new one has opened."""
+async def test_fenced_owner_cannot_append(backend):
+    """A high watermark check is not enough, because the old owner could append after the new one has opened."""
     async with opened(backend) as wal, opened(backend) as other:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"])
@@ -186,8 +186,8 @@ async def test_an_owner_that_was_followed_cannot_append(backend):
     assert (await backend.bounds(DATA)).end == 1
 
 
-async def test_a_foreign_record_is_no_crash_loop(backend):
-    """greptimedb 9132: a record without a key lets the program crash at each start."""
+async def test_foreign_record_does_not_cause_a_crash_loop(backend):
+    """greptimedb 9132: a record without a key crashes the program at every startup."""
     async with opened(backend) as wal:
         await (await wal.open_region(1, create=True)).write(3, [b"x"])
     offset = backend.put(DATA, None, b"foreign")
@@ -200,8 +200,8 @@ async def test_a_foreign_record_is_no_crash_loop(backend):
         assert await sequences(region) == [1, 2]
 
 
-async def test_pruning_does_not_pass_a_region_that_is_being_read(backend):
-    """greptimedb 5474, 6500: entries are pruned under a region that is opened at that moment."""
+async def test_clean_does_not_delete_entries_under_a_running_scan(backend):
+    """greptimedb 5474, 6500: entries are pruned while their region is being opened."""
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"] * 10)
@@ -213,8 +213,8 @@ async def test_pruning_does_not_pass_a_region_that_is_being_read(backend):
         assert (await region.clean()).deleted_before == 10
 
 
-async def test_a_region_that_stalls_does_not_pin_the_others(backend):
-    """greptimedb 6722: one stalled region keeps the log of all."""
+async def test_stalled_region_does_not_pin_other_regions(backend):
+    """greptimedb 6722: one stalled region prevents pruning for all regions."""
     async with opened(backend) as wal:
         stalled, other = await wal.open_region(1, create=True), await wal.open_region(2, create=True)
         for region in (stalled, other):

@@ -31,7 +31,7 @@ from exactlog.wal import (
 
 async def wait_until(condition):
     async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110  nothing tells of it
+        while not condition():  # noqa: ASYNC110  there is no event to wait for
             await asyncio.sleep(0.01)
 
 
@@ -46,7 +46,7 @@ async def region(backend):
         yield await wal.open_region(1, create=True)
 
 
-# --- what is refused ---------------------------------------------------------------------------------------------
+# --- validation --------------------------------------------------------------------------------------------------
 
 
 async def test_empty_write_is_rejected(region):
@@ -298,7 +298,7 @@ async def test_directory_allows_one_broker(tmp_path):
                 pass
 
 
-# --- the synchronous twin ----------------------------------------------------------------------------------------
+# --- the blocking API --------------------------------------------------------------------------------------------
 
 
 def test_blocking_api_matches_the_async_one(tmp_path):

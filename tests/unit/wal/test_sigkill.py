@@ -1,4 +1,4 @@
-"""Kill -9 of the writer at each of its steps, over a real broker; and of the broker under a writer."""
+"""SIGKILL of a WAL writer at each of its steps, and of the broker during writes."""
 
 import asyncio
 import json
@@ -37,7 +37,7 @@ def told(ran):
 
 
 def check_region(bootstrap, namespace, written, marked):
-    """All that was promised is there, a write of two tables whole or not at all, and the region goes on."""
+    """Check that acknowledged writes and marks survive, a two-table write is atomic, and the region is writable."""
     with Wal.open_sync(f"kafka://{bootstrap}", namespace=namespace, clean_interval_s=None) as wal:
         region = wal.open_region(1, create=True)
         last = {table: region.sequence_num(table) for table in WRITTEN}
@@ -53,7 +53,7 @@ def check_region(bootstrap, namespace, written, marked):
 
 
 @pytest.mark.timeout(400)
-def test_a_writer_that_is_killed_at_any_step_loses_nothing_that_it_promised(exactlog_broker):
+def test_writer_killed_at_any_step_loses_no_acknowledged_write(exactlog_broker):
     bootstrap = exactlog_broker.bootstrap_servers
     whole = run_writer(bootstrap, new_namespace(), NO_STEP)
     assert whole.returncode == 0, whole.stderr
@@ -70,14 +70,14 @@ def test_a_writer_that_is_killed_at_any_step_loses_nothing_that_it_promised(exac
         check_region(bootstrap, namespace, written, marked)
 
 
-async def test_a_broker_that_is_killed_under_a_writer_loses_nothing_that_was_acknowledged(exactlog_own_broker):
+async def test_broker_killed_during_writes_loses_no_acknowledged_write(exactlog_own_broker):
     broker = exactlog_own_broker
     url = f"kafka://{broker.bootstrap_servers}"
     acknowledged = {}
     is_over = asyncio.Event()
 
     async def write(region, table):
-        """Goes on with the entry that is not there yet, whatever became of the last call."""
+        """Write consecutive entries. After an error, read the last sequence to find out where to continue."""
         while not is_over.is_set():
             last = acknowledged.get(table, 0)
             try:
@@ -90,13 +90,13 @@ async def test_a_broker_that_is_killed_under_a_writer_loses_nothing_that_was_ack
         writers = [asyncio.create_task(write(region, table)) for table in range(4)]
         for _ in range(4):
             before = sum(acknowledged.values())
-            while sum(acknowledged.values()) < before + 40:  # noqa: ASYNC110  the writers are what turns
+            while sum(acknowledged.values()) < before + 40:  # noqa: ASYNC110  there is no event to wait for
                 await asyncio.sleep(0.01)
             await asyncio.to_thread(broker.kill)
             await asyncio.to_thread(broker.restart)
         is_over.set()
         await asyncio.gather(*writers)
-        region._is_closed = True  # it dies too: without a snapshot
+        region._is_closed = True  # as after a crash, no snapshot is written
 
     async with Wal.open(url) as wal:
         region = await wal.open_region(1)

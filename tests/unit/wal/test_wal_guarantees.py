@@ -52,21 +52,18 @@ async def snapshots(backend):
 # --- architecture ------------------------------------------------------------------------------------------------
 
 
-async def test_logs_of_tables_are_kept_by_region_which_is_a_log_that_tables_share(region):
-    """The logs of tables are managed at the level of the region: a log file shared by many tables."""
+async def test_tables_of_a_region_share_one_log(region):
     await region.write(1, [b"a"])
     await region.write(2, [b"b"])
 
     assert [(entry.table, entry.offset) async for entry in region.scan()] == [(1, 0), (2, 1)]
 
 
-async def test_a_region_is_two_topics_of_one_partition(backend, region):
-    """A region maps to topics with one partition: one stores the logs, the other the metadata."""
+async def test_region_has_a_data_topic_and_a_meta_topic(backend, region):
     assert await backend.list_topics() == [DATA, META]
 
 
-def test_over_kafka_they_have_one_partition_each(exactlog_broker):
-    """The same topics exist on a real broker."""
+def test_region_topics_are_created_on_a_real_broker(exactlog_broker):
     with Wal.open_sync(f"kafka://{exactlog_broker.bootstrap_servers}", namespace="layout") as wal:
         wal.open_region(1, create=True)
 
@@ -78,8 +75,7 @@ def test_over_kafka_they_have_one_partition_each(exactlog_broker):
 # --- data model --------------------------------------------------------------------------------------------------
 
 
-async def test_an_entry_has_the_common_log_format(backend, region):
-    """The log format is the common one of the logs on RocksDB."""
+async def test_entry_is_stored_in_the_horaedb_log_format(backend, region):
     await region.write(TABLE, [b"payload"])
 
     (record,) = [record async for record in backend.read(DATA, 0, 1)]
@@ -88,31 +84,27 @@ async def test_an_entry_has_the_common_log_format(backend, region):
     assert record.value == b"\x00payload"
 
 
-async def test_metadata_is_kept_in_memory_and_in_kafka(backend, region):
-    """Each region keeps its metadata both in memory and in Kafka."""
+async def test_stored_snapshot_equals_the_metadata_in_memory(backend, region):
     await region.write(TABLE, [b"a"])
     await region.write_snapshot()
 
     assert await snapshots(backend) == [region._meta.snapshot()]
 
 
-async def test_metadata_is_a_map_from_table_to_its_metadata(region):
-    """RegionMeta is a map with the table as the key and TableMeta as the value."""
+async def test_region_metadata_has_one_item_per_table(region):
     await region.write(1, [b"a"])
     await region.write(2, [b"b"])
 
     assert set(region._meta.tables) == {1, 2}
 
 
-async def test_next_seq_num_is_what_the_next_entry_gets(region):
-    """next_seq_num: the sequence number for the next log entry."""
+async def test_next_seq_num_is_the_sequence_of_the_next_entry(region):
     await region.write(TABLE, [b"a", b"b"])
     assert table_of(region).next_seq_num == 3
     assert await region.write(TABLE, [b"c"]) == 3
 
 
-async def test_latest_mark_deleted_is_below_what_must_stay(region):
-    """latest_mark_deleted: entries below it are marked to be deleted; it is that of the last flush."""
+async def test_latest_mark_deleted_is_the_first_sequence_to_keep(region):
     await region.write(TABLE, [b"a", b"b", b"c"])
     await region.mark_deleted(TABLE, 2)
 
@@ -120,8 +112,7 @@ async def test_latest_mark_deleted_is_below_what_must_stay(region):
     assert [entry.sequence async for entry in region.scan()] == [3]
 
 
-async def test_current_high_watermark_is_that_after_the_last_write_of_the_table(region):
-    """current_high_watermark: the high watermark of the topic after the table's last write."""
+async def test_current_high_watermark_is_the_offset_after_the_tables_last_write(region):
     await region.write(TABLE, [b"a", b"b"])
     await region.write(9, [b"x"])
 
@@ -129,8 +120,7 @@ async def test_current_high_watermark_is_that_after_the_last_write_of_the_table(
     assert table_of(region, 9).current_high_watermark == 3
 
 
-async def test_the_mapping_is_pruned_at_each_flush(region):
-    """seq_offset_mapping: from sequences to offsets; entries before latest_mark_deleted are cleaned at each flush."""
+async def test_mark_prunes_the_sequence_to_offset_mapping(region):
     await region.write(9, [b"x"])
     await region.write(TABLE, [b"a", b"b", b"c"])
     assert list(table_of(region).seq_offset_mapping) == [(1, 1), (2, 2), (3, 3)]
@@ -143,23 +133,20 @@ async def test_the_mapping_is_pruned_at_each_flush(region):
 # --- open or create ----------------------------------------------------------------------------------------------
 
 
-async def test_a_region_is_searched_for_in_the_opened_namespace(backend, region):
-    """Search for the region in the opened namespace."""
+async def test_region_is_not_found_from_another_namespace(backend, region):
     async with Wal.open(backend, namespace="other") as other:
         assert await other.regions() == []
         with pytest.raises(RegionNotFoundError):
             await other.open_region(1)
 
 
-async def test_a_region_that_is_there_has_its_metadata_recovered(backend, region):
-    """If it is there, the most important thing is to recover its metadata."""
+async def test_existing_region_recovers_its_metadata_on_open(backend, region):
     await region.write(TABLE, [b"a", b"b"])
     async with Wal.open(backend, namespace="ts") as other:
         assert await (await other.open_region(1)).sequence_num(TABLE) == 2
 
 
-async def test_a_region_that_is_not_there_is_created_if_asked_for(backend, wal):
-    """If it is not there and is to be created, its topics are created."""
+async def test_missing_region_is_created_only_on_request(backend, wal):
     with pytest.raises(RegionNotFoundError):
         await wal.open_region(1)
     assert await backend.list_topics() == []
@@ -169,12 +156,11 @@ async def test_a_region_that_is_not_there_is_created_if_asked_for(backend, wal):
     assert await backend.list_topics() == [DATA, META]
 
 
-async def test_a_region_that_was_opened_is_cached(wal, region):
-    """Put the region into the cache and return it."""
+async def test_opened_region_is_cached(wal, region):
     assert await wal.open_region(1) is region
 
 
-# --- recovery: the worked example --------------------------------------------------------------------------------
+# --- recovery: HoraeDB's worked example --------------------------------------------------------------------------
 
 MAPPING = {2: 16, 3: 16, 4: 31}
 SNAPSHOT = RegionSnapshot(
@@ -183,8 +169,8 @@ SNAPSHOT = RegionSnapshot(
 BEHIND = {5: 72, 6: 81, 7: 90}
 
 
-def test_the_worked_example_of_recovery():
-    """From the snapshot at high watermark 64 and the data behind it: next 8, marked 2, all six mappings."""
+def test_recovery_applies_later_entries_to_the_snapshot():
+    """The snapshot is at high watermark 64 and maps three sequences. Three more entries follow it."""
     meta = RegionMeta.of_snapshot(1, decode_snapshot(encode_snapshot(SNAPSHOT)))
     assert dict(meta.table(TABLE).seq_offset_mapping) == MAPPING
 
@@ -197,8 +183,8 @@ def test_the_worked_example_of_recovery():
     assert table.current_high_watermark == 91  # the last entry is at offset 90
 
 
-async def test_the_worked_example_over_a_log(backend, wal):
-    """The same, read from topics: only what lies behind the snapshot is looked at."""
+async def test_recovery_reads_only_records_after_the_snapshot(backend, wal):
+    """This is the same example, read from topics."""
     filler = await wal.open_region(1, create=True)
     sequences = {offset: sequence for sequence, offset in BEHIND.items()}
     keys = {offset: LogKey(1, TABLE, sequence) for offset, sequence in sequences.items()}
@@ -209,7 +195,7 @@ async def test_the_worked_example_over_a_log(backend, wal):
         record = (encode_log_key(key), b"\x00") if offset >= 64 else (None, None)
         assert backend.put(DATA, *record) == offset
     backend.put(META, encode_meta_key(1), encode_snapshot(SNAPSHOT))
-    filler._is_closed = True  # without a snapshot of its own
+    filler._is_closed = True  # it must not write its own snapshot
     async with Wal.open(backend, namespace="ts") as again:
         region = await again.open_region(1)
 
@@ -220,8 +206,7 @@ async def test_the_worked_example_over_a_log(backend, wal):
         assert (await region.stats()).replay_count == 101 - 64
 
 
-async def test_snapshots_are_made_when_marking_and_when_cleaning(backend, region):
-    """Snapshots are made in some situations, as when logs are marked, and when they are really cleaned."""
+async def test_durable_mark_and_clean_each_write_a_snapshot(backend, region):
     await region.write(TABLE, [b"a", b"b", b"c"])
     await region.mark_deleted(TABLE, 1, durable=True)
     (marked,) = await snapshots(backend)
@@ -237,8 +222,7 @@ async def test_snapshots_are_made_when_marking_and_when_cleaning(backend, region
 # --- read and write ----------------------------------------------------------------------------------------------
 
 
-async def test_a_write_updates_the_metadata(region):
-    """After the write next_seq_num, current_high_watermark and seq_offset_mapping are updated."""
+async def test_write_updates_sequence_high_watermark_and_mapping(region):
     await region.write(TABLE, [b"a"])
     await region.write(TABLE, [b"b"])
 
@@ -247,8 +231,7 @@ async def test_a_write_updates_the_metadata(region):
     assert dict(table.seq_offset_mapping) == {1: 0, 2: 1}
 
 
-async def test_a_read_is_of_all_data_of_the_region(region):
-    """Read all the data of the region; to split it by table and to replay it is up to the caller."""
+async def test_scan_returns_the_entries_of_all_tables_in_log_order(region):
     await region.write(1, [b"a"])
     await region.write(2, [b"b"])
     await region.write(1, [b"c"])
@@ -259,8 +242,7 @@ async def test_a_read_is_of_all_data_of_the_region(region):
 # --- delete ------------------------------------------------------------------------------------------------------
 
 
-async def test_a_mark_keeps_every_sequence_from_it_on(region):
-    """latest_mark_deleted and the mapping are updated so that each sequence is at or above the new mark."""
+async def test_mapping_keeps_every_sequence_after_the_mark(region):
     await region.write(TABLE, [b"x"] * 10)
 
     await region.mark_deleted(TABLE, 6)
@@ -268,8 +250,7 @@ async def test_a_mark_keeps_every_sequence_from_it_on(region):
     assert [sequence for sequence, _ in table_of(region).seq_offset_mapping] == [7, 8, 9, 10]
 
 
-async def test_a_drop_of_a_table_makes_a_snapshot_durable_at_once(backend, region):
-    """When a table is dropped, a snapshot may have to be made and synced to Kafka in time."""
+async def test_drop_table_writes_a_snapshot_immediately(backend, region):
     await region.write(TABLE, [b"a"])
     assert await snapshots(backend) == []
 
@@ -279,8 +260,7 @@ async def test_a_drop_of_a_table_makes_a_snapshot_durable_at_once(backend, regio
     assert snapshot.tables[0].latest_mark_deleted == snapshot.tables[0].next_seq_num
 
 
-async def test_cleaning_is_decided_by_a_snapshot_that_is_durable_before_anything_goes(backend, region):
-    """Make a snapshot; decide by it whether to clean; if so, sync it to Kafka first, and then delete the logs."""
+async def test_clean_deletes_up_to_the_safe_offset_of_the_stored_snapshot(backend, region):
     await region.write(1, [b"a"] * 5)
     await region.write(2, [b"b"] * 5)
     await region.mark_deleted(1, 5)
@@ -292,8 +272,7 @@ async def test_cleaning_is_decided_by_a_snapshot_that_is_durable_before_anything
     assert (await backend.bounds(DATA)).start == cleaned.deleted_before == safe == 5
 
 
-async def test_where_nothing_is_to_be_cleaned_nothing_is_done(backend, region):
-    """The snapshot tells whether a clean-up is needed."""
+async def test_clean_does_nothing_without_deletable_entries(backend, region):
     await region.write(1, [b"a"])
 
     cleaned = await region.clean()
@@ -303,8 +282,7 @@ async def test_where_nothing_is_to_be_cleaned_nothing_is_done(backend, region):
     assert (await backend.bounds(DATA)).start == 0
 
 
-async def test_cleaning_is_done_in_the_background(backend):
-    """The clean-up runs in a background thread."""
+async def test_region_is_cleaned_in_the_background(backend):
     async with Wal.open(backend, namespace="ts", clean_interval_s=0.01) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(1, [b"a"])
@@ -314,11 +292,11 @@ async def test_cleaning_is_done_in_the_background(backend):
                 await asyncio.sleep(0.01)
 
 
-# --- HoraeDB's own figures, on a log without markers -------------------------------------------------------------
+# --- the values of HoraeDB's own tests, on a log without transaction markers -------------------------------------
 
 
-async def test_marks_and_offsets_are_those_of_horaedbs_tests(backend, region):
-    """Five tables, each written twice: next 11, mark 6, high watermark 10 i + 10, safe offset 10 i + 5."""
+async def test_marks_and_offsets_match_horaedb(backend, region):
+    """Table i ends with next sequence 11, mark 6, high watermark 10i + 10 and safe offset 10i + 5."""
     for table in range(5):
         assert await region.write(table, [b"x"] * 5) == 5
         assert await region.write(table, [b"x"] * 5) == 10

@@ -1,4 +1,4 @@
-"""Keys and values of entries, and the page that shows them."""
+"""The key and value format of WAL entries, and its documented example."""
 
 from pathlib import Path
 
@@ -21,14 +21,14 @@ EXAMPLE = "0100000000000004d200000000000022ce00000000000003e800"
 uint64 = st.integers(0, 2**64 - 1)
 
 
-def test_the_published_example_of_a_key():
+def test_documented_key_example():
     key = LogKey(region=1234, table=8910, sequence=1000)
 
     assert encode_log_key(key).hex() == EXAMPLE
     assert decode_log_key(bytes.fromhex(EXAMPLE)) == key
 
 
-def test_the_keys_of_four_entries_one_after_the_other():
+def test_consecutive_keys_differ_only_in_the_sequence():
     keys = [encode_log_key(LogKey(1234, 8910, sequence)) for sequence in range(1000, 1004)]
 
     assert [key[17:25].hex() for key in keys] == [
@@ -41,21 +41,21 @@ def test_the_keys_of_four_entries_one_after_the_other():
 
 
 @given(uint64, uint64, uint64)
-def test_a_key_says_what_was_written(region, table, sequence):
+def test_key_round_trips(region, table, sequence):
     key = LogKey(region, table, sequence)
 
     assert decode_log_key(encode_log_key(key)) == key
 
 
 @given(st.lists(st.tuples(uint64, uint64, uint64), min_size=2))
-def test_keys_sort_as_regions_tables_and_sequences(numbers):
+def test_keys_sort_by_region_table_and_sequence(numbers):
     encoded = [encode_log_key(LogKey(*each)) for each in numbers]
 
     assert sorted(encoded) == [encode_log_key(LogKey(*each)) for each in sorted(numbers)]
 
 
 @given(st.binary())
-def test_a_payload_comes_back(payload):
+def test_value_round_trips(payload):
     assert encode_log_value(payload) == b"\x00" + payload
     assert decode_log_value(encode_log_value(payload)) == payload
 
@@ -69,19 +69,19 @@ def test_a_payload_comes_back(payload):
         (bytes.fromhex(EXAMPLE[:-2] + "01"), "version 1"),
     ],
 )
-def test_other_bytes_are_no_key(data, told):
+def test_invalid_key_is_rejected(data, told):
     with pytest.raises(DecodeError, match=told):
         decode_log_key(data)
 
 
 @pytest.mark.parametrize(("data", "told"), [(b"", "empty"), (b"\x01a", "version 1")])
-def test_other_bytes_are_no_value(data, told):
+def test_invalid_value_is_rejected(data, told):
     with pytest.raises(DecodeError, match=told):
         decode_log_value(data)
 
 
 @given(st.binary())
-def test_any_bytes_are_a_key_or_refused(data):
+def test_arbitrary_bytes_decode_as_a_key_or_raise_decode_error(data):
     try:
         key = decode_log_key(data)
     except DecodeError:
@@ -89,5 +89,5 @@ def test_any_bytes_are_a_key_or_refused(data):
     assert encode_log_key(key) == data
 
 
-def test_the_page_shows_the_example():
+def test_format_page_shows_the_example():
     assert EXAMPLE in PAGE.read_text().replace(" ", "")

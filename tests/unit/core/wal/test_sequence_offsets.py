@@ -10,7 +10,7 @@ steps = st.lists(st.tuples(st.integers(1, 3), st.integers(0, 3)), max_size=40)
 
 
 def mapping_of(found):
-    """The mapping after steps of sequence and offset, and a plain dictionary of it."""
+    """Build a mapping from sequence and offset increments, and an equivalent dict."""
     mapping, plain, sequence, offset = SequenceOffsets(), {}, 0, 0
     for sequence_step, offset_step in found:
         sequence, offset = sequence + sequence_step, offset + offset_step
@@ -20,7 +20,7 @@ def mapping_of(found):
 
 
 @given(steps, st.integers(0, 130))
-def test_it_is_a_dictionary(found, asked):
+def test_mapping_behaves_like_a_dict(found, asked):
     mapping, plain = mapping_of(found)
 
     assert dict(mapping) == plain
@@ -30,7 +30,7 @@ def test_it_is_a_dictionary(found, asked):
 
 
 @given(steps, st.integers(0, 130))
-def test_what_is_pruned_is_gone_and_nothing_else(found, mark):
+def test_forget_below_removes_only_lower_sequences(found, mark):
     mapping, plain = mapping_of(found)
 
     mapping.forget_below(mark)
@@ -39,7 +39,7 @@ def test_what_is_pruned_is_gone_and_nothing_else(found, mark):
 
 
 @given(steps, st.integers(1, 130), st.integers(0, 500))
-def test_what_is_known_stays_where_it_was_found_first(found, sequence, offset):
+def test_old_sequence_does_not_change_the_mapping(found, sequence, offset):
     mapping, plain = mapping_of(found)
     if sequence > max(plain, default=0):
         return
@@ -50,19 +50,19 @@ def test_what_is_known_stays_where_it_was_found_first(found, sequence, offset):
 
 
 @given(steps)
-def test_its_runs_are_all_of_it(found):
+def test_mapping_round_trips_through_runs(found):
     mapping, _ = mapping_of(found)
 
     assert SequenceOffsets.of_runs(mapping.runs()) == mapping
 
 
-def test_what_was_written_together_is_one_run_however_long():
+def test_consecutive_entries_form_one_run():
     mapping, _ = mapping_of([(1, 1)] * 1_000)
 
     assert mapping.runs() == (Run(1, 1, 1_000),)
 
 
-def test_topics_are_called_by_namespace_and_region():
+def test_topic_names_contain_namespace_and_region():
     topics = RegionTopics("ts", 42)
 
     assert (topics.data, topics.meta) == ("ts_data_42", "ts_meta_42")
@@ -71,6 +71,6 @@ def test_topics_are_called_by_namespace_and_region():
         assert region_of_topic("ts", other) is None
 
 
-def test_settings_that_let_records_go_are_told():
+def test_settings_that_can_delete_entries_are_reported():
     assert endangering_settings({"retention.ms": "604800000", "retention.bytes": "-1"}) == {"retention.ms": "604800000"}
     assert endangering_settings({"cleanup.policy": "compact"}) == {"cleanup.policy": "compact"}
