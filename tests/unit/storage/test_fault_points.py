@@ -1,4 +1,4 @@
-"""Named points: passed at the step their name says, armed by name, fired once."""
+"""Fault points are armed by name, fire once, and are reached at the step that their name describes."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -31,7 +31,7 @@ def unarmed():
 
 
 class Crash(BaseException):
-    """The end of the process, as far as a test can play it."""
+    """A simulated crash of the process."""
 
 
 def crash():
@@ -41,12 +41,12 @@ def crash():
 # --- arming ------------------------------------------------------------------------------------------------------
 
 
-def test_a_point_where_nothing_is_armed_is_passed():
+def test_unarmed_point_does_nothing():
     CREATE_BEFORE_RENAME.reach()
 
 
 @pytest.mark.parametrize("at", [1, 2, 5])
-def test_what_is_armed_happens_the_nth_time_and_never_again(at):
+def test_action_fires_only_on_the_nth_hit(at):
     happened = []
     armed = arm(CREATE_BEFORE_RENAME.name, lambda: happened.append(reached), at=at)
 
@@ -57,20 +57,20 @@ def test_what_is_armed_happens_the_nth_time_and_never_again(at):
     assert happened == [at]
 
 
-def test_what_an_action_raises_comes_out_of_the_point():
+def test_exception_of_an_action_propagates():
     CREATE_BEFORE_RENAME.arm(crash)
 
     with pytest.raises(Crash):
         CREATE_BEFORE_RENAME.reach()
 
 
-def test_one_point_is_armed_and_not_the_others():
+def test_arming_one_point_does_not_affect_others():
     CREATE_BEFORE_RENAME.arm(crash)
 
     CREATE_AFTER_RENAME.reach()
 
 
-def test_arming_again_replaces_what_was_armed_and_counts_anew():
+def test_rearming_replaces_the_action_and_resets_the_count():
     happened = []
     CREATE_BEFORE_RENAME.arm(crash, at=2)
     CREATE_BEFORE_RENAME.reach()
@@ -82,7 +82,7 @@ def test_arming_again_replaces_what_was_armed_and_counts_anew():
     assert happened == ["second"]
 
 
-def test_all_are_disarmed_at_once():
+def test_disarm_all_disarms_every_point():
     for point in points():
         point.arm(crash)
 
@@ -92,7 +92,7 @@ def test_all_are_disarmed_at_once():
         point.reach()
 
 
-def test_threads_are_counted_together():
+def test_hits_are_counted_across_threads():
     happened = []
     armed = CREATE_BEFORE_RENAME.arm(lambda: happened.append(1), at=4_000)
     with ThreadPoolExecutor(8) as threads:
@@ -103,7 +103,7 @@ def test_threads_are_counted_together():
     assert armed._left == 0
 
 
-def test_an_unknown_name_is_refused_with_the_nearest():
+def test_unknown_name_is_rejected_with_a_suggestion():
     with pytest.raises(ConfigError, match=r"storage\.publish\.before_lin") as caught:
         arm("storage.publish.before_lin", crash)
     assert "storage.publish.before_link" in caught.value.hint
@@ -114,15 +114,15 @@ def test_an_unknown_name_is_refused_with_the_nearest():
 
 
 @pytest.mark.parametrize("at", [0, -1])
-def test_a_point_is_counted_from_one(at):
+def test_hit_count_below_one_is_rejected(at):
     with pytest.raises(ConfigError, match=r"storage\.create\.before_rename"):
         CREATE_BEFORE_RENAME.arm(crash, at=at)
 
 
-# --- the list ----------------------------------------------------------------------------------------------------
+# --- the registry ------------------------------------------------------------------------------------------------
 
 
-def test_every_point_says_layer_action_and_step_and_what_has_happened():
+def test_every_point_has_a_structured_name_and_a_description():
     for point in points():
         assert re.fullmatch(r"[a-z]+\.[a-z]+\.(before|after)(_[a-z]+)*", point.name)
         assert point.description
@@ -133,7 +133,7 @@ def test_every_point_says_layer_action_and_step_and_what_has_happened():
 @pytest.mark.parametrize(
     ("layer", "module"), [("storage.", fault_points), ("txn.", transaction_fault_points)], ids=["storage", "txn"]
 )
-def test_every_point_is_a_constant_of_its_name(layer, module):
+def test_every_point_has_a_module_constant(layer, module):
     of_layer = [point for point in points() if point.name.startswith(layer)]
     assert of_layer
     for point in of_layer:
@@ -141,13 +141,13 @@ def test_every_point_is_a_constant_of_its_name(layer, module):
         assert getattr(module, constant) is point
 
 
-def test_a_name_is_given_once():
+def test_duplicate_name_violates_an_invariant():
     with pytest.raises(InvariantError, match=r"storage\.create\.before_rename"):
         FaultPoint("storage.create.before_rename", "another one")
     assert find("storage.create.before_rename") is CREATE_BEFORE_RENAME
 
 
-# --- where they are ----------------------------------------------------------------------------------------------
+# --- positions in the write path ---------------------------------------------------------------------------------
 
 CREATION = {
     "storage.publish.after_write": "write_at",
@@ -175,7 +175,7 @@ DELETION = {
 
 
 class Steps:
-    """A data directory that notes, for each point, the operation on files right before it and right behind it."""
+    """A data directory that records the file operations just before and just after each fault point."""
 
     def __init__(self):
         self.filesystem = CountingFilesystem(MemoryFilesystem())
@@ -183,7 +183,7 @@ class Steps:
         self._reached = {}
 
     def watch(self):
-        """Notes the next time each point is reached."""
+        """Record the next hit of each point."""
         self._reached.clear()
         self.filesystem.clear()
         for point in points():
@@ -207,7 +207,7 @@ def steps():
         yield steps
 
 
-def test_a_creation_passes_its_points_in_order(steps):
+def test_creation_reaches_its_points_in_order(steps):
     steps.watch()
 
     steps.disk.create()
@@ -217,7 +217,7 @@ def test_a_creation_passes_its_points_in_order(steps):
     assert steps.behind["storage.create.before_rename"] == "rename"
 
 
-def test_a_round_with_a_new_segment_passes_its_points_in_order(steps):
+def test_group_commit_to_a_new_segment_reaches_its_points_in_order(steps):
     partition = steps.disk.make()
     steps.watch()
 
@@ -228,7 +228,7 @@ def test_a_round_with_a_new_segment_passes_its_points_in_order(steps):
     assert [name for name in steps.before if name in ROUND] == list(ROUND)
 
 
-def test_a_round_in_a_segment_that_is_there_syncs_no_directory_for_it(steps):
+def test_group_commit_to_an_existing_segment_skips_the_directory_sync_point(steps):
     partition = steps.disk.make()
     steps.disk.commit(partition, *batches_of(1))
     steps.watch()
@@ -240,7 +240,7 @@ def test_a_round_in_a_segment_that_is_there_syncs_no_directory_for_it(steps):
     assert "storage.round.after_directory_sync" not in steps.before
 
 
-def test_a_checkpoint_passes_its_points_in_order(steps):
+def test_checkpoint_reaches_its_points_in_order(steps):
     partition = steps.disk.make()
     steps.watch()
 
@@ -250,7 +250,7 @@ def test_a_checkpoint_passes_its_points_in_order(steps):
     assert [name for name in steps.before if name in CHECKPOINT] == list(CHECKPOINT)
 
 
-def test_a_deletion_passes_its_points_in_order(steps):
+def test_deletion_reaches_its_points_in_order(steps):
     steps.disk.make()
     steps.watch()
 
@@ -261,7 +261,7 @@ def test_a_deletion_passes_its_points_in_order(steps):
     assert steps.behind["storage.delete.before_rename"] == "rename"
 
 
-def test_a_recovery_passes_its_points_around_what_it_changes(steps):
+def test_recovery_reaches_its_points_around_truncation_and_publication(steps):
     partition = steps.disk.make()
     steps.disk.commit(partition, *batches_of(1))
     path = f"{DIRECTORY}/{partition.segments[-1].name}"
@@ -276,7 +276,7 @@ def test_a_recovery_passes_its_points_around_what_it_changes(steps):
     assert steps.behind["storage.recovery.before_publish"] == "create"
 
 
-def test_a_crash_at_a_point_of_a_round_leaves_it_to_recovery(steps):
+def test_crash_before_the_link_is_rolled_back_by_recovery(steps):
     partition = steps.disk.make()
     steps.disk.commit(partition, *batches_of(1))
     arm("storage.publish.before_link", crash)

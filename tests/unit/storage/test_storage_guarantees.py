@@ -1,8 +1,4 @@
-"""The sentences of seed 000 about storage at work: each is quoted by the test that holds it.
-
-§5.1 to §5.3 (writing, reading, recovery), §6 (concurrency and isolation) and §7 (its test strategy) as far as one
-broker goes. The formats themselves are held by the tests of §1 to §3.
-"""
+"""Storage guarantees of one broker on a real directory: writes, reads, recovery, concurrency and crashes."""
 
 import errno
 import json
@@ -54,7 +50,7 @@ class Partition:
         return self.segment.stat().st_size
 
     def documents_read(self):
-        """The names of the documents that were read, in order."""
+        """Return the names of the commit and checkpoint files that were read, in order."""
         return [Path(op.path).name for op in self.filesystem.operations if op.name == "read_file"]
 
 
@@ -71,14 +67,10 @@ def filled(partition):
     return partition
 
 
-# --- §5.1 Escrita transacional -----------------------------------------------------------------------------------
+# --- writing -----------------------------------------------------------------------------------------------------
 
 
-def test_bytes_are_written_before_the_operations_that_name_them(partition):
-    """Escreve bytes no segmento ativo (com flush local).
-
-    Constrói `operations` usando offsets/segment positions.
-    """
+def test_data_is_synced_before_the_commit_file_that_describes_it(partition):
     partition.filesystem.clear()
     partition.disk.commit(partition.log, batch_of(b"a", b"b"))
 
@@ -90,8 +82,7 @@ def test_bytes_are_written_before_the_operations_that_name_them(partition):
     assert operation["size"] == partition.size()
 
 
-def test_success_answers_the_offsets_and_failure_removes_the_bytes(filled):
-    """Em caso de sucesso, responde offsets finais; em falha, `Abort` remove bytes (truncate)."""
+def test_successful_append_returns_its_offset_and_a_failed_one_is_truncated(filled):
     assert filled.disk.commit(filled.log, batch_of(b"x", b"y")) == VERSIONS
     size = filled.size()
 
@@ -108,11 +99,10 @@ def test_success_answers_the_offsets_and_failure_removes_the_bytes(filled):
     assert filled.size() == size
 
 
-# --- §5.2 Leitura consistente ------------------------------------------------------------------------------------
+# --- reading -----------------------------------------------------------------------------------------------------
 
 
-def test_only_committed_offsets_are_read(filled):
-    """`partitionLog.readRecords` somente expõe offsets ≤ `snapshot.LastCommittedOffset`."""
+def test_only_committed_offsets_are_readable(filled):
     filled.disk.append(filled.log, batch_of(b"not committed"))
     ((_, write),) = filled.disk.take_round()
     filled.disk.engine._files.write_bytes(write)
@@ -123,8 +113,7 @@ def test_only_committed_offsets_are_read(filled):
     assert len(values_of(filled.log)) == VERSIONS
 
 
-def test_a_reader_of_the_directory_uses_one_snapshot_and_never_goes_back(filled):
-    """Replicas lendo diretamente dos segmentos usam mesmo snapshot, garantindo leitores monotônicos."""
+def test_table_reader_sees_one_snapshot_and_later_readers_never_see_less(filled):
     ends = []
     for batch in batches_of(5):
         table = TableReader(filled.filesystem, str(filled.directory))
@@ -135,11 +124,10 @@ def test_a_reader_of_the_directory_uses_one_snapshot_and_never_goes_back(filled)
     assert ends == list(range(VERSIONS, VERSIONS + 5))
 
 
-# --- §5.3 Recuperação --------------------------------------------------------------------------------------------
+# --- recovery ----------------------------------------------------------------------------------------------------
 
 
-def test_a_start_reads_the_newest_checkpoint(filled):
-    """Ao iniciar, `deltalog.LoadState`: lê checkpoint mais recente."""
+def test_startup_reads_only_the_newest_checkpoint(filled):
     filled.disk.restart()
     filled.filesystem.clear()
     filled.disk.open()
@@ -149,8 +137,7 @@ def test_a_start_reads_the_newest_checkpoint(filled):
     assert sum("checkpoint" in name for name in read) == 1
 
 
-def test_a_start_applies_the_remaining_commits_in_order(filled):
-    """aplica commits restantes em ordem (ordenar por nome de arquivo)."""
+def test_startup_replays_the_later_commits_in_order(filled):
     filled.disk.restart()
     filled.filesystem.clear()
     filled.disk.open()
@@ -160,8 +147,7 @@ def test_a_start_applies_the_remaining_commits_in_order(filled):
     assert read[2:] == [f"{version:020d}.json" for version in range(21, VERSIONS + 1)]
 
 
-def test_a_start_rebuilds_segments_origins_and_the_next_offset(filled):
-    """Reconstrói `segments`, `originSeq` e `nextOffset`."""
+def test_startup_restores_segments_origins_and_the_next_offset(filled):
     before = filled.log.table.freeze()
 
     after = filled.reopen().table.freeze()
@@ -172,8 +158,7 @@ def test_a_start_rebuilds_segments_origins_and_the_next_offset(filled):
 
 
 @pytest.mark.parametrize("surplus", [b"\0" * 5_000, b"half a batch"])
-def test_a_start_truncates_bytes_behind_the_last_committed_offset(filled, surplus):
-    """Trunca arquivos `.log/.index` usando `fs.Truncate` caso tenham bytes além do último offset confirmado."""
+def test_startup_truncates_data_after_the_last_committed_offset(filled, surplus):
     size = filled.size()
     for path in (filled.segment, filled.index):
         path.write_bytes(path.read_bytes() + surplus)
@@ -182,17 +167,14 @@ def test_a_start_truncates_bytes_behind_the_last_committed_offset(filled, surplu
 
     assert filled.size() == size
     assert len(values_of(reopened)) == VERSIONS
-    filled.disk.commit(reopened, *batches_of(5))  # up to the next checkpoint: it writes the rows that are still to come
+    filled.disk.commit(reopened, *batches_of(5))  # reaches the next checkpoint, which writes the pending rows
     assert filled.index.stat().st_size == 8 * reopened.segments[0].index.row_counts[0]
 
 
-# --- §6 Controle de concorrência e isolamento --------------------------------------------------------------------
+# --- concurrency and isolation -----------------------------------------------------------------------------------
 
 
-def test_a_commits_file_is_made_only_when_it_is_not_there_yet(filled):
-    """Operação de commit só cria arquivo `%020d.json` se ainda não existir; caso exista, outro produtor venceu
-    (conflito).
-    """
+def test_commit_never_overwrites_the_commit_file_of_another_writer(filled):
     winner = Partition(filled.directory.parent / "winner", node_id=2)
     winner.disk.commit(winner.log, *batches_of(VERSIONS + 1))
     theirs = winner.commit_file(VERSIONS + 1).read_bytes()
@@ -209,8 +191,7 @@ def test_a_commits_file_is_made_only_when_it_is_not_there_yet(filled):
     winner.disk.close()
 
 
-def test_the_txn_id_makes_a_retry_idempotent(filled):
-    """`TxnID` usado para idempotência de retries."""
+def test_repeated_commit_is_idempotent_by_its_txn_id(filled):
     ask = filled.disk.append(filled.log, batch_of(b"once"))
     round_ = filled.disk.take_round()
     writes = [write for _, write in round_]
@@ -222,8 +203,7 @@ def test_the_txn_id_makes_a_retry_idempotent(filled):
     assert values_of(filled.reopen()).count(b"once") == 1
 
 
-def test_a_transaction_that_was_not_persisted_may_be_applied_again(filled):
-    """(broker pode reaplicar transação se confirmar que não foi persistida)."""
+def test_failed_commit_can_be_retried_without_a_duplicate(filled):
     first = filled.disk.append(filled.log, batch_of(b"again"))
     round_ = filled.disk.take_round()
     filled.disk.complete_round(round_, [WriteFailed("no room", 0)])
@@ -233,8 +213,7 @@ def test_a_transaction_that_was_not_persisted_may_be_applied_again(filled):
     assert values_of(filled.reopen()).count(b"again") == 1
 
 
-def test_readers_use_immutable_snapshots(filled):
-    """Leitores sempre examinam `currentVersion` e só usam snapshots imutáveis → efeito MVCC simples."""
+def test_reader_snapshot_is_unaffected_by_later_commits(filled):
     table = TableReader(filled.filesystem, str(filled.directory))
     snapshot, seen = table.snapshot(), list(table.read())
     filled.disk.commit(filled.log, *batches_of(20))
@@ -244,11 +223,10 @@ def test_readers_use_immutable_snapshots(filled):
     assert TableReader(filled.filesystem, str(filled.directory)).snapshot().version == snapshot.version + 20
 
 
-# --- §7 Estratégia de testes -------------------------------------------------------------------------------------
+# --- checkpoints, aborts and crashes -----------------------------------------------------------------------------
 
 
-def test_creation_of_commits_and_checkpoint_and_reload(filled):
-    """**Unitários**: criação de commit, detecção de conflito, checkpoint + reload."""
+def test_commits_and_checkpoints_are_written_and_reload_to_the_same_state(filled):
     assert sorted(path.name for path in filled.delta_log.iterdir()) == sorted(
         [
             *(f"{version:020d}.json" for version in range(VERSIONS + 1)),
@@ -260,8 +238,7 @@ def test_creation_of_commits_and_checkpoint_and_reload(filled):
     assert state_of(filled.reopen()) == before
 
 
-def test_recovery_truncates_extra_bytes_and_the_offsets_are_right(filled):
-    """teste de recovery truncando bytes extras e verificando offsets."""
+def test_offsets_continue_correctly_after_recovery_truncates_a_batch(filled):
     filled.segment.write_bytes(filled.segment.read_bytes() + batch_of(b"of no version"))
 
     reopened = filled.reopen()
@@ -271,8 +248,7 @@ def test_recovery_truncates_extra_bytes_and_the_offsets_are_right(filled):
     assert values_of(reopened)[VERSIONS:] == [b"next"]
 
 
-def test_the_bytes_of_an_aborted_commit_are_not_visible(filled):
-    """commit abort → bytes não visíveis."""
+def test_data_of_a_failed_commit_is_never_visible(filled):
     filled.disk.append(filled.log, batch_of(b"aborted"))
     round_ = filled.disk.take_round()
     filled.disk.complete_round(round_, [WriteFailed("no room", 0)])
@@ -282,8 +258,7 @@ def test_the_bytes_of_an_aborted_commit_are_not_visible(filled):
         assert log.high_watermark == VERSIONS
 
 
-def test_a_read_finds_no_unconfirmed_offsets(filled):
-    """GET não lê offsets não confirmados."""
+def test_pending_append_is_invisible_to_all_readers(filled):
     filled.disk.append(filled.log, batch_of(b"in flight"))
 
     assert filled.log.committed.read(VERSIONS, end_offset=1_000, bytes_max=1_000, at_least_one_batch=True) == b""
@@ -313,8 +288,7 @@ disk.run_round()
 
 
 @pytest.mark.parametrize("step", ["sync_data", "sync", "link"])
-def test_a_kill_between_data_and_commit_leaves_no_trace(tmp_path, step):
-    """matar processo entre escrita de dados e commit → recovery garante truncamento."""
+def test_kill_between_data_and_commit_file_leaves_no_trace(tmp_path, step):
     killed = subprocess.run(
         [sys.executable, "-c", KILLED_BETWEEN, tmp_path, step], cwd=PROJECT, timeout=60, check=False
     )
@@ -332,8 +306,7 @@ def test_a_kill_between_data_and_commit_leaves_no_trace(tmp_path, step):
         assert disk.commit(reopened, batch_of(b"next")) == 3
 
 
-def test_without_the_newest_checkpoint_the_commits_rebuild_the_state(filled):
-    """remover checkpoint mais recente → replay de commits reconstroi estado."""
+def test_state_is_rebuilt_from_commits_when_checkpoints_are_missing(filled):
     before = state_of(filled.log)
     (filled.delta_log / f"{20:020d}.checkpoint.json").unlink()
     assert state_of(filled.reopen()) == before

@@ -1,4 +1,4 @@
-"""What was decided, as records: the newest of each key, and the parts of a rewrite."""
+"""Buffers of a coordinator's pending records, and the batches of a log rewrite."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -23,7 +23,7 @@ puts = st.lists(st.builds(Put, st.integers(0, 3), st.integers(0, 9)), max_size=2
 
 
 @given(st.lists(puts, max_size=3))
-def test_the_newest_of_each_give_the_same_map_with_each_key_once(batches):
+def test_keep_latest_buffer_yields_the_same_state_with_one_record_per_key(batches):
     every, newest_of_each = KeepAllBuffer(), KeepLatestBuffer()
     for now_ms, decided in enumerate(batches):
         every.add(decided, now_ms=now_ms)
@@ -42,7 +42,7 @@ def test_the_newest_of_each_give_the_same_map_with_each_key_once(batches):
 
 
 @given(puts, st.integers(1, 7))
-def test_the_parts_of_a_rewrite_are_all_of_it_in_order(decided, size):
+def test_rewrite_batches_contain_all_records_in_order(decided, size):
     records = encode_records(decided, now_ms=0)
     whole, decided_records._BATCH_RECORDS = decided_records._BATCH_RECORDS, size
     try:

@@ -21,10 +21,10 @@ def patient(monkeypatch):
 @pytest.mark.parametrize(
     ("config", "rounds"),
     [
-        ({"flush.mode": "none"}, 2),  # the data; the outcome and its markers
+        ({"flush.mode": "none"}, 2),  # one for the data, one for the outcome and its markers
         ({"flush.mode": "interval"}, 2),
         ({"commit.engine": "journal"}, 2),
-        ({"commit.engine": "files"}, 3),  # where a crash leaves any part of a round
+        ({"commit.engine": "files"}, 3),  # a crash can persist any subset of a round
     ],
 )
 def test_transaction_takes_the_minimum_number_of_rounds_for_its_strategy(tmp_path, config, rounds):
@@ -36,7 +36,7 @@ def test_transaction_takes_the_minimum_number_of_rounds_for_its_strategy(tmp_pat
         counts = []
         for number in range(1 + TRANSACTIONS):
             assert producer.produce((topic, 0, b"%d" % number), (topic, 1, b"%d" % number)) == [NONE, NONE]
-            counts.append(broker.metrics()["exactlog_rounds_total"])  # nothing is on its way
+            counts.append(broker.metrics()["exactlog_rounds_total"])  # no write is in flight
             assert producer.end(COMMIT) is NONE
         raw.close()
 

@@ -215,7 +215,7 @@ async def test_load_restores_committed_records(directory, shard):
     for name, number in (("a", 1), ("b", 2), ("a", 3), ("b", None)):
         shard.put(name, number)
         shard.rounds.run()
-    shard.put("c", 4)  # a crash: this one is lost, and nobody was told
+    shard.put("c", 4)  # lost in the crash, and never acknowledged
 
     directory.restart()
     again = await Shard(directory, directory.open()).load()

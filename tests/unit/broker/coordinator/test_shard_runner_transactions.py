@@ -1,4 +1,4 @@
-"""Records in transactions: pending until a marker says that they count, through failed rounds, loads and rewrites."""
+"""Transactional records in a shard stay pending until their marker, across failed writes, loads and rewrites."""
 
 import pytest
 
@@ -24,13 +24,13 @@ async def shard(directory):
 
 
 async def reloaded(directory):
-    """The same shard after a crash."""
+    """Crash, and load the same shard again."""
     directory.restart()
     return await Shard(directory, directory.open()).load()
 
 
 def batches_of(partition):
-    """The batches in the log: producer, whether control, how many records."""
+    """Return the producer id, control flag and record count of each batch in the log."""
     end_offset = partition.high_watermark
     content = partition.committed.read(
         partition.log_start_offset, end_offset=end_offset, bytes_max=1 << 20, at_least_one_batch=True
@@ -41,10 +41,10 @@ def batches_of(partition):
     ]
 
 
-# --- pending, and its end ---------------------------------------------------------------------------------------
+# --- pending records and markers --------------------------------------------------------------------------------
 
 
-async def test_a_pending_record_counts_once_its_transaction_commits(shard):
+async def test_pending_record_takes_effect_when_its_transaction_commits(shard):
     waiter = shard.put_pending("a", 1)
     assert waiter.told == []
     shard.rounds.run()
@@ -61,7 +61,7 @@ async def test_a_pending_record_counts_once_its_transaction_commits(shard):
     assert shard.machine.pending_committed == {}
 
 
-async def test_an_aborted_record_never_counts(shard):
+async def test_aborted_record_never_takes_effect(shard):
     shard.put_pending("a", 1)
     told = shard.end(is_commit=False)
     shard.rounds.run()
@@ -70,7 +70,7 @@ async def test_an_aborted_record_never_counts(shard):
     assert shard.machine.pending == shard.machine.pending_committed == {}
 
 
-async def test_the_log_keeps_the_order_in_which_was_decided(shard):
+async def test_log_keeps_the_order_of_decisions(shard):
     shard.put("a", 1)
     shard.put("b", 1)
     shard.put_pending("a", 2, producer=7)
@@ -91,7 +91,7 @@ async def test_the_log_keeps_the_order_in_which_was_decided(shard):
     ]
 
 
-async def test_an_answer_waits_for_pending_records_and_markers_before_it(shard):
+async def test_response_waits_for_earlier_pending_records_and_markers(shard):
     shard.put_pending("a", 1)
     behind_record = shard.get("a")
     shard.rounds.run()
@@ -102,10 +102,10 @@ async def test_an_answer_waits_for_pending_records_and_markers_before_it(shard):
     assert behind_marker.told == [1]
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------
+# --- rejections -------------------------------------------------------------------------------------------------
 
 
-async def test_a_producer_that_was_fenced_is_refused_and_hurts_nobody(shard):
+async def test_fenced_producer_is_rejected_without_affecting_others(shard):
     shard.put_pending("a", 1, epoch=3)
     shard.rounds.run()
     shard.end(epoch=4, is_commit=False)
@@ -119,7 +119,7 @@ async def test_a_producer_that_was_fenced_is_refused_and_hurts_nobody(shard):
     assert shard.machine.committed == {"b": 1, "c": 1}
 
 
-async def test_a_marker_of_a_coordinator_that_is_no_more_changes_nothing(shard):
+async def test_marker_of_a_fenced_coordinator_changes_nothing(shard):
     shard.put_pending("a", 1)
     shard.end(coordinator_epoch=5, is_commit=False)
     shard.put_pending("a", 2)
@@ -131,7 +131,7 @@ async def test_a_marker_of_a_coordinator_that_is_no_more_changes_nothing(shard):
     assert shard.machine.pending_committed == {1: {"a": 2}}
 
 
-async def test_who_was_refused_by_what_failed_then_may_try_again(shard):
+async def test_rejection_based_on_a_failed_write_becomes_a_retriable_error(shard):
     shard.put_pending("a", 1, epoch=3)
     shard.rounds.run()
     shard.end(epoch=4, coordinator_epoch=5, is_commit=False)
@@ -141,7 +141,7 @@ async def test_who_was_refused_by_what_failed_then_may_try_again(shard):
     assert shard.machine.pending == {1: {"a": 1}}
 
 
-async def test_who_decides_on_after_a_failed_round_does_so_by_what_is_left(shard):
+async def test_callback_after_a_failed_write_sees_the_rolled_back_state(shard):
     shard.put("a", 1)
     shard.rounds.run()
     shard.put("a", 2)
@@ -151,7 +151,7 @@ async def test_who_decides_on_after_a_failed_round_does_so_by_what_is_left(shard
     assert found == [[1]]
 
 
-async def test_a_partition_that_takes_nothing_any_more_sends_everybody_away(shard):
+async def test_offline_partition_fails_all_waiters(shard):
     waiting = shard.put("a", 1)
     shard.partition.fail("on purpose")
     pending, told = shard.put_pending("b", 1), shard.end()
@@ -160,7 +160,7 @@ async def test_a_partition_that_takes_nothing_any_more_sends_everybody_away(shar
     assert shard.machine.pending == {}
 
 
-async def test_a_failed_round_forgets_pending_records_and_markers(shard):
+async def test_failed_write_discards_its_pending_records_and_markers(shard):
     shard.put_pending("a", 1)
     shard.rounds.run()
     ended, later = shard.end(), shard.put_pending("b", 2, producer=2)
@@ -176,7 +176,7 @@ async def test_a_failed_round_forgets_pending_records_and_markers(shard):
     assert shard.machine.committed == {"a": 1}
 
 
-async def test_a_shard_that_was_given_up_writes_no_marker(shard):
+async def test_resigned_shard_writes_no_marker(shard):
     shard.put_pending("a", 1)
     shard.rounds.run()
     shard.runner.resign()
@@ -185,7 +185,7 @@ async def test_a_shard_that_was_given_up_writes_no_marker(shard):
     assert shard.rounds.run() == 0
 
 
-async def test_rules_that_break_at_a_marker_stop_their_shard_and_who_waits_is_told_once(shard):
+async def test_state_machine_error_at_a_marker_stops_the_shard_and_fails_waiters_once(shard):
     parked = shard.park("p")
 
     def refuse(producer_id, *, is_commit):
@@ -196,10 +196,10 @@ async def test_rules_that_break_at_a_marker_stop_their_shard_and_who_waits_is_to
     assert not shard.runner.is_usable
 
 
-# --- told at once, and effects ----------------------------------------------------------------------------------
+# --- immediate responses and effects ----------------------------------------------------------------------------
 
 
-async def test_who_is_told_at_once_does_not_wait_for_the_round_and_the_others_do(shard):
+async def test_only_immediate_responses_are_sent_before_the_commit(shard):
     told, waiting = Waiter(), Waiter()
     decision = Decision(
         records=(Put("a", 1),),
@@ -215,7 +215,7 @@ async def test_who_is_told_at_once_does_not_wait_for_the_round_and_the_others_do
     assert (len(seen), waiting.told) == (1, [1])
 
 
-async def test_who_is_told_at_once_may_decide_on(shard):
+async def test_immediate_response_callback_can_make_another_decision(shard):
     told = Waiter()
     told.answer = lambda outcome: shard.put("b", 2)
     shard.runner.decide(
@@ -226,7 +226,7 @@ async def test_who_is_told_at_once_may_decide_on(shard):
     assert batches_of(shard.partition) == [(None, False, 2)]
 
 
-async def test_an_error_of_who_is_told_at_once_is_his_own(shard):
+async def test_error_in_an_immediate_response_does_not_stop_the_shard(shard):
     told = Waiter()
 
     def break_down(outcome):
@@ -241,7 +241,7 @@ async def test_an_error_of_who_is_told_at_once_is_his_own(shard):
     assert told.told == []
 
 
-async def test_an_effect_waits_for_what_was_decided_before_it(shard):
+async def test_effect_runs_after_its_decision_is_committed(shard):
     waiter = Waiter()
     decision = Decision(records=(Put("a", 1),), answers=(Answer(waiter, Outcome(1)),), effects=(Outcome(7),))
     shard.runner.decide(lambda machine, now_ms: decision)
@@ -250,7 +250,7 @@ async def test_an_effect_waits_for_what_was_decided_before_it(shard):
     assert (waiter.told, shard.effects) == ([1], [Outcome(7)])
 
 
-async def test_an_effect_of_a_decision_that_failed_never_happens(shard):
+async def test_effect_of_a_failed_decision_never_runs(shard):
     for end in (
         lambda: shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)]),
         shard.runner.resign,
@@ -261,7 +261,7 @@ async def test_an_effect_of_a_decision_that_failed_never_happens(shard):
     assert shard.effects == []
 
 
-async def test_an_effect_that_breaks_stops_its_shard(shard):
+async def test_failing_effect_stops_the_shard(shard):
     def break_down(effect):
         raise AssertionError("on purpose")
 
@@ -275,7 +275,7 @@ async def test_an_effect_that_breaks_stops_its_shard(shard):
 
 
 @pytest.mark.parametrize("producer", [None, ProducerIdentity(1, 0)])
-async def test_a_decision_that_cannot_be_written_down_tells_everybody_so_once(shard, producer):
+async def test_unencodable_decision_fails_each_waiter_once(shard, producer):
     class Unwritable(Put, frozen=True):
         def encode_value(self):
             raise EncodeError("on purpose")
@@ -298,7 +298,7 @@ async def test_a_decision_that_cannot_be_written_down_tells_everybody_so_once(sh
 # --- loads and rewrites -----------------------------------------------------------------------------------------
 
 
-async def test_a_load_finds_open_transactions_and_what_became_of_the_others(directory, shard):
+async def test_load_restores_open_committed_and_aborted_transactions(directory, shard):
     shard.put("a", 1)
     shard.put_pending("b", 2, producer=1)
     shard.put_pending("c", 3, producer=2)
@@ -306,7 +306,7 @@ async def test_a_load_finds_open_transactions_and_what_became_of_the_others(dire
     shard.end(producer=1)
     shard.end(producer=2, is_commit=False)
     shard.rounds.run()
-    shard.end(producer=3)  # a crash: it never happened
+    shard.end(producer=3)  # lost in the crash
 
     again = await reloaded(directory)
     assert again.machine.head == again.machine.committed == {"a": 1, "b": 2}
@@ -316,7 +316,7 @@ async def test_a_load_finds_open_transactions_and_what_became_of_the_others(dire
     assert again.machine.committed == {"a": 1, "b": 2, "d": 4}
 
 
-async def test_a_rewrite_keeps_open_transactions_and_lets_go_once_they_have_ended(directory, shard, monkeypatch):
+async def test_rewrite_keeps_an_open_transaction_and_trims_the_log_after_it_ends(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 1_000)
     shard.put("before", 0)
     shard.put_pending("p", 1, producer=1)
@@ -333,7 +333,7 @@ async def test_a_rewrite_keeps_open_transactions_and_lets_go_once_they_have_ende
     partition = again.partition
     assert again.machine.head == {"before": 0, "name-0": 99, "name-1": 97, "name-2": 98}
     assert again.machine.pending == {1: {"p": 1}}
-    for number in range(100):  # so that there is a rewrite with the transaction still open
+    for number in range(100):  # causes a rewrite while the transaction is still open
         again.put("name-0", number)
         again.rounds.run()
     again.end(producer=1)
@@ -348,8 +348,8 @@ async def test_a_rewrite_keeps_open_transactions_and_lets_go_once_they_have_ende
 
 
 @pytest.mark.parametrize("ended", [(), (1,), (2,), (1, 2), (1, 3), (1, 2, 3)])
-async def test_the_first_records_of_all_that_a_rewrite_says_again_go_together(shard, monkeypatch, ended):
-    """Else a load would find them in another order, by which the latest of the offsets of a partition wins."""
+async def test_log_start_stays_until_all_rewritten_transactions_have_ended(shard, monkeypatch, ended):
+    """Otherwise a load would see their records in another order, and the order decides which offset commit wins."""
     shard.put("before", 0)
     shard.put_pending("p", 1, producer=1)
     shard.put_pending("p", 2, producer=2)
@@ -364,7 +364,7 @@ async def test_the_first_records_of_all_that_a_rewrite_says_again_go_together(sh
     assert shard.partition.log_start_offset == (4 if len(ended) == 3 else 1)
 
 
-async def test_a_log_of_nothing_but_transactions_is_bounded_too(directory, shard, monkeypatch):
+async def test_log_with_only_transactional_records_is_bounded(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 2_000)
     for number in range(300):
         shard.put_pending("a", number, producer=number % 5)
@@ -377,7 +377,7 @@ async def test_a_log_of_nothing_but_transactions_is_bounded_too(directory, shard
     assert again.machine.head == shard.machine.head == {"a": 298}
 
 
-async def test_a_rewrite_carries_the_epoch_that_the_open_transaction_has(shard, monkeypatch):
+async def test_rewrite_keeps_the_epoch_of_an_open_transaction(shard, monkeypatch):
     shard.put_pending("p", 1, epoch=6)
     shard.rounds.run()
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 10)

@@ -1,4 +1,4 @@
-"""Which shard a key belongs to, and what becomes of one that cannot be loaded."""
+"""Mapping keys to coordinator shards, loading the shards, and handling failed loads."""
 
 import asyncio
 
@@ -20,7 +20,7 @@ PARTITIONS = 3
 
 
 class Topics:
-    """As much of a registry as shards ask for: one topic, whose partitions are opened at once."""
+    """A minimal fake topic registry with one topic, whose partitions open immediately."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -57,7 +57,7 @@ def directory():
 
 
 class Coordinator:
-    """Shards of numbers, and what was told of them."""
+    """Shards of the `Numbers` state machine, with a record of load and dismissal callbacks."""
 
     def __init__(self, directory):
         self.topics = Topics(directory)
@@ -85,7 +85,7 @@ async def coordinator(directory):
     return Coordinator(directory)
 
 
-async def test_a_key_has_its_shard_once_it_is_loaded(coordinator):
+async def test_shard_is_found_only_after_it_is_loaded(coordinator):
     shards = coordinator.shards
     assert (shards.find("a"), shards.partition_of("a"), await shards.load_all()) == (None, None, [])
     runner = await shards.load("a")
@@ -95,13 +95,13 @@ async def test_a_key_has_its_shard_once_it_is_loaded(coordinator):
     assert len(coordinator.loaded) == 1
 
 
-async def test_who_ask_at_once_share_a_load(coordinator):
+async def test_concurrent_requests_share_one_load(coordinator):
     shards = coordinator.shards
     found = await asyncio.gather(*(shards.load("a") for _ in range(5)))
     assert len(set(found)) == len(coordinator.loaded) == 1
 
 
-async def test_all_shards_are_loaded(coordinator):
+async def test_load_all_loads_every_shard(coordinator):
     runner = await coordinator.shards.load("a")
     loaded = await coordinator.shards.load_all()
     assert [each.partition.topic_partition.partition for each in loaded] == list(range(PARTITIONS))
@@ -109,14 +109,14 @@ async def test_all_shards_are_loaded(coordinator):
     assert set(coordinator.shards.runners()) == set(loaded)
 
 
-async def test_the_place_of_a_key_is_made_and_opened(coordinator):
+async def test_open_partition_of_creates_the_topic_without_loading_the_shard(coordinator):
     place = await coordinator.shards.open_partition_of("a")
     assert place == (CONSUMER_OFFSETS, coordinator.shards.partition_of("a"))
     assert list(coordinator.topics.opened) == [place.partition]
     assert coordinator.shards.find("a") is None
 
 
-async def test_a_shard_that_cannot_be_loaded_is_not_read_again_for_a_while(coordinator, monkeypatch):
+async def test_failed_load_is_not_retried_before_the_delay(coordinator, monkeypatch):
     reads = []
 
     async def fail(settling):
@@ -139,7 +139,7 @@ async def test_a_shard_that_cannot_be_loaded_is_not_read_again_for_a_while(coord
 
 
 @pytest.mark.parametrize("error", [InvariantError, ZeroDivisionError])
-async def test_a_shard_whose_rules_break_at_its_load_cannot_be_had(coordinator, monkeypatch, error):
+async def test_state_machine_error_during_load_returns_coordinator_not_available(coordinator, monkeypatch, error):
     def fail(numbers, key, value, *, producer_id=None):
         raise error("on purpose")
 
@@ -152,7 +152,7 @@ async def test_a_shard_whose_rules_break_at_its_load_cannot_be_had(coordinator, 
     assert await coordinator.shards.load("a") is ErrorCode.COORDINATOR_NOT_AVAILABLE
 
 
-async def test_other_shards_are_loaded_while_one_cannot_be(coordinator):
+async def test_failed_shard_does_not_prevent_loading_others(coordinator):
     await coordinator.shards.ensure_topic()
     await coordinator.topics.open(CONSUMER_OFFSETS, 0)
     coordinator.topics.opened[0].fail("on purpose")
@@ -161,7 +161,7 @@ async def test_other_shards_are_loaded_while_one_cannot_be(coordinator):
     assert await coordinator.shards.load_index(1) in coordinator.loaded
 
 
-async def test_a_shard_that_broke_is_dismissed_and_loaded_anew(coordinator):
+async def test_stopped_shard_is_dismissed_and_reloaded(coordinator):
     first = await coordinator.shards.load("a")
     first.resign()
     assert coordinator.shards.find("a") is None
@@ -175,7 +175,7 @@ def break_down(machine, now_ms):
 
 
 class Clockwork:
-    """Lets time pass, and what it has set off come to an end."""
+    """Advances the clock, and runs the tasks that the timers start."""
 
     def __init__(self, coordinator):
         self.coordinator = coordinator
@@ -192,7 +192,7 @@ def clockwork(coordinator):
     return Clockwork(coordinator)
 
 
-async def test_a_shard_whose_rules_broke_is_loaded_though_nobody_asks(coordinator, clockwork):
+async def test_shard_stopped_by_an_error_is_reloaded_in_the_background(coordinator, clockwork):
     first = await coordinator.shards.load("a")
     first.decide(break_down)
 
@@ -204,7 +204,7 @@ async def test_a_shard_whose_rules_broke_is_loaded_though_nobody_asks(coordinato
     assert coordinator.shards.find("a") is coordinator.loaded[1]
 
 
-async def test_a_shard_that_breaks_at_every_load_is_loaded_once_in_a_while(coordinator, clockwork, monkeypatch):
+async def test_shard_that_fails_on_every_load_is_retried_once_per_delay(coordinator, clockwork, monkeypatch):
     loads = []
 
     def loaded(self, *, now_ms):
@@ -220,7 +220,7 @@ async def test_a_shard_that_breaks_at_every_load_is_loaded_once_in_a_while(coord
     assert len(loads) == 6
 
 
-async def test_a_shard_that_could_not_be_loaded_is_loaded_though_nobody_asks(coordinator, clockwork, monkeypatch):
+async def test_failed_load_is_retried_in_the_background(coordinator, clockwork, monkeypatch):
     async def fail(settling):
         raise OSError
 
@@ -234,7 +234,7 @@ async def test_a_shard_that_could_not_be_loaded_is_loaded_though_nobody_asks(coo
     assert [coordinator.shards.find("a")] == coordinator.loaded
 
 
-async def test_who_asked_meanwhile_has_the_shard_that_is_there(coordinator, clockwork):
+async def test_background_load_keeps_a_shard_that_a_request_has_loaded(coordinator, clockwork):
     (await coordinator.shards.load("a")).decide(break_down)
     second = await coordinator.shards.load("a")
 
@@ -244,7 +244,7 @@ async def test_who_asked_meanwhile_has_the_shard_that_is_there(coordinator, cloc
 
 
 @pytest.mark.parametrize("end", ["resigned", "deleted"])
-async def test_nothing_is_loaded_unasked_once_there_is_nothing_to_coordinate(coordinator, clockwork, end):
+async def test_background_load_is_skipped_after_resigning_or_topic_deletion(coordinator, clockwork, end):
     (await coordinator.shards.load("a")).decide(break_down)
     if end == "resigned":
         coordinator.shards.resign()
@@ -255,7 +255,7 @@ async def test_nothing_is_loaded_unasked_once_there_is_nothing_to_coordinate(coo
     assert len(coordinator.loaded) == 1
 
 
-async def test_each_shard_is_loaded_that_can_be_and_of_the_others_is_told_why(coordinator):
+async def test_load_each_returns_loaded_shards_and_errors_for_the_rest(coordinator):
     await coordinator.shards.ensure_topic()
     await coordinator.topics.open(CONSUMER_OFFSETS, 0)
     coordinator.topics.opened[0].fail("on purpose")
@@ -266,7 +266,7 @@ async def test_each_shard_is_loaded_that_can_be_and_of_the_others_is_told_why(co
     assert [each.partition.topic_partition.partition for each in found.runners] == [1, 2]
 
 
-async def test_who_resigns_has_no_shards_any_more(coordinator):
+async def test_resigned_coordinator_returns_not_coordinator(coordinator):
     runner = await coordinator.shards.load("a")
     coordinator.shards.resign()
     assert coordinator.dismissed == [runner]
@@ -274,7 +274,7 @@ async def test_who_resigns_has_no_shards_any_more(coordinator):
     assert await coordinator.shards.load("a") is ErrorCode.NOT_COORDINATOR
 
 
-async def test_a_shard_whose_topic_goes_while_it_is_loaded_is_not_found(coordinator, monkeypatch):
+async def test_shard_is_not_found_if_its_topic_is_deleted_during_the_load(coordinator, monkeypatch):
     async def delete_topic(settling):
         coordinator.topics.partition_count = 0
         for callback in coordinator.topics.deleted:
@@ -285,7 +285,7 @@ async def test_a_shard_whose_topic_goes_while_it_is_loaded_is_not_found(coordina
     assert coordinator.shards.find("a") is None
 
 
-async def test_shards_go_with_their_topic(coordinator):
+async def test_topic_deletion_dismisses_its_shards(coordinator):
     runner = await coordinator.shards.load("a")
     for callback in coordinator.topics.deleted:
         callback(coordinator.topics)
@@ -293,7 +293,7 @@ async def test_shards_go_with_their_topic(coordinator):
     assert coordinator.shards.runners() == []
 
 
-async def test_who_has_given_up_waiting_harms_nobody_when_it_is_settled():
+async def test_callback_for_a_cancelled_waiter_does_not_affect_others():
     tellers = []
     given_up, waiting = (asyncio.ensure_future(loading.await_callback(tellers.append)) for _ in range(2))
     await asyncio.sleep(0)

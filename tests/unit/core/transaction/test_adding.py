@@ -190,7 +190,7 @@ def test_deferred_requests_per_transaction_are_limited():
     assert waiting[-1].error_code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-# --- bounds -----------------------------------------------------------------------------------------------------
+# --- limits -----------------------------------------------------------------------------------------------------
 
 
 def test_partitions_per_transaction_are_limited():

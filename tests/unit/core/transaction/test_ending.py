@@ -1,4 +1,4 @@
-"""EndTxn in both versions of the protocol, and what follows when the markers are written."""
+"""EndTxn in both protocol versions, and completion after the markers are written."""
 
 import pytest
 
@@ -12,12 +12,12 @@ def told(waiting):
     return waiting.error_code, waiting.outcome.producer_id, waiting.outcome.producer_epoch
 
 
-# --- a transaction ----------------------------------------------------------------------------------------------
+# --- ending a transaction ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("version", "epoch"), [(1, 0), (2, 1)])
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_the_outcome_is_one_record_then_markers_then_one_record(version, epoch, is_commit):
+def test_end_prepares_then_writes_markers_then_completes(version, epoch, is_commit):
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS, BILLS)
@@ -43,7 +43,7 @@ def test_markers_are_not_written_before_the_outcome_is_committed():
     assert (ended.is_done, len(runtime.effects)) == (True, 1)
 
 
-def test_the_answer_does_not_wait_for_markers_and_gives_the_next_identity_in_version_2():
+def test_version_2_responds_with_the_next_epoch_before_markers_are_written():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer)
@@ -52,7 +52,7 @@ def test_the_answer_does_not_wait_for_markers_and_gives_the_next_identity_in_ver
     assert runtime.state() == "PrepareCommit"
 
 
-def test_in_version_1_the_answer_gives_no_identity_and_the_epoch_stays():
+def test_version_1_returns_no_producer_id_and_keeps_the_epoch():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer)
@@ -62,7 +62,7 @@ def test_in_version_1_the_answer_gives_no_identity_and_the_epoch_stays():
     assert runtime.add(producer).error_code is ErrorCode.NONE
 
 
-def test_a_clients_version_may_change_from_one_transaction_to_the_next():
+def test_client_version_can_change_between_transactions():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     for version, epoch in ((1, 0), (2, 1), (1, 1), (1, 1), (2, 2)):
@@ -74,7 +74,7 @@ def test_a_clients_version_may_change_from_one_transaction_to_the_next():
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_retry_gets_the_same_answer_and_writes_nothing(is_commit):
+def test_retry_gets_the_same_response_and_writes_nothing(is_commit):
     runtime = TransactionRuntime()
     producer = runtime.producer()
     following = runtime.run_transaction(producer, is_commit=is_commit)
@@ -87,8 +87,8 @@ def test_a_retry_gets_the_same_answer_and_writes_nothing(is_commit):
     assert runtime.effects == []
 
 
-def test_a_late_end_does_not_touch_the_next_transaction_in_version_2():
-    """B001 (KAFKA-17754): a late end decided about the next transaction."""
+def test_late_end_does_not_affect_the_next_transaction_in_version_2():
+    """KAFKA-17754: a delayed EndTxn ended the next transaction."""
     runtime = TransactionRuntime()
     producer = runtime.producer()
     following = runtime.run_transaction(producer)
@@ -99,8 +99,7 @@ def test_a_late_end_does_not_touch_the_next_transaction_in_version_2():
     assert (runtime.state(), runtime.entry().partitions) == ("Ongoing", (BILLS,))
 
 
-def test_the_other_outcome_is_refused_and_nothing_changes():
-    """B046: a contradicting end got success, though nothing changed."""
+def test_retry_with_the_opposite_outcome_is_rejected():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.run_transaction(producer)
@@ -110,24 +109,24 @@ def test_the_other_outcome_is_refused_and_nothing_changes():
     assert runtime.effects == []
 
 
-def test_a_commit_that_meets_the_abort_of_a_timeout_is_fenced():
-    """B007 (KAFKA-20785): the commit got INVALID_TXN_STATE."""
+def test_commit_after_a_timeout_abort_is_fenced():
+    """KAFKA-20785: the commit got INVALID_TXN_STATE instead."""
     runtime = TransactionRuntime()
     producer = runtime.producer(timeout_ms=5_000)
     runtime.add(producer)
     runtime.advance(20_001)
 
-    assert runtime.end(producer).error_code is ErrorCode.PRODUCER_FENCED  # while the markers are being written as well
+    assert runtime.end(producer).error_code is ErrorCode.PRODUCER_FENCED  # also while the markers are being written
     runtime.write_markers()
     assert runtime.end(producer).error_code is ErrorCode.PRODUCER_FENCED
     assert identity(runtime.end(producer, is_commit=False)) == (1, 1)
 
 
-# --- an abort of nothing ----------------------------------------------------------------------------------------
+# --- empty aborts -----------------------------------------------------------------------------------------------
 
 
-def test_an_abort_without_a_transaction_raises_the_epoch_each_time():
-    """B061 (KIP-890): an empty abort did not raise the epoch."""
+def test_empty_abort_bumps_the_epoch_each_time():
+    """KIP-890 requires a new epoch even if no transaction is open."""
     runtime = TransactionRuntime()
     producer = runtime.producer()
     for epoch in (1, 2, 3):
@@ -137,7 +136,7 @@ def test_an_abort_without_a_transaction_raises_the_epoch_each_time():
         assert (producer, markers.partitions, runtime.state()) == ((1, epoch), (), "CompleteAbort")
 
 
-def test_an_abort_without_a_transaction_begins_when_it_is_decided():
+def test_empty_abort_uses_the_current_time_as_its_start():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.advance(700)
@@ -146,8 +145,8 @@ def test_an_abort_without_a_transaction_begins_when_it_is_decided():
     assert runtime.entry().start_time_ms == runtime.now_ms
 
 
-def test_a_commit_and_at_once_an_abort_of_nothing_does_not_fence_the_producer():
-    """B002 (KAFKA-18464): the producer fenced itself."""
+def test_empty_abort_right_after_a_commit_does_not_fence_the_producer():
+    """KAFKA-18464: the producer fenced itself."""
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer)
@@ -158,11 +157,11 @@ def test_a_commit_and_at_once_an_abort_of_nothing_does_not_fence_the_producer():
     assert identity(runtime.end(following, is_commit=False)) == (1, 2)
 
 
-# --- epochs that are used up ------------------------------------------------------------------------------------
+# --- exhausted epochs -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_the_end_at_the_last_epoch_gives_a_new_producer_id(is_commit):
+def test_end_at_the_last_epoch_returns_a_new_producer_id(is_commit):
     runtime = TransactionRuntime()
     producer = runtime.last_epoch()
     runtime.add(producer)
@@ -176,7 +175,7 @@ def test_the_end_at_the_last_epoch_gives_a_new_producer_id(is_commit):
     assert runtime.entry().last_producer_epoch == 32_766
 
 
-def test_a_retry_across_the_change_of_the_producer_id_gets_the_same_answer():
+def test_retry_across_a_producer_id_rotation_gets_the_same_response():
     runtime = TransactionRuntime()
     producer = runtime.last_epoch()
     runtime.add(producer)
@@ -194,8 +193,8 @@ def test_a_retry_across_the_change_of_the_producer_id_gets_the_same_answer():
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_timeout_at_the_last_epoch_and_a_late_abort_end_the_transaction(version):
-    """B005 (KAFKA-20090): the transaction stayed open for ever."""
+def test_timeout_at_the_last_epoch_and_a_late_abort_end_the_transaction(version):
+    """KAFKA-20090: the transaction stayed open forever."""
     runtime = TransactionRuntime(transaction_version=version)
     producer = runtime.last_epoch()
     runtime.add(producer)
@@ -213,7 +212,7 @@ def test_a_timeout_at_the_last_epoch_and_a_late_abort_end_the_transaction(versio
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_without_a_producer_id_at_hand_the_end_is_to_be_asked_again(is_open):
+def test_end_that_needs_an_unavailable_producer_id_is_retriable(is_open):
     runtime = TransactionRuntime()
     producer = runtime.last_epoch()
     if is_open:
@@ -225,7 +224,7 @@ def test_without_a_producer_id_at_hand_the_end_is_to_be_asked_again(is_open):
     assert runtime.state() == state
 
 
-def test_nobody_acts_at_the_epoch_that_only_markers_carry():
+def test_requests_at_the_marker_only_epoch_are_fenced():
     runtime = TransactionRuntime(transaction_version=1)
     runtime.add(runtime.last_epoch())
     runtime.fence()
@@ -241,8 +240,7 @@ def test_nobody_acts_at_the_epoch_that_only_markers_carry():
 # --- markers ----------------------------------------------------------------------------------------------------
 
 
-def test_markers_that_are_reported_twice_change_nothing():
-    """B006: a marker that was sent again led nowhere."""
+def test_markers_reported_twice_change_nothing():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer)
@@ -268,7 +266,7 @@ def test_markers_of_an_earlier_transaction_do_not_complete_a_later_one():
     assert runtime.state() == "PrepareCommit"
 
 
-def test_markers_of_what_is_not_known_are_nothing():
+def test_markers_of_an_unknown_transactional_id_are_ignored():
     runtime = TransactionRuntime()
     runtime.add(runtime.producer())
     runtime.end((1, 0))

@@ -1,7 +1,7 @@
-"""Which code each request gets in each state of a transactional id, at each epoch, in one table.
+"""The error code of each request, in each state of a transactional id and at each epoch.
 
-Written from the tables of KIP-98, KIP-360, KIP-588 and KIP-890, not from the code: R is a retry of what was decided
-before, with the epoch before the present one.
+The matrix is derived from the tables of KIP-98, KIP-360, KIP-588 and KIP-890, not from the code. The epoch "before" is
+the one preceding the current epoch, which a retry of the last request carries.
 """
 
 from itertools import product
@@ -28,7 +28,7 @@ PRODUCER = ProducerId(1_000)
 EPOCH = ProducerEpoch(7)
 EPOCHS = {"stale": 5, "before": 6, "current": 7, "next": 8, "none": -1, "markers only": 32_767}
 
-# What happens: a code; "!" in front says that something is recorded.
+# Each cell is the expected code. A leading "!" means that a record is written.
 EITHER_END = ("commit", "abort")
 
 MATRIX = {
@@ -53,7 +53,7 @@ MATRIX = {
     ("abort", 2, "before"):            ("MAPPING", "FENCED", "FENCED", "STATE",  "BUSY",    "STATE",   "OK"),
 }  # fmt: skip
 
-# The version of a request to add changes no answer; whatever is not said above is fenced, or of another producer.
+# The version does not affect add and verify. Rows that are not listed above are fenced, or have another producer id.
 MATRIX["verify", 2, "current"] = MATRIX["verify", 1, "current"]
 MATRIX["verify, another", 2, "current"] = MATRIX["verify, another", 1, "current"]
 MATRIX["add, another", 1, "current"] = MATRIX["add, another", 2, "current"]
@@ -63,7 +63,7 @@ for row in product(("add", "add, another", "verify", "verify, another", *EITHER_
 
 
 def entry_in(state, *, version):
-    """A transactional id in a state. Where something has ended, it was by a client of this version."""
+    """Build an entry in this state. If its transaction has ended, a client of this version ended it."""
     has_epochs = version == 2
     return TransactionEntry(
         transactional_id=ID,
@@ -115,7 +115,7 @@ def ask(runtime, request, version, epoch):
         for state, expected in zip(STATES, codes, strict=True)
     ],
 )
-def test_every_request_has_its_answer_in_every_state(request_of, state, expected):
+def test_request_gets_the_expected_code_in_every_state(request_of, state, expected):
     runtime = runtime_in(state)
     before, log = runtime.entry(), list(runtime.log)
     known = runtime.shard.open_count
@@ -131,7 +131,7 @@ def test_every_request_has_its_answer_in_every_state(request_of, state, expected
         assert runtime.shard.open_count == known
 
 
-def test_the_table_has_every_request_at_every_epoch_in_both_versions():
+def test_matrix_covers_every_request_epoch_and_version():
     kinds = ("add", "add, another", "verify", "verify, another", *EITHER_END)
     every = {
         (kind + other, version, epoch)
@@ -146,7 +146,7 @@ def test_the_table_has_every_request_at_every_epoch_in_both_versions():
 @pytest.mark.parametrize(
     ("producer_id", "epoch"), [(PRODUCER, -1), (-1, EPOCH), (PRODUCER + 1, -1), (-1, 32_767), (-1, -2)]
 )
-def test_an_id_without_an_epoch_and_an_epoch_without_an_id_are_no_request(state, producer_id, epoch):
+def test_init_with_only_an_id_or_only_an_epoch_is_invalid(state, producer_id, epoch):
     runtime = runtime_in(state)
     log = list(runtime.log)
 
@@ -157,7 +157,7 @@ def test_an_id_without_an_epoch_and_an_epoch_without_an_id_are_no_request(state,
 @pytest.mark.parametrize("state", STATES[1:])
 @pytest.mark.parametrize(("request_of", "version"), [*product((*EITHER_END, "init", "add"), (1, 2))])
 @pytest.mark.parametrize("epoch", [-32_768, -1, 0, 5, 6, 7, 8, 32_765, 32_766, 32_767])
-def test_no_answer_is_an_unknown_error_whatever_the_number(state, request_of, version, epoch):
+def test_request_at_any_epoch_never_gets_unknown_server_error(state, request_of, version, epoch):
     for ended_by in (1, 2):
         runtime = runtime_in(state, version=ended_by)
         producer = (PRODUCER, ProducerEpoch(epoch))
@@ -169,15 +169,15 @@ def test_no_answer_is_an_unknown_error_whatever_the_number(state, request_of, ve
             case _:
                 told = runtime.end(producer, is_commit=request_of == "commit", version=version)
         assert told.error_code is not ErrorCode.UNKNOWN_SERVER_ERROR
-        runtime.advance(101)  # a parked one has its answer then
+        runtime.advance(101)  # a deferred request times out
         assert told.is_done
         assert runtime.entry().producer_epoch >= EPOCH
 
 
 @pytest.mark.parametrize("direction", EITHER_END)
 @pytest.mark.parametrize("state", ["CompleteCommit", "CompleteAbort", "PrepareCommit", "PrepareAbort"])
-def test_the_epoch_before_is_no_retry_where_the_end_raised_none(direction, state):
-    """Ended by a client of version 1: who comes with a lower epoch has been fenced, and gets nobody's identity."""
+def test_previous_epoch_is_fenced_if_the_end_did_not_bump_the_epoch(direction, state):
+    """Version 1 ends a transaction without a new epoch, so a lower epoch cannot be a retry."""
     runtime = runtime_in(state, version=1)
 
     told = ask(runtime, direction, 2, "before")
@@ -187,7 +187,7 @@ def test_the_epoch_before_is_no_retry_where_the_end_raised_none(direction, state
 
 
 @pytest.mark.parametrize("immediate_answers", [True, False])
-def test_an_empty_transactional_id_is_no_request(immediate_answers):
+def test_empty_or_overlong_transactional_id_is_invalid(immediate_answers):
     runtime, transactional_id = TransactionRuntime(), ""
     producer = (PRODUCER, EPOCH)
 

@@ -1,4 +1,4 @@
-"""An end that cannot be decided yet: what comes meanwhile for its id waits, and is no part of what ends."""
+"""While an EndTxn is expected but not yet executed, later requests for its id wait for the next transaction."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.support.transaction_runtime import BILLS, ID, ORDERS, TransactionRunt
 
 
 def end_that_was_expected(runtime, producer, *, is_commit=True, version=1):
-    """The end is decided now."""
+    """Execute the expected EndTxn."""
     producer_id, epoch = producer
     request = EndRequest(
         transactional_id=ID,
@@ -24,7 +24,7 @@ def end_that_was_expected(runtime, producer, *, is_commit=True, version=1):
 
 
 def queue_end(runtime, producer):
-    """An end comes behind what waits."""
+    """Queue an EndTxn after the deferred requests."""
     producer_id, epoch = producer
     request = EndRequest(
         transactional_id=ID, producer_id=producer_id, producer_epoch=epoch, is_commit=True, transaction_version=1
@@ -39,7 +39,7 @@ def runtime():
 
 @pytest.fixture
 def producer(runtime):
-    """Its transaction is open, and an end of it is expected."""
+    """A producer with an open transaction whose EndTxn is expected."""
     producer = runtime.producer()
     runtime.add(producer, ORDERS, transaction_version=1)
     runtime.shard.expect_end(ID)
@@ -48,7 +48,7 @@ def producer(runtime):
 
 @pytest.mark.parametrize("partition", [ORDERS, BILLS], ids=["one it has", "another one"])
 @pytest.mark.parametrize("is_commit", [True, False], ids=["commit", "abort"])
-def test_what_comes_behind_it_begins_the_next_transaction(runtime, producer, partition, is_commit):
+def test_add_after_an_expected_end_begins_the_next_transaction(runtime, producer, partition, is_commit):
     behind = runtime.add(producer, partition, transaction_version=1)
     assert not behind.is_done
 
@@ -62,7 +62,7 @@ def test_what_comes_behind_it_begins_the_next_transaction(runtime, producer, par
     assert runtime.state() == "Ongoing"
 
 
-def test_with_an_epoch_for_each_transaction_the_next_one_waits_as_well(runtime):
+def test_add_at_the_next_epoch_waits_for_the_expected_end(runtime):
     producer = runtime.producer()
     runtime.add(producer, ORDERS)
     runtime.shard.expect_end(ID)
@@ -77,7 +77,7 @@ def test_with_an_epoch_for_each_transaction_the_next_one_waits_as_well(runtime):
     assert runtime.entry().partitions == (BILLS,)
 
 
-def test_an_end_that_is_refused_lets_them_go_on(runtime, producer):
+def test_rejected_end_resumes_the_deferred_requests(runtime, producer):
     behind = runtime.add(producer, BILLS, transaction_version=1)
 
     refused = end_that_was_expected(runtime, (producer[0], producer[1] + 7))
@@ -87,7 +87,7 @@ def test_an_end_that_is_refused_lets_them_go_on(runtime, producer):
     assert runtime.entry().partitions == (BILLS, ORDERS)
 
 
-def test_they_wait_for_the_last_of_several_ends(runtime, producer):
+def test_deferred_requests_wait_for_the_last_of_several_expected_ends(runtime, producer):
     runtime.shard.expect_end(ID)
     behind = runtime.add(producer, BILLS, transaction_version=1)
 
@@ -100,7 +100,7 @@ def test_they_wait_for_the_last_of_several_ends(runtime, producer):
     assert runtime.entry().partitions == (BILLS,)
 
 
-def test_an_end_that_comes_behind_what_waits_ends_that_and_holds_up_what_comes_behind_it(runtime, producer):
+def test_queued_end_covers_earlier_requests_and_defers_later_ones(runtime, producer):
     assert ID not in runtime.shard.ids_with_deferred_requests
     second = runtime.add(producer, BILLS, transaction_version=1)
     assert ID in runtime.shard.ids_with_deferred_requests
@@ -120,7 +120,7 @@ def test_an_end_that_comes_behind_what_waits_ends_that_and_holds_up_what_comes_b
     assert ID not in runtime.shard.ids_with_deferred_requests
 
 
-def test_an_end_that_is_queued_waits_no_longer_than_the_others(runtime, producer):
+def test_queued_end_times_out_like_other_deferred_requests(runtime, producer):
     runtime.add(producer, BILLS, transaction_version=1)
     end = queue_end(runtime, producer)
 
@@ -129,7 +129,7 @@ def test_an_end_that_is_queued_waits_no_longer_than_the_others(runtime, producer
     assert end.error_code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-def test_an_end_that_is_queued_when_a_round_fails_is_sent_away(runtime, producer):
+def test_queued_end_fails_when_a_group_commit_fails(runtime, producer):
     runtime.add(producer, BILLS, transaction_version=1)
     end = queue_end(runtime, producer)
 
@@ -138,14 +138,14 @@ def test_an_end_that_is_queued_when_a_round_fails_is_sent_away(runtime, producer
     assert end.error_code is ErrorCode.NOT_COORDINATOR
 
 
-def test_where_too_many_wait_an_end_is_told_so(runtime, producer, monkeypatch):
+def test_queued_end_is_rejected_at_the_deferred_request_limit(runtime, producer, monkeypatch):
     monkeypatch.setattr(parking, "DEFERRED_REQUESTS_PER_TRANSACTION_MAX", 1)
     runtime.add(producer, BILLS, transaction_version=1)
 
     assert queue_end(runtime, producer).error_code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-def test_they_wait_no_longer_than_behind_markers(runtime, producer):
+def test_add_after_an_expected_end_times_out(runtime, producer):
     behind = runtime.add(producer, BILLS, transaction_version=1)
 
     runtime.advance(101)
@@ -153,7 +153,7 @@ def test_they_wait_no_longer_than_behind_markers(runtime, producer):
     assert behind.error_code is ErrorCode.CONCURRENT_TRANSACTIONS
 
 
-def test_a_failed_round_sends_them_away_and_the_end_is_still_to_come(runtime, producer):
+def test_failed_group_commit_fails_deferred_requests_but_keeps_the_expected_end(runtime, producer):
     behind = runtime.add(producer, BILLS, transaction_version=1)
 
     runtime.fail_round()
@@ -166,7 +166,7 @@ def test_a_failed_round_sends_them_away_and_the_end_is_still_to_come(runtime, pr
     assert again.error_code is ErrorCode.NONE
 
 
-def test_an_id_is_settled_once_what_was_decided_of_it_is_committed_whatever_is_decided_of_others():
+def test_id_is_settled_when_its_own_records_are_committed():
     runtime = TransactionRuntime(commits_at_once=False)
     assert runtime.shard.is_settled(ID)
     initialised = runtime.init(ID)

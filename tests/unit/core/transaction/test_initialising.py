@@ -1,4 +1,4 @@
-"""InitProducerId with a transactional id: who gets which producer id and epoch."""
+"""The producer id and epoch that InitProducerId returns for a transactional id."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.transaction_runtime import BILLS, ORDERS, TransactionRuntime,
 
 
 def at_epoch(epoch, **limits):
-    """A runtime whose producer, 1, is at this epoch with nothing open."""
+    """Build a runtime in which producer 1 is at this epoch and has no open transaction."""
     runtime = TransactionRuntime(**limits)
     runtime.last_epoch(epoch)
     return runtime
@@ -16,14 +16,14 @@ def at_epoch(epoch, **limits):
 # --- ids and epochs ---------------------------------------------------------------------------------------------
 
 
-def test_a_new_transactional_id_gets_a_producer_id_of_its_own_at_epoch_0():
+def test_new_transactional_id_gets_its_own_producer_id_at_epoch_0():
     runtime = TransactionRuntime()
 
     assert [runtime.producer("a"), runtime.producer("b")] == [(1, 0), (2, 0)]
     assert runtime.state("a") == "Empty"
 
 
-def test_who_comes_without_an_id_takes_over_at_the_next_epoch():
+def test_init_without_a_producer_id_takes_over_at_the_next_epoch():
     runtime = TransactionRuntime()
     first = runtime.producer()
 
@@ -31,7 +31,7 @@ def test_who_comes_without_an_id_takes_over_at_the_next_epoch():
     assert runtime.add(first).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_an_answer_leaves_when_the_epoch_is_committed():
+def test_response_is_sent_after_the_epoch_is_committed():
     runtime = TransactionRuntime(commits_at_once=False)
     waiting = runtime.init()
 
@@ -40,14 +40,14 @@ def test_an_answer_leaves_when_the_epoch_is_committed():
     assert identity(waiting) == (1, 0)
 
 
-def test_a_producer_that_gives_its_epoch_goes_on_with_the_next_one():  # KIP-360
+def test_init_with_the_current_epoch_returns_the_next_one():  # KIP-360
     runtime = TransactionRuntime()
     producer_id, epoch = runtime.producer()
 
     assert identity(runtime.init(producer_id=producer_id, epoch=epoch)) == (producer_id, epoch + 1)
 
 
-def test_asking_again_with_the_epoch_before_gives_the_same_answer_and_writes_nothing():  # KIP-360
+def test_retry_with_the_previous_epoch_gets_the_same_response_and_writes_nothing():  # KIP-360
     runtime = TransactionRuntime()
     runtime.producer()
     told = identity(runtime.init(producer_id=1, epoch=0))
@@ -57,7 +57,7 @@ def test_asking_again_with_the_epoch_before_gives_the_same_answer_and_writes_not
     assert runtime.log == log
 
 
-def test_asking_again_gives_the_same_answer_after_a_restart_too():  # Kafka answers PRODUCER_FENCED
+def test_retry_gets_the_same_response_after_a_restart():  # Kafka returns PRODUCER_FENCED
     runtime = TransactionRuntime()
     runtime.producer()
     told = identity(runtime.init(producer_id=1, epoch=0))
@@ -66,7 +66,7 @@ def test_asking_again_gives_the_same_answer_after_a_restart_too():  # Kafka answ
     assert identity(runtime.init(producer_id=1, epoch=0)) == told
 
 
-def test_who_was_taken_over_cannot_go_on():  # KIP-360
+def test_init_after_a_takeover_is_fenced():  # KIP-360
     runtime = TransactionRuntime()
     producer_id, epoch = runtime.producer()
     runtime.producer()
@@ -74,23 +74,23 @@ def test_who_was_taken_over_cannot_go_on():  # KIP-360
     assert runtime.init(producer_id=producer_id, epoch=epoch).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_an_id_that_is_given_and_not_known_any_more_begins_anew():
+def test_init_of_an_unknown_id_ignores_the_given_producer_id():
     assert identity(TransactionRuntime().init(producer_id=77, epoch=5)) == (1, 0)
 
 
-# --- epochs that are used up ------------------------------------------------------------------------------------
+# --- exhausted epochs -------------------------------------------------------------------------------------------
 
 
-def test_the_last_epoch_of_a_producer_id_is_used():
+def test_last_epoch_of_a_producer_id_is_used():
     assert at_epoch(32_765).producer() == (1, 32_766)
 
 
 @pytest.mark.parametrize("epoch", [32_766, 32_767])
-def test_behind_the_last_epoch_comes_a_new_producer_id(epoch):
+def test_exhausted_epoch_gets_a_new_producer_id(epoch):
     assert at_epoch(epoch).producer() == (2, 0)
 
 
-def test_a_producer_that_gives_the_last_epoch_gets_a_new_id_as_often_as_it_asks():
+def test_init_with_the_last_epoch_gets_the_same_new_id_on_every_retry():
     runtime = at_epoch(32_766)
     told = identity(runtime.init(producer_id=1, epoch=32_766))
 
@@ -100,7 +100,7 @@ def test_a_producer_that_gives_the_last_epoch_gets_a_new_id_as_often_as_it_asks(
         runtime.crash()
 
 
-def test_a_retry_at_the_last_epoch_gets_the_last_epoch():
+def test_retry_that_reached_the_last_epoch_gets_it_again():
     runtime = at_epoch(32_765)
     told = identity(runtime.init(producer_id=1, epoch=32_765))
 
@@ -108,7 +108,7 @@ def test_a_retry_at_the_last_epoch_gets_the_last_epoch():
     assert identity(runtime.init(producer_id=1, epoch=32_765)) == told
 
 
-def test_who_was_taken_over_by_a_new_producer_id_cannot_go_on():
+def test_init_after_a_takeover_that_rotated_the_id_is_fenced():
     runtime = at_epoch(32_766)
     runtime.producer()
 
@@ -116,7 +116,7 @@ def test_who_was_taken_over_by_a_new_producer_id_cannot_go_on():
 
 
 @pytest.mark.parametrize("fields", [{}, {"producer_id": 1, "epoch": 32_766}])
-def test_without_a_producer_id_at_hand_it_is_to_ask_again(fields):
+def test_init_that_needs_an_unavailable_producer_id_is_retriable(fields):
     runtime = at_epoch(32_766)
     runtime.is_out_of_ids = True
     log = list(runtime.log)
@@ -126,7 +126,7 @@ def test_without_a_producer_id_at_hand_it_is_to_ask_again(fields):
     assert runtime.log == log
 
 
-def test_a_retry_across_an_end_that_rotated_gets_the_same_answer_as_often_as_it_asks():
+def test_init_after_an_end_that_rotated_the_id_always_returns_the_new_id():
     runtime = at_epoch(32_766)
     runtime.run_transaction((1, 32_766))
 
@@ -136,14 +136,14 @@ def test_a_retry_across_an_end_that_rotated_gets_the_same_answer_as_often_as_it_
 
 
 @pytest.mark.parametrize("epoch", [0, 1, 32_765])
-def test_the_producer_id_before_the_rotation_is_of_no_use_at_other_epochs(epoch):
+def test_previous_producer_id_is_fenced_at_other_epochs(epoch):
     runtime = at_epoch(32_766)
     runtime.init(producer_id=1, epoch=32_766)
 
     assert runtime.init(producer_id=1, epoch=epoch).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_who_asks_with_the_id_that_it_is_about_to_get_is_to_ask_again():
+def test_init_with_the_next_producer_id_is_retriable_until_markers_are_written():
     runtime = at_epoch(32_766)
     runtime.add((1, 32_766))
     assert identity(runtime.end((1, 32_766))) == (2, 0)
@@ -157,8 +157,8 @@ def test_who_asks_with_the_id_that_it_is_about_to_get_is_to_ask_again():
 # --- an open transaction ----------------------------------------------------------------------------------------
 
 
-def test_taking_over_aborts_what_is_open_and_is_to_ask_again_until_the_markers_are_written():
-    """B058: the record of the old epoch was committed by the new one."""
+def test_takeover_aborts_the_transaction_and_is_retriable_until_markers_are_written():
+    """Otherwise the new epoch could commit records of the old one."""
     runtime = TransactionRuntime()
     old = runtime.producer()
     runtime.add(old, ORDERS, BILLS)
@@ -174,8 +174,8 @@ def test_taking_over_aborts_what_is_open_and_is_to_ask_again_until_the_markers_a
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_the_abort_raises_the_epoch_once(version):
-    """B004 (KAFKA-19367): it was raised twice, and went below zero at the end."""
+def test_takeover_abort_bumps_the_epoch_once(version):
+    """KAFKA-19367: the epoch was bumped twice, and overflowed to a negative value at the maximum."""
     runtime = TransactionRuntime(transaction_version=version)
     runtime.add(runtime.producer())
     runtime.init()
@@ -184,8 +184,8 @@ def test_the_abort_raises_the_epoch_once(version):
     assert (runtime.state(), runtime.entry().producer_epoch) == ("CompleteAbort", 1)
 
 
-def test_an_abort_that_uses_the_epochs_up_rotates_the_producer_id():
-    """B004 (KAFKA-19367), B005 (KAFKA-20090): at the last epoch there was no next one."""
+def test_takeover_abort_at_the_last_epoch_rotates_the_producer_id():
+    """KAFKA-19367, KAFKA-20090: the last epoch had no successor."""
     runtime = at_epoch(32_766)
     runtime.add((1, 32_766))
 
@@ -196,7 +196,7 @@ def test_an_abort_that_uses_the_epochs_up_rotates_the_producer_id():
     assert runtime.producer() == (2, 1)
 
 
-def test_in_version_1_the_next_one_to_ask_gets_the_new_producer_id():
+def test_version_1_rotates_the_producer_id_on_the_next_init():
     runtime = at_epoch(32_766, transaction_version=1)
     runtime.add((1, 32_766))
     runtime.init()
@@ -207,7 +207,7 @@ def test_in_version_1_the_next_one_to_ask_gets_the_new_producer_id():
     assert runtime.producer() == (2, 0)
 
 
-def test_an_abort_that_needs_a_producer_id_waits_for_one():
+def test_takeover_abort_waits_for_an_available_producer_id():
     runtime = at_epoch(32_766)
     runtime.add((1, 32_766))
     runtime.is_out_of_ids = True
@@ -217,8 +217,8 @@ def test_an_abort_that_needs_a_producer_id_waits_for_one():
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_producer_that_asks_while_its_own_end_is_prepared_succeeds_later(version):
-    """B088: a single producer was told that it was fenced."""
+def test_init_during_the_producers_own_prepared_end_succeeds_later(version):
+    """The only producer of an id must not be fenced by its own transaction."""
     runtime = TransactionRuntime()
     producer_id, epoch = runtime.producer()
     runtime.add((producer_id, epoch))
@@ -229,7 +229,7 @@ def test_a_producer_that_asks_while_its_own_end_is_prepared_succeeds_later(versi
     assert identity(runtime.init(producer_id=producer_id, epoch=epoch)) == (producer_id, 1)
 
 
-def test_failed_rounds_use_no_epochs_up():  # KAFKA-9666
+def test_failed_group_commits_consume_no_epochs():  # KAFKA-9666
     runtime = TransactionRuntime()
     runtime.add(runtime.producer())
     runtime.commits_at_once = False
@@ -241,11 +241,11 @@ def test_failed_rounds_use_no_epochs_up():  # KAFKA-9666
     assert (runtime.state(), runtime.entry().producer_epoch) == ("Ongoing", 0)
 
 
-# --- time-outs and bounds ---------------------------------------------------------------------------------------
+# --- timeouts and limits ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("asked_ms", "holds_ms"), [(1, 1_000), (999, 1_000), (1_000, 1_000), (900_000, 900_000)])
-def test_a_short_timeout_is_raised_to_the_shortest(asked_ms, holds_ms):
+def test_short_timeout_is_raised_to_the_minimum(asked_ms, holds_ms):
     runtime = TransactionRuntime()
     runtime.producer(timeout_ms=asked_ms)
 
@@ -253,7 +253,7 @@ def test_a_short_timeout_is_raised_to_the_shortest(asked_ms, holds_ms):
 
 
 @pytest.mark.parametrize("asked_ms", [0, -1, 900_001, 2**31 - 1])
-def test_a_timeout_out_of_bounds_is_refused(asked_ms):
+def test_out_of_range_timeout_is_rejected(asked_ms):
     runtime = TransactionRuntime()
 
     assert runtime.init(timeout_ms=asked_ms).error_code is ErrorCode.INVALID_TRANSACTION_TIMEOUT
@@ -261,14 +261,14 @@ def test_a_timeout_out_of_bounds_is_refused(asked_ms):
 
 
 @pytest.mark.parametrize(("asked_ms", "holds_ms"), [(0, 1_000), (-1, 1_000), (5_000, 5_000), (900_001, 900_000)])
-def test_a_timeout_out_of_bounds_is_brought_within_them_where_that_is_wanted(asked_ms, holds_ms):
+def test_out_of_range_timeout_is_clamped_if_configured(asked_ms, holds_ms):
     runtime = TransactionRuntime(clamps_timeout=True)
     runtime.producer(timeout_ms=asked_ms)
 
     assert runtime.entry().timeout_ms == holds_ms
 
 
-def test_the_timeout_of_the_one_who_asked_last_holds():
+def test_latest_init_sets_the_timeout():
     runtime = TransactionRuntime()
     runtime.producer(timeout_ms=5_000)
     runtime.producer(timeout_ms=7_000)
@@ -276,7 +276,7 @@ def test_the_timeout_of_the_one_who_asked_last_holds():
     assert runtime.entry().timeout_ms == 7_000
 
 
-def test_there_are_only_so_many_transactional_ids():
+def test_transactional_ids_are_limited():
     runtime = TransactionRuntime(transactional_ids_max=2)
     runtime.producer("a")
     runtime.producer("b")

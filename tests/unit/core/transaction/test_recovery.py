@@ -1,4 +1,4 @@
-"""What a load, a failed round, a crash and the end of a shard leave; orphans."""
+"""Coordinator state after a load, a failed group commit, a crash or a resignation, and orphaned transactions."""
 
 import pytest
 
@@ -15,12 +15,12 @@ def prepared(runtime, *, is_commit=True, version=2):
     return runtime.end(producer, is_commit=is_commit, version=version)
 
 
-# --- a load -----------------------------------------------------------------------------------------------------
+# --- loading ----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_load_finishes_what_is_prepared(is_commit, version):
+def test_load_completes_prepared_transactions(is_commit, version):
     runtime = TransactionRuntime()
     prepared(runtime, is_commit=is_commit, version=version)
     (before,) = runtime.effects
@@ -34,7 +34,7 @@ def test_a_load_finishes_what_is_prepared(is_commit, version):
     assert runtime.state() == ("CompleteCommit" if is_commit else "CompleteAbort")
 
 
-def test_a_load_finishes_nothing_else():
+def test_load_writes_no_markers_in_other_states():
     runtime = TransactionRuntime()
     runtime.producer("a")
     runtime.add(runtime.producer("b"), transactional_id="b")
@@ -45,12 +45,12 @@ def test_a_load_finishes_nothing_else():
     assert [runtime.state(each) for each in ("a", "b", ID)] == ["Empty", "Ongoing", "CompleteCommit"]
 
 
-def test_a_record_that_cannot_be_read_is_told():
+def test_unreadable_record_raises_decode_error():
     with pytest.raises(DecodeError):
         TransactionRuntime().shard.restore(b"\x00\x00\x00\x01t", b"\x00\x09")
 
 
-def test_records_of_other_kinds_outlive_a_rewrite():
+def test_unknown_records_survive_a_rewrite():
     runtime = TransactionRuntime()
     runtime.shard.restore(b"\x00\x07x", b"kept")
     runtime.shard.restore(b"\x00\x08x", b"gone")
@@ -59,7 +59,7 @@ def test_records_of_other_kinds_outlive_a_rewrite():
     assert list(runtime.shard.live_records()) == [UnknownRecord(b"\x00\x07x", b"kept")]
 
 
-def test_what_is_live_gives_the_same_state_as_the_whole_log():
+def test_live_records_replay_to_the_same_state_as_the_whole_log():
     runtime = TransactionRuntime()
     for name in ("a", "b", "c", "d"):
         producer = runtime.producer(name)
@@ -74,7 +74,7 @@ def test_what_is_live_gives_the_same_state_as_the_whole_log():
     assert list(runtime.replayed(rewritten).live_records()) == list(runtime.replayed(runtime.log).live_records())
 
 
-def test_what_belongs_to_transactions_is_not_for_this_log():
+def test_transactional_records_in_the_transaction_log_violate_an_invariant():
     shard = TransactionRuntime().shard
     record = UnknownRecord(b"\x00\x07x", None)
     for call in (
@@ -91,10 +91,10 @@ def test_what_belongs_to_transactions_is_not_for_this_log():
     assert list(shard.pending_records()) == []
 
 
-# --- a round that fails -----------------------------------------------------------------------------------------
+# --- failed group commits ---------------------------------------------------------------------------------------
 
 
-def test_what_a_failed_round_held_never_happened():
+def test_failed_group_commit_rolls_back_its_decisions():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.commits_at_once = False
@@ -107,7 +107,7 @@ def test_what_a_failed_round_held_never_happened():
     assert runtime.shard.find_by_producer(1) is runtime.entry()
 
 
-def test_who_waits_for_markers_is_sent_away_when_a_round_fails():
+def test_failed_group_commit_fails_requests_that_wait_for_markers():
     runtime = TransactionRuntime()
     following = identity(prepared(runtime))
     waiting = [runtime.add(following), runtime.add(following, answers_before_commit=True)]
@@ -119,7 +119,7 @@ def test_who_waits_for_markers_is_sent_away_when_a_round_fails():
     assert runtime.state() == "CompleteCommit"
 
 
-def test_markers_that_somebody_writes_are_not_written_a_second_time():
+def test_failed_group_commit_does_not_repeat_markers_in_progress():
     runtime = TransactionRuntime()
     prepared(runtime)
     runtime.commits_at_once = False
@@ -132,7 +132,7 @@ def test_markers_that_somebody_writes_are_not_written_a_second_time():
     assert runtime.state() == "CompleteCommit"
 
 
-def test_markers_are_written_again_where_the_complete_was_lost():
+def test_markers_are_rewritten_if_the_complete_record_is_lost():
     runtime = TransactionRuntime()
     prepared(runtime)
     runtime.commits_at_once = False
@@ -147,7 +147,7 @@ def test_markers_are_written_again_where_the_complete_was_lost():
     assert runtime.state() == "CompleteCommit"
 
 
-def test_they_are_written_again_although_the_next_transaction_was_prepared_too():
+def test_markers_are_rewritten_even_if_the_next_transaction_was_prepared():
     runtime = TransactionRuntime()
     prepared(runtime, version=1)
     runtime.commits_at_once = False
@@ -162,8 +162,8 @@ def test_they_are_written_again_although_the_next_transaction_was_prepared_too()
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_nothing_is_written_that_markers_of_the_transaction_before_could_end(version):
-    """Where Complete is lost they are written again; in version 1 at the epoch that the next transaction has too."""
+def test_version_1_write_waits_until_the_previous_complete_record_is_committed(version):
+    """If Complete is lost, markers are rewritten. In version 1 they share the epoch of the next transaction."""
     runtime = TransactionRuntime()
     ended = prepared(runtime, version=version)
     following = identity(ended) if version >= 2 else (1, 0)
@@ -178,7 +178,7 @@ def test_nothing_is_written_that_markers_of_the_transaction_before_could_end(ver
     assert parked.error_code is verified.error_code is ErrorCode.NONE
 
 
-def test_who_waits_when_the_shard_is_given_up_is_named_once():
+def test_resign_returns_each_deferred_waiter_once():
     runtime = TransactionRuntime()
     following = identity(prepared(runtime))
     waiting = [runtime.add(following), runtime.add(following)]
@@ -187,10 +187,10 @@ def test_who_waits_when_the_shard_is_given_up_is_named_once():
     assert runtime.shard.resign() == []
 
 
-# --- what can be seen -------------------------------------------------------------------------------------------
+# --- descriptions -----------------------------------------------------------------------------------------------
 
 
-def test_what_is_shown_is_what_is_committed():
+def test_describe_shows_only_committed_state():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.commits_at_once = False
@@ -215,7 +215,7 @@ def abort_orphan(runtime, producer, partition=ORDERS):
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_an_orphan_of_nobody_is_aborted_at_the_next_epoch(version):
+def test_orphan_of_an_unknown_producer_is_aborted_at_the_next_epoch(version):
     runtime = TransactionRuntime(transaction_version=version)
 
     assert abort_orphan(runtime, (50, 3)) is ErrorCode.NONE
@@ -227,7 +227,7 @@ def test_an_orphan_of_nobody_is_aborted_at_the_next_epoch(version):
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("is_ended", [True, False])
-def test_the_entry_moves_with_the_epoch_of_its_orphan(version, is_ended):
+def test_orphan_abort_bumps_the_epoch_of_its_transactional_id(version, is_ended):
     runtime = TransactionRuntime(transaction_version=version)
     producer = runtime.producer()
     if is_ended:
@@ -237,7 +237,7 @@ def test_the_entry_moves_with_the_epoch_of_its_orphan(version, is_ended):
     (markers,) = runtime.effects
     assert (markers.transactional_id, markers.partitions) == (ID, (BILLS,))
     assert (markers.is_commit, markers.producer_epoch) == (False, producer[1] + 1)
-    runtime.crash()  # it is finished although the process dies
+    runtime.crash()  # the abort completes despite the crash
     runtime.write_markers()
     assert (runtime.state(), runtime.entry().producer_epoch) == ("CompleteAbort", producer[1] + 1)
     assert runtime.add(producer).error_code is ErrorCode.PRODUCER_FENCED
@@ -245,7 +245,7 @@ def test_the_entry_moves_with_the_epoch_of_its_orphan(version, is_ended):
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_an_open_transaction_is_aborted_with_its_orphan(version):
+def test_open_transaction_is_aborted_together_with_its_orphan(version):
     runtime = TransactionRuntime(transaction_version=version)
     producer = runtime.producer()
     runtime.add(producer, ORDERS)
@@ -256,7 +256,7 @@ def test_an_open_transaction_is_aborted_with_its_orphan(version):
     assert runtime.end(producer).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_a_partition_that_a_transaction_lists_is_no_orphan():
+def test_partition_listed_by_the_transaction_is_not_an_orphan():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS)
@@ -269,8 +269,8 @@ def test_a_partition_that_a_transaction_lists_is_no_orphan():
     assert runtime.effects == []
 
 
-def test_data_at_the_epoch_of_the_markers_is_of_the_next_transaction_and_is_aborted():
-    """The crash ate Complete and the next Ongoing, and left data of the next transaction behind."""
+def test_orphan_at_the_marker_epoch_belongs_to_the_next_transaction_and_is_aborted():
+    """The crash lost the Complete record and the next Ongoing record, but kept data of the next transaction."""
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS, BILLS)
@@ -287,7 +287,7 @@ def test_data_at_the_epoch_of_the_markers_is_of_the_next_transaction_and_is_abor
     assert runtime.add(following).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_data_of_a_prepared_transaction_is_ended_by_its_markers_in_version_1_too():
+def test_data_of_a_prepared_version_1_transaction_is_not_an_orphan():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     runtime.add(producer, ORDERS)
@@ -298,7 +298,7 @@ def test_data_of_a_prepared_transaction_is_ended_by_its_markers_in_version_1_too
     assert (runtime.state(), runtime.effects) == ("PrepareCommit", [])
 
 
-def test_an_orphan_of_an_earlier_epoch_leaves_the_entry_alone():
+def test_orphan_of_an_earlier_epoch_does_not_change_the_entry():
     runtime = TransactionRuntime()
     producer = runtime.producer()
     following = runtime.run_transaction(producer)
@@ -310,7 +310,7 @@ def test_an_orphan_of_an_earlier_epoch_leaves_the_entry_alone():
     assert runtime.state() == "Ongoing"
 
 
-def test_an_orphan_at_the_last_epoch_takes_a_new_producer_id():
+def test_orphan_at_the_last_epoch_rotates_the_producer_id():
     runtime = TransactionRuntime()
     producer = runtime.last_epoch()
     runtime.is_out_of_ids = True
@@ -323,7 +323,7 @@ def test_an_orphan_at_the_last_epoch_takes_a_new_producer_id():
     assert (runtime.entry().producer_id, runtime.entry().producer_epoch) == (2, 0)
 
 
-def test_an_orphan_at_an_epoch_of_markers_is_aborted_at_that_epoch():
+def test_orphan_at_the_marker_only_epoch_is_aborted_at_that_epoch():
     runtime = TransactionRuntime()
     abort_orphan(runtime, (50, 32_767), TopicPartition("t", 1))
 

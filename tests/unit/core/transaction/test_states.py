@@ -1,4 +1,4 @@
-"""The table of states, and its page."""
+"""The transition table of transaction states, and its documentation."""
 
 import re
 from itertools import product
@@ -13,7 +13,7 @@ from exactlog.core.transaction.states import TRANSITIONS, TransactionState, chec
 PAGE = Path(__file__).parents[4] / "docs" / "internals.md"
 S = TransactionState
 
-# What Apache Kafka 4.4 says: TransactionState.validPreviousStates, by state.
+# TransactionState.validPreviousStates of Apache Kafka 4.4, by state.
 KAFKA = {
     S.EMPTY: {S.EMPTY, S.COMPLETE_COMMIT, S.COMPLETE_ABORT},
     S.ONGOING: {S.ONGOING, S.EMPTY, S.COMPLETE_COMMIT, S.COMPLETE_ABORT},
@@ -26,13 +26,13 @@ KAFKA = {
 }
 
 
-def test_the_table_is_kafkas():
+def test_transitions_match_kafka():
     assert {(before, after) for before, follow in TRANSITIONS.items() for after in follow} == {
         (before, after) for after, befores in KAFKA.items() for before in befores
     }
 
 
-def test_the_numbers_and_names_are_kafkas():
+def test_state_numbers_and_names_match_kafka():
     assert {state.kafka_name: int(state) for state in TransactionState} == {
         "Empty": 0,
         "Ongoing": 1,
@@ -46,7 +46,7 @@ def test_the_numbers_and_names_are_kafkas():
 
 
 @pytest.mark.parametrize(("before", "after"), [*product(TransactionState, repeat=2)])
-def test_a_change_that_is_not_in_the_table_is_a_bug(before, after):
+def test_transition_outside_the_table_violates_an_invariant(before, after):
     if before in KAFKA[after]:
         check_transition(before, after)
         return
@@ -54,7 +54,7 @@ def test_a_change_that_is_not_in_the_table_is_a_bug(before, after):
         check_transition(before, after)
 
 
-def test_every_change_of_an_entry_goes_by_the_table():
+def test_entry_changes_check_the_transition_table():
     empty = create("t", producer_id=1, timeout_ms=1, now_ms=0)
     ongoing = add(empty, (), transaction_version=2, now_ms=0)
     prepared = prepare(ongoing, is_commit=True, transaction_version=2, now_ms=0)

@@ -1,4 +1,4 @@
-"""Transactions time out, transactional ids expire, operators abort."""
+"""Transaction timeouts, expiry of transactional ids, and aborts by an operator."""
 
 import pytest
 from msgspec.structs import replace
@@ -20,11 +20,11 @@ def with_open_transaction(**limits):
     return runtime, producer
 
 
-# --- time-outs --------------------------------------------------------------------------------------------------
+# --- timeouts ---------------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_that_is_open_for_too_long_is_aborted_at_the_next_check():
-    """B013 (KAFKA-6119): a timeout did not fence the producer."""
+def test_timed_out_transaction_is_aborted_at_the_next_check():
+    """KAFKA-6119: a timeout did not fence the producer."""
     runtime, producer = with_open_transaction()
 
     runtime.advance(TIMEOUT_MS)
@@ -37,7 +37,7 @@ def test_a_transaction_that_is_open_for_too_long_is_aborted_at_the_next_check():
     assert runtime.add(producer).error_code is ErrorCode.PRODUCER_FENCED
 
 
-def test_adding_partitions_does_not_lengthen_a_transaction():
+def test_adding_partitions_does_not_extend_the_timeout():
     runtime, producer = with_open_transaction()
     for _ in range(8):
         runtime.advance(CHECK_MS)
@@ -46,7 +46,7 @@ def test_adding_partitions_does_not_lengthen_a_transaction():
     assert runtime.state() == "PrepareAbort"
 
 
-def test_only_what_is_open_times_out():
+def test_only_ongoing_transactions_time_out():
     runtime = TransactionRuntime()
     runtime.producer("a")
     producer = runtime.producer("b")
@@ -57,7 +57,7 @@ def test_only_what_is_open_times_out():
     assert (runtime.state("a"), runtime.state("b")) == ("Empty", "PrepareCommit")
 
 
-def test_a_prepared_commit_is_never_aborted():  # streamline aborts it
+def test_prepared_commit_never_times_out():
     runtime, producer = with_open_transaction()
     runtime.end(producer)
     runtime.advance(100 * TIMEOUT_MS)
@@ -68,8 +68,8 @@ def test_a_prepared_commit_is_never_aborted():  # streamline aborts it
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_timeout_raises_the_epoch_once(version):
-    """B004 (KAFKA-19367): it was raised twice."""
+def test_timeout_bumps_the_epoch_once(version):
+    """KAFKA-19367: the epoch was bumped twice."""
     runtime, _ = with_open_transaction(transaction_version=version)
     runtime.advance(TIMEOUT_MS + 2 * CHECK_MS)
     runtime.write_markers()
@@ -77,14 +77,14 @@ def test_a_timeout_raises_the_epoch_once(version):
     assert (runtime.state(), runtime.entry().producer_epoch) == ("CompleteAbort", 1)
 
 
-def test_checks_come_as_often_as_is_wanted():
+def test_check_interval_is_configurable():
     runtime, _ = with_open_transaction(check_interval_ms=7)
     runtime.advance(TIMEOUT_MS + 7)
 
     assert runtime.state() == "PrepareAbort"
 
 
-def test_many_that_time_out_together_are_aborted_one_part_after_the_other():
+def test_many_timed_out_transactions_are_aborted_in_batches():
     runtime = TransactionRuntime()
     for number in range(TRANSACTIONS_PER_CHECK_MAX + 5):
         name = f"t{number}"
@@ -98,7 +98,7 @@ def test_many_that_time_out_together_are_aborted_one_part_after_the_other():
     assert (len(second.records), second.timers[0].delay_ms) == (5, CHECK_MS)
 
 
-def test_without_abort_markers_a_transaction_stays_open_until_somebody_ends_it():
+def test_transaction_never_times_out_with_abort_markers_disabled():
     runtime, producer = with_open_transaction(write_abort_markers=False)
     runtime.advance(100 * TIMEOUT_MS)
 
@@ -106,7 +106,7 @@ def test_without_abort_markers_a_transaction_stays_open_until_somebody_ends_it()
     assert runtime.end(producer).error_code is ErrorCode.NONE
 
 
-def test_without_abort_markers_taking_over_still_aborts():
+def test_takeover_still_aborts_with_abort_markers_disabled():
     runtime, _ = with_open_transaction(write_abort_markers=False)
     runtime.advance(100 * TIMEOUT_MS)
     runtime.init()
@@ -120,11 +120,11 @@ def test_without_abort_markers_taking_over_still_aborts():
     [
         (1, True, ErrorCode.PRODUCER_FENCED),
         (1, False, ErrorCode.NONE),
-        (2, True, ErrorCode.NONE),  # as Kafka
+        (2, True, ErrorCode.NONE),  # as in Kafka
         (2, False, ErrorCode.NONE),
     ],
 )
-def test_whether_a_producer_may_go_on_after_a_timeout(version, fences, error):
+def test_init_after_a_timeout_is_fenced_only_in_version_1_with_fence_on_timeout(version, fences, error):
     runtime, producer = with_open_transaction(transaction_version=version, fence_on_timeout=fences)
     runtime.advance(TIMEOUT_MS + CHECK_MS)
     runtime.write_markers()
@@ -133,7 +133,7 @@ def test_whether_a_producer_may_go_on_after_a_timeout(version, fences, error):
     assert runtime.init(producer_id=1, epoch=0).error_code is error
 
 
-def test_a_producer_that_may_go_on_from_the_last_epoch_gets_a_new_producer_id():
+def test_init_after_a_timeout_at_the_last_epoch_gets_a_new_producer_id():
     runtime = TransactionRuntime(transaction_version=1, fence_on_timeout=False)
     producer = runtime.last_epoch()
     runtime.add(producer)
@@ -145,7 +145,7 @@ def test_a_producer_that_may_go_on_from_the_last_epoch_gets_a_new_producer_id():
         assert identity(runtime.init(producer_id=1, epoch=32_766)) == (2, 0)
 
 
-def test_a_timeout_that_needs_a_producer_id_waits_for_one():
+def test_timeout_abort_waits_for_an_available_producer_id():
     runtime = TransactionRuntime()
     runtime.add(runtime.last_epoch())
     runtime.is_out_of_ids = True
@@ -157,7 +157,7 @@ def test_a_timeout_that_needs_a_producer_id_waits_for_one():
     assert (runtime.state(), runtime.entry().next_producer_id) == ("PrepareAbort", 2)
 
 
-def test_after_a_restart_a_transaction_has_the_time_it_had_left():
+def test_restart_does_not_reset_the_timeout():
     runtime, _ = with_open_transaction()
     runtime.advance(TIMEOUT_MS - 5_000)
     runtime.crash()
@@ -172,7 +172,7 @@ def test_after_a_restart_a_transaction_has_the_time_it_had_left():
 
 
 @pytest.mark.parametrize("story", ["Empty", "CompleteCommit", "CompleteAbort"])
-def test_an_id_that_is_not_used_for_a_week_is_forgotten(story):
+def test_id_unused_for_a_week_expires(story):
     runtime = TransactionRuntime()
     producer = runtime.producer()
     if story != "Empty":
@@ -187,7 +187,7 @@ def test_an_id_that_is_not_used_for_a_week_is_forgotten(story):
     assert runtime.state() is None
     assert runtime.log[-1][1] is None
     assert runtime.shard.find_by_producer(producer[0]) is None
-    assert runtime.add(producer).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING  # KAFKA-18019, B012
+    assert runtime.add(producer).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING  # KAFKA-18019
     assert runtime.end(producer).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     runtime.crash()
     assert runtime.entry() is None
@@ -195,7 +195,7 @@ def test_an_id_that_is_not_used_for_a_week_is_forgotten(story):
 
 
 @pytest.mark.parametrize("is_ended", [True, False])
-def test_an_id_with_an_open_transaction_never_expires(is_ended):
+def test_id_with_an_open_transaction_never_expires(is_ended):
     runtime, producer = with_open_transaction(write_abort_markers=False)
     if is_ended:
         runtime.end(producer)
@@ -204,7 +204,7 @@ def test_an_id_with_an_open_transaction_never_expires(is_ended):
     assert runtime.carry_out(runtime.shard.expire_ids(now_ms=runtime.now_ms)).records == ()
 
 
-def test_many_that_expire_together_are_forgotten_one_part_after_the_other():
+def test_many_expired_ids_are_removed_in_batches():
     runtime = TransactionRuntime()
     for number in range(TRANSACTIONS_PER_CHECK_MAX + 5):
         runtime.producer(f"t{number}")
@@ -215,16 +215,16 @@ def test_many_that_expire_together_are_forgotten_one_part_after_the_other():
     assert runtime.shard.transactions() == []
 
 
-def test_a_timer_that_is_not_known_is_a_bug():
+def test_unknown_timer_violates_an_invariant():
     with pytest.raises(InvariantError):
         TransactionRuntime().shard.time_out("alarm", now_ms=START_MS)
 
 
-# --- aborts from outside ----------------------------------------------------------------------------------------
+# --- aborts by an operator --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_an_operator_aborts_and_fences(version):
+def test_fence_aborts_the_transaction_and_fences_the_producer(version):
     runtime, producer = with_open_transaction(transaction_version=version)
 
     assert runtime.fence() is ErrorCode.NONE
@@ -235,7 +235,7 @@ def test_an_operator_aborts_and_fences(version):
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("is_ended", [True, False])
-def test_an_operator_fences_a_producer_without_a_transaction(version, is_ended):
+def test_fence_works_without_an_open_transaction(version, is_ended):
     runtime = TransactionRuntime(transaction_version=version)
     producer = runtime.producer()
     if is_ended:
@@ -247,7 +247,7 @@ def test_an_operator_fences_a_producer_without_a_transaction(version, is_ended):
     assert runtime.entry().producer_epoch == producer[1] + 1
 
 
-def test_an_operator_cannot_change_an_outcome():
+def test_fence_rejects_prepared_transactions_and_unknown_ids():
     runtime, producer = with_open_transaction()
     runtime.end(producer)
 
@@ -257,7 +257,7 @@ def test_an_operator_cannot_change_an_outcome():
 
 
 @pytest.mark.parametrize("epoch", [32_766, 32_767])
-def test_an_operator_fences_at_the_last_epoch(epoch):
+def test_fence_at_the_last_epoch_rotates_the_producer_id(epoch):
     runtime = TransactionRuntime()
     producer = runtime.last_epoch(epoch)
     runtime.is_out_of_ids = True
@@ -270,14 +270,14 @@ def test_an_operator_fences_at_the_last_epoch(epoch):
     assert runtime.add(producer).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
 
 
-def test_the_fault_hook_needs_nobody_who_waits():
+def test_fence_works_without_a_waiter():
     runtime, _ = with_open_transaction()
     runtime.carry_out(runtime.shard.fence("payments", now_ms=runtime.now_ms))
 
     assert runtime.state() == "PrepareAbort"
 
 
-def test_the_entry_that_is_replaced_is_left_as_it_was():
+def test_fence_does_not_mutate_the_previous_entry():
     runtime, _ = with_open_transaction()
     entry = runtime.entry()
     copy = replace(entry)

@@ -1,4 +1,4 @@
-"""The readable export says all there is, sorted."""
+"""The JSON export of transactions."""
 
 import json
 
@@ -23,7 +23,7 @@ def description(transactional_id, **fields):
     )
 
 
-def test_everything_is_there_and_sorted():
+def test_export_has_every_field_and_is_sorted_by_id():
     content = encode_export([description("b"), description("a", start_time_ms=-1, partitions=())], now_ms=5_000)
 
     document = json.loads(content)
@@ -43,5 +43,5 @@ def test_everything_is_there_and_sorted():
     }
 
 
-def test_without_transactional_ids_it_is_a_document_too():
+def test_export_without_transactional_ids_is_valid_json():
     assert json.loads(encode_export([], now_ms=1)) == {"written_ms": 1, "transactions": []}

@@ -151,7 +151,7 @@ def test_unsynced_round_bypasses_the_commit_journal(engine, filesystem, rounds):
     assert engine.end_file() is None
 
 
-# --- long runs of bytes ------------------------------------------------------------------------------------------
+# --- direct writes -----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -204,7 +204,7 @@ def test_direct_write_to_a_segment_from_an_earlier_round_syncs_the_directory_onc
     ]
 
 
-# --- refused -----------------------------------------------------------------------------------------------------
+# --- failed writes -----------------------------------------------------------------------------------------------
 
 
 def named_later(engine, writes, outcomes):
@@ -343,7 +343,7 @@ def test_partly_written_record_is_truncated(engine, filesystem, rounds):
     assert len(journaled(filesystem)) == 2
 
 
-# --- the zeros for rounds that are to come -------------------------------------------------------------------------
+# --- preallocation -------------------------------------------------------------------------------------------------
 
 
 def test_round_overwrites_zeros_without_growing_the_file(engine, filesystem, rounds):
@@ -354,7 +354,7 @@ def test_round_overwrites_zeros_without_growing_the_file(engine, filesystem, rou
         assert engine.commit([rounds.write(rounds.group(500))]) == [Stored()]
         sizes.append(filesystem.file_size(journal_path()))
 
-    assert len(set(sizes)) <= 5  # each time it gets twice as long
+    assert len(set(sizes)) <= 5  # the file doubles each time
     content = filesystem.read_file(journal_path())
     assert not any(content[end_of_rounds(content) :])
     assert len(journaled(filesystem)) == 201
@@ -436,7 +436,7 @@ def test_failed_rollback_acts_like_a_failed_sync(engine, filesystem, rounds, oth
     assert [type(outcome) for outcome in outcomes] == [SyncFailed] * 2
 
 
-# --- a failed sync -----------------------------------------------------------------------------------------------
+# --- failed syncs ------------------------------------------------------------------------------------------------
 
 
 def test_failed_sync_at_any_step_fails_all_partitions(monkeypatch):
@@ -463,7 +463,7 @@ def test_failed_sync_at_any_step_fails_all_partitions(monkeypatch):
     assert step == 5, "the segment, its directory, the header of the journal, its directory, the record"
 
 
-# --- names that are taken ----------------------------------------------------------------------------------------
+# --- foreign versions --------------------------------------------------------------------------------------------
 
 
 def test_write_with_a_foreign_version_is_not_logged(engine, filesystem, rounds, other):
@@ -517,7 +517,7 @@ def test_late_foreign_version_stops_only_its_partition(engine, filesystem, round
     assert [type(outcome) for outcome in outcomes] == [ForeignVersion, Stored]
 
 
-# --- files that end and go ---------------------------------------------------------------------------------------
+# --- ending and deleting files -----------------------------------------------------------------------------------
 
 
 def test_next_file_continues_the_sequence(engine, filesystem, rounds):

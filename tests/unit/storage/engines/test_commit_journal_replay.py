@@ -66,7 +66,7 @@ def table_files(files):
     return {path: content for path, content in files.items() if path.endswith(endings) and "/." not in path}
 
 
-# --- done twice --------------------------------------------------------------------------------------------------
+# --- idempotence -------------------------------------------------------------------------------------------------
 
 
 def test_replay_without_a_commit_journal_does_nothing():
@@ -133,7 +133,7 @@ def test_replay_interrupted_at_any_step_can_be_repeated(seed):
     assert step > 3
 
 
-# --- what a power cut takes --------------------------------------------------------------------------------------
+# --- data lost in a power cut ------------------------------------------------------------------------------------
 
 
 def test_replay_restores_data_truncated_at_any_position():
@@ -199,7 +199,7 @@ def test_replay_fills_gaps_between_commit_files(lost):
     assert redone(filesystem) == expected
 
 
-# --- what no version names yet -----------------------------------------------------------------------------------
+# --- unpublished data --------------------------------------------------------------------------------------------
 
 
 def test_committed_data_without_a_version_gets_one_on_open():
@@ -267,7 +267,7 @@ def test_incomplete_data_keeps_the_partition_offline():
         again.open()
 
 
-# --- long runs ---------------------------------------------------------------------------------------------------
+# --- direct writes -----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -327,7 +327,7 @@ def test_failed_direct_write_does_not_hide_the_next_segment(every_run_is_long):
     assert opened_values(filesystem.after_power_cut()) == [b"first", b"in another segment"]
 
 
-# --- what has gone since stays away ------------------------------------------------------------------------------
+# --- deleted data is not restored --------------------------------------------------------------------------------
 
 
 def trimmed():
@@ -452,7 +452,7 @@ def test_directory_with_an_unknown_owner_is_skipped_and_stays_offline():
             disk.open()
 
 
-# --- what does not fit -------------------------------------------------------------------------------------------
+# --- conflicts and corruption ------------------------------------------------------------------------------------
 
 
 def test_conflicting_commit_file_keeps_only_its_partition_offline():

@@ -1,4 +1,4 @@
-"""What a start puts back from the commit journal where one crash comes after the other."""
+"""Commit journal replay after a sequence of crashes or failed syncs."""
 
 from contextlib import suppress
 from random import Random
@@ -37,7 +37,7 @@ OTHER = TopicPartition("another", 0)
 
 
 class Killed(BaseException):
-    """The process is gone; what the operating system has is still there."""
+    """A simulated kill of the process. The operating system's page cache survives."""
 
 
 def _die():
@@ -45,13 +45,13 @@ def _die():
 
 
 def go_on_elsewhere(filesystem):
-    """The next process finds what is there, and has a round of another partition."""
+    """Restart on the same file system, and commit a batch to another partition."""
     with journaled(filesystem) as again:
         again.commit(again.make(OTHER), batch_of(b"not of the same partition"))
 
 
-def test_a_power_cut_after_a_start_that_found_an_unsynced_round_is_no_damage():
-    """A killed process leaves a record that the operating system has and the disk has not; others follow it."""
+def test_power_cut_after_replaying_an_unsynced_record_is_not_corruption():
+    """The killed process leaves a record that is only in the page cache, and the next process writes after it."""
     filesystem = FailingFilesystem()
     disk = journaled(filesystem)
     partition = disk.make()
@@ -68,7 +68,7 @@ def test_a_power_cut_after_a_start_that_found_an_unsynced_round_is_no_damage():
 
 
 def left_by_a_kill_before_a_document_was_synced():
-    """A disk whose journal ends with a document that the operating system has and the disk has not."""
+    """Return a file system whose commit journal ends with a commit file that is only in the page cache."""
     filesystem = FailingFilesystem(sector_bytes=64)
     disk = journaled(filesystem)
     partition = disk.make()
@@ -82,8 +82,8 @@ def left_by_a_kill_before_a_document_was_synced():
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_power_cut_at_any_step_of_a_start_that_found_an_unsynced_round_is_no_damage(seed):
-    """What is put back of it must not outlive it: its document may have its name already, and not its bytes."""
+def test_power_cut_at_any_step_of_replaying_an_unsynced_record_is_not_corruption(seed):
+    """The record must be durable before it is replayed, or a commit file could keep its name and lose its bytes."""
     for step in range(1_000):
         filesystem = left_by_a_kill_before_a_document_was_synced()
         filesystem.crash_at(step)
@@ -97,8 +97,8 @@ def test_a_power_cut_at_any_step_of_a_start_that_found_an_unsynced_round_is_no_d
     assert step > 3
 
 
-def test_after_a_failed_sync_of_the_journal_the_next_start_goes_on_for_good():
-    """What such a sync was to write counts as written, and is not on the disk: another sync alone would not help."""
+def test_restart_after_a_failed_commit_journal_sync_makes_the_record_durable():
+    """After a failed sync the pages count as clean without being on disk, so another sync alone would not help."""
     filesystem = FailingFilesystem()
     disk = journaled(filesystem)
     partition = disk.make()
@@ -114,7 +114,7 @@ def test_after_a_failed_sync_of_the_journal_the_next_start_goes_on_for_good():
 
 
 @pytest.mark.parametrize(("name", "path_pattern"), [("sync", f"{DELTA_LOG}/*"), ("sync_data", f"{DIRECTORY}/*.log")])
-def test_after_a_failed_sync_while_a_file_was_to_go_the_next_start_goes_on_for_good(name, path_pattern):
+def test_restart_after_a_failed_sync_during_cleanup_makes_the_data_durable(name, path_pattern):
     filesystem = FailingFilesystem()
     disk = journaled(filesystem)
     published(disk, disk.make(), *batches_of(2))
@@ -131,7 +131,7 @@ def test_after_a_failed_sync_while_a_file_was_to_go_the_next_start_goes_on_for_g
     assert opened_values(filesystem.after_power_cut()) == values(2)
 
 
-def test_a_start_on_plain_files_puts_the_journal_back_too():
+def test_startup_with_the_files_engine_replays_the_commit_journal():
     filesystem = written()
     filesystem.remove(commit_path(2))
     with DataDirectory(filesystem, config=CONFIG, is_journaled=False) as disk:
@@ -142,7 +142,7 @@ def test_a_start_on_plain_files_puts_the_journal_back_too():
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_start_without_syncs_puts_the_journal_back_too(flush_mode):
+def test_startup_in_an_unsynced_flush_mode_replays_the_commit_journal(flush_mode):
     filesystem = FailingFilesystem()
     written(filesystem)
     content = filesystem.after_power_cut()
@@ -156,8 +156,7 @@ def test_a_start_without_syncs_puts_the_journal_back_too(flush_mode):
         assert values_of(disk.open())[:5] == values_of_rounds(3, 2)
 
 
-def test_a_round_is_there_for_all_its_partitions_or_for_none():
-    """Whatever a power cut leaves, wherever it comes."""
+def test_group_commit_is_atomic_across_partitions_after_a_crash_at_any_step():
     keys = [TopicPartition("orders", index) for index in range(3)]
     for step in range(1_000):
         filesystem = FailingFilesystem(sector_bytes=64)

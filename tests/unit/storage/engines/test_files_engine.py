@@ -1,4 +1,4 @@
-"""The durability engine on plain files: partitions on their own, in the order that a crash may cut anywhere."""
+"""The files engine writes each partition independently, in an order that is safe at any crash point."""
 
 import errno
 
@@ -37,11 +37,11 @@ def rounds():
     return Rounds()
 
 
-def test_it_is_not_atomic_across_partitions():
+def test_engine_is_not_atomic_across_partitions():
     assert not FilesEngine.is_atomic_across_partitions
 
 
-# --- what is not synced is written in order -----------------------------------------------------------------------
+# --- the order of unsynced writes ---------------------------------------------------------------------------------
 
 
 def unsynced(rounds, **fields):
@@ -49,7 +49,7 @@ def unsynced(rounds, **fields):
     return replace(rounds.write(GroupWrite(group.segments, None)), durable=False, **fields)
 
 
-def test_what_is_tied_is_not_written_without_what_leads_it(engine, filesystem, rounds):
+def test_tied_write_is_skipped_when_the_leading_write_fails(engine, filesystem, rounds):
     others, plain = other_rounds(), Rounds(directory="/data/topic=plain-part=0", name="plain-0")
     filesystem.make_directories(plain.directory)
 
@@ -67,7 +67,7 @@ def test_what_is_tied_is_not_written_without_what_leads_it(engine, filesystem, r
     assert not filesystem.exists(others.directory + "/00000000000000000000.log")
 
 
-def test_what_is_leading_and_what_is_tied_are_written_in_their_order(engine, filesystem, rounds):
+def test_leading_write_precedes_tied_writes(engine, filesystem, rounds):
     outcomes = engine.commit([unsynced(rounds, is_leading=True, is_tied=True), unsynced(other_rounds(), is_tied=True)])
 
     assert outcomes == [Stored(), Stored()]
@@ -79,13 +79,13 @@ def test_what_is_leading_and_what_is_tied_are_written_in_their_order(engine, fil
 # --- the order of operations -------------------------------------------------------------------------------------
 
 
-def test_bytes_are_synced_before_any_document_names_them_and_names_last(engine, filesystem, rounds):
+def test_data_is_synced_before_its_commit_file_is_written_synced_and_linked(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group(), rounds.group())])
 
     steps = [
         first(filesystem, "write_at", "0.log"),
         first(filesystem, "sync_data", "0.log"),
-        first(filesystem, "sync_directory", DIRECTORY),  # the segment is new: its name too
+        first(filesystem, "sync_directory", DIRECTORY),  # the segment is new, so its directory entry is synced
         first(filesystem, "write_at", "1.json.tmp"),
         first(filesystem, "sync", "1.json.tmp"),
         first(filesystem, "link", "1.json"),
@@ -98,7 +98,7 @@ def test_bytes_are_synced_before_any_document_names_them_and_names_last(engine, 
     assert filesystem.operations[-1] == ("sync_directory", DELTA_LOG, 0)
 
 
-def test_the_segments_of_all_groups_are_written_and_synced_before_the_first_document(engine, filesystem, rounds):
+def test_all_segments_are_synced_before_the_first_commit_file(engine, filesystem, rounds):
     engine.commit([rounds.write(rounds.group(), rounds.group(new_segment=True))])
 
     first_document = first(filesystem, "create", "1.json.tmp")
@@ -106,7 +106,7 @@ def test_the_segments_of_all_groups_are_written_and_synced_before_the_first_docu
         assert first(filesystem, "write_at", segment) < first(filesystem, "sync_data", segment) < first_document
 
 
-def test_a_segment_that_exists_costs_no_sync_of_its_directory(engine, filesystem, rounds):
+def test_existing_segment_needs_no_directory_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
     engine.commit([rounds.write(rounds.group())])
@@ -115,7 +115,7 @@ def test_a_segment_that_exists_costs_no_sync_of_its_directory(engine, filesystem
     assert filesystem.names("sync_data", "sync", "sync_directory") == ["sync_data", "sync", "sync_directory"]
 
 
-def test_groups_that_follow_each_other_in_a_segment_are_one_write_and_one_sync(engine, filesystem, rounds):
+def test_adjacent_groups_in_a_segment_take_one_write_and_one_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
     engine.commit([rounds.write(*(rounds.group() for _ in range(5)))])
@@ -125,10 +125,10 @@ def test_groups_that_follow_each_other_in_a_segment_are_one_write_and_one_sync(e
     assert on_segment.count("sync_data") == 1
 
 
-# --- what one partition suffers ----------------------------------------------------------------------------------
+# --- failures ----------------------------------------------------------------------------------------------------
 
 
-def test_a_partition_that_is_refused_hurts_no_other(engine, filesystem, rounds):
+def test_failed_partition_does_not_affect_others(engine, filesystem, rounds):
     other = other_rounds()
 
     def refuse(operation):
@@ -145,7 +145,7 @@ def test_a_partition_that_is_refused_hurts_no_other(engine, filesystem, rounds):
     assert all(path.startswith(DIRECTORY) for path in content_of(filesystem))
 
 
-def test_groups_before_the_refused_one_are_in_place_and_the_others_can_be_written_again(engine, filesystem, rounds):
+def test_groups_before_a_failed_one_are_stored_and_the_rest_can_be_retried(engine, filesystem, rounds):
     write = rounds.write(*rounds.three_groups())
 
     def refuse(operation):
@@ -163,7 +163,7 @@ def test_groups_before_the_refused_one_are_in_place_and_the_others_can_be_writte
     assert filesystem.read_file(f"{DIRECTORY}/00000000000000000000.log") == b"1" * 10 + b"2" * 10
 
 
-def test_a_refused_document_whose_bytes_cannot_be_cut_off_is_as_final_as_a_failed_sync(engine, filesystem, rounds):
+def test_failed_rollback_after_a_failed_link_acts_like_a_failed_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
     def refuse(operation):
@@ -176,7 +176,7 @@ def test_a_refused_document_whose_bytes_cannot_be_cut_off_is_as_final_as_a_faile
     assert isinstance(outcome, SyncFailed)
 
 
-def test_no_document_is_written_when_the_sync_of_bytes_failed(engine, filesystem, rounds):
+def test_commit_file_is_not_written_after_a_failed_data_sync(engine, filesystem, rounds):
     def fail(operation):
         if operation.name == "sync_data":
             raise OSError(errno.EIO, "Input/output error")
@@ -188,8 +188,8 @@ def test_no_document_is_written_when_the_sync_of_bytes_failed(engine, filesystem
     assert filesystem._filesystem.list_names(DELTA_LOG) == []
 
 
-def test_a_document_that_need_not_be_durable_stands_aside_before_its_bytes_are_written(engine, filesystem, rounds):
-    """There recovery adopts bytes without a name, and the document tells whose they are."""
+def test_non_durable_write_creates_the_temporary_commit_file_before_the_data(engine, filesystem, rounds):
+    """In this mode recovery adopts unpublished data, and the temporary file identifies its writer."""
     engine.commit([rounds.write(rounds.group(), durable=False)])
 
     assert first(filesystem, "write_at", "1.json.tmp") < first(filesystem, "write_at", "0.log")

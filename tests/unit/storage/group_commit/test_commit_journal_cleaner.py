@@ -67,7 +67,7 @@ class Upkept:
         for batch in batches:
             ask = Ask(partition.append(decode_header(batch), memoryview(batch), now_ms=self.clock.now_ms()))
             partition.when_committed(ask.tell)
-            while ask.offset is None:  # noqa: ASYNC110  the loop under test is what turns
+            while ask.offset is None:  # noqa: ASYNC110  polling runs the loop under test
                 await asyncio.sleep(0)
 
     async def look(self):
@@ -266,7 +266,7 @@ async def test_rounds_continue_during_cleanup(upkept, monkeypatch):
     assert upkept.failed_syncs == []
 
 
-# --- partitions that stand still ----------------------------------------------------------------------------------
+# --- stalled partitions -------------------------------------------------------------------------------------------
 
 OTHER = TopicPartition("another", 0)
 
@@ -382,7 +382,7 @@ async def test_partial_carryover_is_not_repeated_on_retry(upkept, monkeypatch, k
     monkeypatch.setattr(upkept.disk.engine, "keep", keep_until_the_disk_is_full)
     await upkept.age()
     assert names(1)[0] in upkept.files
-    upkept.unopened = [other.directory.removeprefix(f"{ROOT}/")]  # meanwhile another one stands still too
+    upkept.unopened = [other.directory.removeprefix(f"{ROOT}/")]  # a second partition stalls before the retry
     is_full = False
     await upkept.look()
 

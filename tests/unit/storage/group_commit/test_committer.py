@@ -107,7 +107,7 @@ async def serve():
 
 async def until(condition):
     """Run the loop until the condition holds. The test's timeout is the only limit."""
-    while not condition():  # noqa: ASYNC110  the loop under test is what turns
+    while not condition():  # noqa: ASYNC110  polling runs the loop under test
         await asyncio.sleep(0)
 
 
@@ -312,7 +312,7 @@ async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve)
     lost = served.append(refused, batch_of(b"lost"))
     await served.engine.begun()
     second = served.append(other, batch_of(b"second"))
-    # The round ends: in the same turn the refused partition gives up what it holds, and the next round is due.
+    # In the loop iteration that ends the round, the failed partition discards its writes and the next round is due.
     loop = asyncio.get_running_loop()
     third = []
     served.engine.let_end()
@@ -371,7 +371,7 @@ async def test_broken_invariant_stops_only_its_partition(serve, monkeypatch, cap
     await served.committer.flush()
 
 
-# --- what is final -----------------------------------------------------------------------------------------------
+# --- fatal errors ------------------------------------------------------------------------------------------------
 
 
 async def test_failed_sync_stops_all_acknowledgements_and_rounds(serve):
@@ -536,7 +536,7 @@ async def test_interval_sync_skips_a_deleted_topic(serve):
     assert served.failed_syncs == []
 
 
-# --- bounds ------------------------------------------------------------------------------------------------------
+# --- backpressure ------------------------------------------------------------------------------------------------
 
 
 async def test_backpressure_pauses_above_the_limit_and_resumes_at_half(serve):
@@ -619,7 +619,7 @@ async def test_outcome_is_dropped_when_the_loop_is_closed():
     disk.close()
 
 
-# --- waiting for the versions of what is committed ------------------------------------------------------------------
+# --- waiting for publication ----------------------------------------------------------------------------------------
 
 
 async def test_published_waits_until_all_committed_data_has_a_version(serve):

@@ -51,7 +51,7 @@ def test_single_read_waits_one_loop_iteration():
     waiting.quiet_turn.begin_read()
     waiting.quiet_turn.has_appended = True
     waiting.quiet_turn.wait()
-    waiting.quiet_turn.has_appended = True  # the same read brings more
+    waiting.quiet_turn.has_appended = True  # the same read appends again
     waiting.quiet_turn.end_read()
 
     waiting.turn()

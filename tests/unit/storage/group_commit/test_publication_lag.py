@@ -50,7 +50,7 @@ def test_appends_are_rejected_while_too_much_data_cannot_be_published(disk, oper
         errors = [produce(disk, rounds, partition, sequence).error for sequence in range(1, 5)]
 
         assert errors == [None, None, None, ErrorCode.KAFKA_STORAGE_ERROR]
-        assert produce(disk, rounds, partition, 3).offset == 3  # sent again
+        assert produce(disk, rounds, partition, 3).offset == 3  # a resend
         marker = disk.append_marker(partition, 8)
         rounds.run_rounds()
         assert (marker.told, marker.offset) == (NO_ERROR, 4)

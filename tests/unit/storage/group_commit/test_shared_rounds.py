@@ -1,4 +1,4 @@
-"""Who is read alone has its round at once; those that are read in one turn of the loop share one."""
+"""Without syncs, a lone client commits immediately, and clients read in one loop iteration share a group commit."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ from tests.support.partitions import DataDirectory, ManualClock, batch_of, decod
 
 
 class Served:
-    """One partition, whose rounds a committer runs on this loop."""
+    """One partition with a commit scheduler on the running loop."""
 
     def __init__(self, flush_mode):
         self.metrics = Registry()
@@ -36,7 +36,7 @@ class Served:
         return self.metrics.snapshot()["exactlog_rounds_total"]
 
     def read(self, reader):
-        """Somebody's request is read, and a batch of it appended; gives where it is told that this is committed."""
+        """Append a batch as a request from `reader` would. Return a list that receives the commit result."""
         told = []
         batch = batch_of(b"value")
         self.committer.hold()
@@ -52,7 +52,7 @@ class Served:
 
 @pytest.fixture
 async def serve():
-    """Makes a `Served` of a flush mode; closed at the end."""
+    """Return a factory for `Served` objects, which are closed after the test."""
     made = []
 
     def make(flush_mode):
@@ -65,7 +65,7 @@ async def serve():
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-async def test_who_is_read_alone_has_a_round_at_once(serve, flush_mode):
+async def test_lone_client_is_committed_immediately(serve, flush_mode):
     served = serve(flush_mode)
     served.read("a")
     await served.committer.flush()
@@ -76,7 +76,7 @@ async def test_who_is_read_alone_has_a_round_at_once(serve, flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-async def test_those_that_are_read_in_one_turn_of_the_loop_share_a_round(serve, flush_mode):
+async def test_clients_read_in_one_loop_iteration_share_a_group_commit(serve, flush_mode):
     served = serve(flush_mode)
 
     told = [served.read(reader) for reader in ("a", "b", "c")]
@@ -87,7 +87,7 @@ async def test_those_that_are_read_in_one_turn_of_the_loop_share_a_round(serve, 
     assert served.rounds == 1
 
 
-async def test_who_is_read_again_takes_along_what_others_brought(serve):
+async def test_second_read_of_a_client_commits_the_writes_of_others_too(serve):
     served = serve(FlushMode.NONE)
 
     told = [served.read(reader) for reader in ("a", "b", "b")]
@@ -97,7 +97,7 @@ async def test_who_is_read_again_takes_along_what_others_brought(serve):
     assert served.rounds == 1
 
 
-async def test_a_round_that_syncs_waits_for_the_loop_whoever_is_read(serve):
+async def test_synced_group_commit_always_waits_for_the_loop(serve):
     served = serve(FlushMode.COMMIT)
 
     told = [served.read(reader) for reader in ("a", "a", "b")]

@@ -1,4 +1,4 @@
-"""Expected versions, ids of clients and sequences of origins, decided in memory and kept in the delta log."""
+"""Conditional appends: expected versions, client txn_ids and origin sequences, and their persistence."""
 
 import itertools
 
@@ -41,14 +41,14 @@ def refuse_round(disk):
 # --- expected versions -------------------------------------------------------------------------------------------
 
 
-def test_an_expected_version_holds_once_and_conflicts_afterwards(disk, partition):
+def test_expected_version_succeeds_once_and_then_conflicts(disk, partition):
     assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=0) == Committed(1, 0, 0)
     assert disk.commit_on_terms(partition, batch_of(b"b"), expected_version=0) == Conflicted(0, 1)
     assert disk.commit_on_terms(partition, batch_of(b"b", b"c"), expected_version=1) == Committed(2, 1, 2)
     assert values_of(partition) == [b"a", b"b", b"c"]
 
 
-def test_of_two_with_the_same_expectation_one_wins_and_the_other_can_expect_the_version_it_is_told(disk, partition):
+def test_loser_of_a_version_conflict_can_retry_with_the_reported_version(disk, partition):
     winner = disk.append_conditional(partition, batch_of(b"a"), expected_version=0)
     loser = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
     assert loser.outcome == Conflicted(0, 1)
@@ -61,7 +61,7 @@ def test_of_two_with_the_same_expectation_one_wins_and_the_other_can_expect_the_
     assert partition.table.version == 2
 
 
-def test_blind_appends_that_are_forming_conflict_with_an_expectation_and_are_closed_by_it(disk, partition):
+def test_pending_plain_appends_conflict_with_an_expected_version_and_are_closed(disk, partition):
     disk.append(partition, batch_of(b"blind"))
     assert disk.append_conditional(partition, batch_of(b"a"), expected_version=0).outcome == Conflicted(0, 1)
     disk.append(partition, batch_of(b"blind too"))
@@ -71,18 +71,18 @@ def test_blind_appends_that_are_forming_conflict_with_an_expectation_and_are_clo
     assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=2) == Committed(3, 2, 2)
 
 
-def test_what_was_committed_without_a_version_yet_conflicts_too(disk, partition):
+def test_committed_unpublished_data_conflicts_with_an_expected_version(disk, partition):
     disk.commit(partition, batch_of(b"blind"))
 
     assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=0) == Conflicted(0, 1)
     assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=1) == Committed(2, 1, 1)
 
 
-def test_a_version_that_is_not_there_yet_is_no_expectation_to_meet(disk, partition):
+def test_future_expected_version_conflicts(disk, partition):
     assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=7) == Conflicted(7, 0)
 
 
-def test_an_append_whose_round_is_refused_was_never_there(disk, partition):
+def test_failed_append_uses_neither_its_version_nor_its_txn_id(disk, partition):
     refused = disk.append_conditional(partition, batch_of(b"a"), expected_version=0, txn_id="t")
     conflicting = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
     refuse_round(disk)
@@ -91,7 +91,7 @@ def test_an_append_whose_round_is_refused_was_never_there(disk, partition):
     assert disk.commit_on_terms(partition, batch_of(b"c"), expected_version=0, txn_id="t") == Committed(1, 0, 0)
 
 
-def test_refused_with_blind_appends_before_it_that_are_committed_those_stay():
+def test_failed_append_keeps_earlier_committed_plain_appends():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"blind"))
@@ -108,10 +108,10 @@ def test_refused_with_blind_appends_before_it_that_are_committed_those_stay():
         assert state_of(disk.open()) == before
 
 
-# --- ids of clients ----------------------------------------------------------------------------------------------
+# --- txn_ids -----------------------------------------------------------------------------------------------------
 
 
-def test_the_same_txn_id_again_gets_the_first_result_and_appends_nothing(disk, partition):
+def test_repeated_txn_id_returns_the_first_result_and_appends_nothing(disk, partition):
     first = disk.commit_on_terms(partition, batch_of(b"a"), txn_id="order-7")
     disk.commit_on_terms(partition, batch_of(b"b"), txn_id="order-8")
 
@@ -120,7 +120,7 @@ def test_the_same_txn_id_again_gets_the_first_result_and_appends_nothing(disk, p
     assert values_of(partition) == [b"a", b"b"]
 
 
-def test_a_retry_before_the_first_try_is_published_waits_for_it(disk, partition):
+def test_retry_waits_until_the_first_attempt_is_published(disk, partition):
     first = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
     again = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
     assert again.told is None
@@ -130,7 +130,7 @@ def test_a_retry_before_the_first_try_is_published_waits_for_it(disk, partition)
     assert values_of(partition) == [b"a"]
 
 
-def test_a_txn_id_with_another_payload_is_refused_naming_the_version(disk, partition):
+def test_reused_txn_id_with_another_payload_is_rejected_with_the_version(disk, partition):
     disk.commit_on_terms(partition, batch_of(b"a"), txn_id="t", payload_crc="00000001")
 
     differs = disk.commit_on_terms(partition, batch_of(b"b"), txn_id="t", payload_crc="00000002")
@@ -140,7 +140,7 @@ def test_a_txn_id_with_another_payload_is_refused_naming_the_version(disk, parti
     assert "'t'" in differs.message
 
 
-def test_txn_ids_outlive_a_restart_with_and_without_a_checkpoint(disk, partition):
+def test_txn_ids_survive_a_restart_with_and_without_a_checkpoint(disk, partition):
     outcomes = [disk.commit_on_terms(partition, batch_of(b"%d" % n), txn_id=f"t{n}") for n in range(13)]
     disk.restart()
     partition = disk.open()
@@ -149,7 +149,7 @@ def test_txn_ids_outlive_a_restart_with_and_without_a_checkpoint(disk, partition
     assert partition.high_watermark == 13
 
 
-def test_each_append_with_an_id_is_an_add_of_its_own_and_what_lies_between_is_the_nodes(disk, partition):
+def test_append_with_an_id_gets_its_own_add_operation_between_the_nodes_adds(disk, partition):
     disk.append(partition, batch_of(b"blind"))
     disk.append(partition, batch_of(b"blind"))
     disk.append_conditional(partition, batch_of(b"a", b"b"), txn_id="t1", payload_crc="00000001")
@@ -168,7 +168,7 @@ def test_each_append_with_an_id_is_an_add_of_its_own_and_what_lies_between_is_th
 
 
 @pytest.mark.parametrize("txn_id", ["", "x" * (TXN_ID_LENGTH_MAX + 1)])
-def test_a_txn_id_has_a_sensible_length(disk, partition, txn_id):
+def test_empty_or_overlong_txn_id_is_rejected(disk, partition, txn_id):
     outcome = disk.append_conditional(partition, batch_of(b"a"), txn_id=txn_id).outcome
 
     assert outcome.error_code is ErrorCode.INVALID_REQUEST
@@ -177,7 +177,7 @@ def test_a_txn_id_has_a_sensible_length(disk, partition, txn_id):
 # --- origins -----------------------------------------------------------------------------------------------------
 
 
-def test_a_numbered_writer_is_never_added_twice_and_gets_its_last_result_again(disk, partition):
+def test_repeated_origin_sequence_is_not_appended_twice(disk, partition):
     first = disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, origin_seq=5)
     assert disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, origin_seq=5) == first
     second = disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9)
@@ -193,7 +193,7 @@ def test_a_numbered_writer_is_never_added_twice_and_gets_its_last_result_again(d
     assert values_of(partition) == [b"a", b"b"]
 
 
-def test_an_expected_origin_seq_fences_one_origin_beside_blind_appends(disk, partition):
+def test_expected_origin_seq_ignores_plain_appends_and_other_origins(disk, partition):
     assert isinstance(
         disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, expected_origin_seq=0, origin_seq=4), Committed
     )
@@ -214,7 +214,7 @@ def test_an_expected_origin_seq_fences_one_origin_beside_blind_appends(disk, par
     ],
     ids=str,
 )
-def test_terms_that_make_no_sense_are_refused(disk, partition, terms):
+def test_invalid_conditions_are_rejected(disk, partition, terms):
     outcome = disk.append_conditional(partition, batch_of(b"a"), **terms).outcome
 
     assert isinstance(outcome, AppendRejected)
@@ -222,7 +222,7 @@ def test_terms_that_make_no_sense_are_refused(disk, partition, terms):
     assert partition.high_watermark == 0
 
 
-def test_origins_are_bounded(disk, partition, monkeypatch):
+def test_origins_per_partition_are_limited(disk, partition, monkeypatch):
     assert ORIGINS_PER_PARTITION_MAX >= 1_000
     monkeypatch.setattr("exactlog.core.deltalog.append_conditions.ORIGINS_PER_PARTITION_MAX", 2)
     disk.commit_on_terms(partition, batch_of(b"a"), origin_id=8)
@@ -232,16 +232,16 @@ def test_origins_are_bounded(disk, partition, monkeypatch):
     assert isinstance(disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9), Committed)
 
 
-# --- with all the rest -------------------------------------------------------------------------------------------
+# --- interaction with other features -----------------------------------------------------------------------------
 
 
-def test_an_idempotent_producers_batch_takes_no_terms(disk, partition):
+def test_conditional_append_with_a_producer_id_is_rejected(disk, partition):
     outcome = disk.append_conditional(partition, sequenced(1, 0, b"a"), txn_id="t").outcome
 
     assert isinstance(outcome, AppendRejected)
 
 
-def test_a_stopped_partition_refuses_at_once(disk, partition):
+def test_offline_partition_rejects_immediately(disk, partition):
     partition.fail("for a test")
     ask = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
 
@@ -250,7 +250,7 @@ def test_a_stopped_partition_refuses_at_once(disk, partition):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_round_that_publishes_waits_for_a_publication_that_is_under_way(flush_mode):
+def test_conditional_append_waits_for_a_running_publication(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"a"))

@@ -1,4 +1,7 @@
-"""A version that is durable in the commit journal and cannot get its name: it waits, as it is, and nobody else does."""
+"""A version that is durable in the commit journal but cannot be published is retried unchanged.
+
+Plain appends and reads continue in the meantime.
+"""
 
 import asyncio
 
@@ -29,7 +32,7 @@ def refuse_names(disk, times=1):
 
 
 def journaled_documents(disk, version):
-    """What the journal says of a version; once, however often it is tried."""
+    """Yield each copy of a version's commit file in the commit journal. Retries must not add copies."""
     content = disk.filesystem.after_kill().read_file(f"{JOURNAL}/{print_journal_name(1)}")
     for found in find_rounds(content, decode_file_header(content, number=1)):
         for partition in found.round.partitions:
@@ -39,7 +42,7 @@ def journaled_documents(disk, version):
 
 
 def left(disk):
-    """What a start finds after a power cut."""
+    """Return the values and the table's next offset that a restart finds after a power cut."""
     with DataDirectory(disk.filesystem.after_power_cut(), is_journaled=True) as again:
         partition = again.open()
         return values_of(partition), partition.table.next_offset
@@ -47,7 +50,7 @@ def left(disk):
 
 @pytest.fixture
 def parked(disk):
-    """A partition with three records, whose version could not get its name."""
+    """A partition with three records, whose version could not be published."""
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
     refuse_names(disk)
@@ -58,7 +61,7 @@ def parked(disk):
 VALUES = [b"%020d" % number for number in range(3)]
 
 
-def test_what_is_committed_is_read_and_survives_and_the_partition_goes_on(disk, parked):
+def test_committed_data_stays_readable_and_durable_and_appends_continue(disk, parked):
     assert (parked.failure, parked.table.version, parked.has_unpublished) == (None, 0, True)
     assert values_of(parked) == VALUES
     assert left(disk) == (VALUES, 3)
@@ -68,7 +71,7 @@ def test_what_is_committed_is_read_and_survives_and_the_partition_goes_on(disk, 
     assert left(disk) == ([*VALUES, b"later"], 4)
 
 
-def test_it_gets_its_name_as_it_was_when_there_is_room(disk, parked):
+def test_retry_publishes_the_version_unchanged(disk, parked):
     disk.clock.time_ms += 1_000
     disk.commit(parked, batch_of(b"later"))
 
@@ -83,7 +86,7 @@ def test_it_gets_its_name_as_it_was_when_there_is_room(disk, parked):
     assert f"{1:020d}.checkpoint.json" in disk.filesystem.list_names(DELTA_LOG)
 
 
-def test_a_disk_that_goes_on_refusing_changes_nothing_about_it(disk, parked):
+def test_repeated_failures_do_not_change_the_version(disk, parked):
     for operation in ("link", "write_at", "link"):
         disk.filesystem.fail(operation, times=1)
         assert isinstance(disk.publish(parked), PublishFailed | WriteFailed)
@@ -95,7 +98,7 @@ def test_a_disk_that_goes_on_refusing_changes_nothing_about_it(disk, parked):
     assert values_of(parked) == VALUES
 
 
-def test_who_needs_a_version_is_refused_meanwhile_and_not_afterwards(disk, parked):
+def test_operations_that_need_a_version_are_rejected_until_it_is_published(disk, parked):
     refused = disk.append_conditional(parked, batch_of(b"on terms"), txn_id="mine")
     assert isinstance(refused.outcome, AppendRejected)
     assert refused.outcome.error_code is STORAGE_ERROR
@@ -108,7 +111,7 @@ def test_who_needs_a_version_is_refused_meanwhile_and_not_afterwards(disk, parke
     assert isinstance(disk.commit_on_terms(parked, batch_of(b"on terms"), txn_id="mine"), Committed)
 
 
-def test_who_waits_for_such_a_version_is_told_and_gets_the_first_result_with_the_same_id(disk):
+def test_waiting_conditional_append_fails_and_its_retry_gets_the_first_result(disk):
     partition = disk.make()
     refuse_names(disk)
     ask, other = (disk.append_conditional(partition, batch_of(b"v"), txn_id=name) for name in ("mine", "other"))
@@ -122,7 +125,7 @@ def test_who_waits_for_such_a_version_is_told_and_gets_the_first_result_with_the
     assert partition.high_watermark == 2
 
 
-def test_what_is_appended_behind_it_in_the_same_moment_is_not_left_without_an_answer(disk):
+def test_append_queued_during_the_failed_publication_gets_an_error(disk):
     partition = disk.make()
     refuse_names(disk)
     first = disk.append_conditional(partition, batch_of(b"first"), txn_id="first")
@@ -138,7 +141,7 @@ def test_what_is_appended_behind_it_in_the_same_moment_is_not_left_without_an_an
     assert (partition.table.version, partition.table.next_offset) == (2, 2)
 
 
-def test_a_round_that_is_under_way_meanwhile_is_taken_in_first(disk):
+def test_running_group_commit_is_applied_before_the_publication_failure(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
     refuse_names(disk)
@@ -156,7 +159,7 @@ def test_a_round_that_is_under_way_meanwhile_is_taken_in_first(disk):
     assert values_of(partition) == [*VALUES, b"under way"]
 
 
-def test_who_would_wait_for_its_name_is_told_at_once_and_holds_up_no_round(disk, parked):
+def test_publication_waiter_fails_immediately_and_blocks_no_append(disk, parked):
     told = []
     parked.when_published(told.append)
 
@@ -164,13 +167,13 @@ def test_who_would_wait_for_its_name_is_told_at_once_and_holds_up_no_round(disk,
     assert disk.commit(parked, batch_of(b"later")) == 3
 
 
-async def test_a_topic_can_be_deleted_meanwhile(disk, parked):
+async def test_topic_with_an_unpublished_version_can_be_deleted(disk, parked):
     await asyncio.wait_for(parked.retire(), 10)
 
     assert disk.publish(parked) is None
 
 
-def test_a_start_gives_it_its_name(disk, parked):
+def test_restart_publishes_the_version(disk, parked):
     disk.restart()
 
     partition = disk.open()
@@ -179,7 +182,7 @@ def test_a_start_gives_it_its_name(disk, parked):
     assert list(journaled_documents(disk, 1)) == [disk.filesystem.read_file(FIRST)]
 
 
-def test_a_sweep_makes_no_checkpoint_of_the_version_before_it():
+def test_sweep_writes_no_checkpoint_of_the_preceding_version():
     with DataDirectory(FailingFilesystem(), is_journaled=True) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"removed"))

@@ -1,4 +1,4 @@
-"""What opening a partition and reading from it cost, in operations and bytes: it must not grow with the log's age."""
+"""The file operations and bytes needed to open, read and append to a partition do not grow with its age."""
 
 import math
 
@@ -11,11 +11,11 @@ from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.partitions import DIRECTORY, FIRST_MS, DataDirectory, batch_of
 
-DIGITS = 100  # bytes: numbers in the documents of a longer log have a digit more
+DIGITS = 100  # bytes of tolerance: the numbers in a longer log's commit files have one more digit
 
 
 def grown(*, versions, batches_per_version=1, config=None, flush_mode=FlushMode.COMMIT):
-    """A data directory whose partition has so many versions behind it; the newest ones have no checkpoint yet."""
+    """Build a data directory whose partition has this many versions. The newest have no checkpoint yet."""
     disk = DataDirectory(
         CountingFilesystem(MemoryFilesystem()),
         config=config or TopicConfig(),
@@ -33,7 +33,7 @@ def grown(*, versions, batches_per_version=1, config=None, flush_mode=FlushMode.
 
 
 def cost_of(disk, work):
-    """The names of the operations that some work takes, and the bytes it reads."""
+    """Return the names of the file operations that `work` performs, and the number of bytes it reads."""
     disk.filesystem.clear()
     work()
     return disk.filesystem.names(), disk.filesystem.bytes_read
@@ -43,7 +43,7 @@ def cost_of(disk, work):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_opening_costs_the_same_with_ten_times_the_versions_behind_the_checkpoint(flush_mode):
+def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
     costs = []
     for versions in (203, 2_003):
         disk = grown(versions=versions, flush_mode=flush_mode)
@@ -56,7 +56,7 @@ def test_opening_costs_the_same_with_ten_times_the_versions_behind_the_checkpoin
     assert abs(bytes_read_of_more - bytes_read) <= DIGITS
 
 
-def test_opening_after_a_kill_costs_the_same_too_when_versions_were_still_to_be_published():
+def test_open_with_unpublished_data_costs_the_same_with_ten_times_the_versions():
     costs = []
     for versions in (203, 2_003):
         disk = grown(versions=versions, flush_mode=FlushMode.NONE)
@@ -69,7 +69,7 @@ def test_opening_after_a_kill_costs_the_same_too_when_versions_were_still_to_be_
     assert abs(costs[1][1] - costs[0][1]) <= DIGITS
 
 
-def test_opening_a_table_to_read_costs_the_same_with_ten_times_the_versions():
+def test_table_reader_open_costs_the_same_with_ten_times_the_versions():
     costs = []
     for versions in (203, 2_003):
         disk = grown(versions=versions)
@@ -79,7 +79,7 @@ def test_opening_a_table_to_read_costs_the_same_with_ten_times_the_versions():
     assert abs(costs[1][1] - costs[0][1]) <= DIGITS
 
 
-def test_the_time_of_a_version_is_found_by_reading_about_log2_of_them():
+def test_version_lookup_by_time_is_logarithmic():
     costs = []
     for versions in (128, 2_048):
         disk = grown(versions=versions)
@@ -95,7 +95,7 @@ def test_the_time_of_a_version_is_found_by_reading_about_log2_of_them():
 
 
 def worst_read(disk, partition):
-    """The most operations and bytes that a fetch of one batch at some offset takes, the bytes returned not counted."""
+    """Return the highest operation and byte counts for fetching one batch, over a sample of offsets."""
     end = partition.high_watermark
     offsets = {0, 1, end // 3, end // 2, end - 2, end - 1, *range(0, end, max(1, end // 50))}
     return _worst(
@@ -131,8 +131,8 @@ def logs_of_both_sizes(*, reopen, config=None):
 
 
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
-def test_a_look_up_in_sixteen_times_the_batches_reads_at_most_four_rows_more(worst, caplog):
-    """The rows are in a file, as after a restart: one is read for each halving."""
+def test_lookup_in_sixteen_times_the_batches_reads_at_most_four_more_index_rows(worst, caplog):
+    """After a restart the index rows are in a file, and the binary search reads one row per step."""
     (operations, bytes_read), (operations_of_more, bytes_read_of_more) = (
         worst(disk, partition) for disk, partition in logs_of_both_sizes(reopen=True)
     )
@@ -143,7 +143,7 @@ def test_a_look_up_in_sixteen_times_the_batches_reads_at_most_four_rows_more(wor
     assert "rebuilt" not in caplog.text
 
 
-def test_a_look_up_reads_about_log2_of_the_rows():
+def test_offset_lookup_is_logarithmic_in_the_index_rows():
     for disk, partition in logs_of_both_sizes(reopen=True):
         rows = partition.segments[0].index.row_counts[0]
         operations, _ = worst_read(disk, partition)
@@ -151,7 +151,7 @@ def test_a_look_up_reads_about_log2_of_the_rows():
 
 
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
-def test_a_look_up_costs_the_same_in_any_number_of_batches_while_rows_are_in_memory(worst):
+def test_lookup_cost_is_constant_while_the_index_is_in_memory(worst):
     costs = []
     for batches in SIZES:
         disk = DataDirectory(CountingFilesystem(MemoryFilesystem()), checkpoint_interval=1_000)
@@ -166,7 +166,7 @@ def test_a_look_up_costs_the_same_in_any_number_of_batches_while_rows_are_in_mem
 
 
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
-def test_a_look_up_costs_no_more_in_many_segments_than_in_one(worst, caplog):
+def test_lookup_costs_no_more_in_many_segments_than_in_one(worst, caplog):
     costs = []
     for segment_bytes in (1 << 30, 20_000):
         _, (disk, partition) = logs_of_both_sizes(reopen=True, config=TopicConfig(segment_bytes=segment_bytes))
@@ -180,7 +180,7 @@ def test_a_look_up_costs_no_more_in_many_segments_than_in_one(worst, caplog):
     assert "rebuilt" not in caplog.text
 
 
-def test_a_fetch_reads_what_it_returns_and_little_more():
+def test_fetch_reads_little_more_than_it_returns():
     for disk, partition in logs_of_both_sizes(reopen=True):
         end = partition.high_watermark
         wanted = 40_000
@@ -191,7 +191,7 @@ def test_a_fetch_reads_what_it_returns_and_little_more():
             assert disk.filesystem.bytes_read <= wanted + 3 * 4_096
 
 
-def test_an_append_costs_no_more_in_a_log_of_any_age():
+def test_append_cost_does_not_depend_on_the_version_count():
     costs = []
     for versions in (203, 2_003):
         disk = grown(versions=versions)

@@ -59,7 +59,7 @@ def operations_of(disk, version):
     ]
 
 
-# --- what is decided and what is committed -----------------------------------------------------------------------
+# --- pending and committed writes --------------------------------------------------------------------------------
 
 
 def test_batch_is_neither_acknowledged_nor_readable_before_its_round_is_stored(disk, partition):
@@ -130,7 +130,7 @@ def test_waiters_are_called_in_append_order(disk, partition):
     assert told == [("a", ErrorCode.NONE), ("b", ErrorCode.NONE), ("c", ErrorCode.NONE)]
 
 
-# --- resends and refusals wait for what they rest on -------------------------------------------------------------
+# --- resends and rejections wait for earlier writes --------------------------------------------------------------
 
 
 def test_resend_of_an_in_flight_batch_is_not_acknowledged_early(disk, partition):
@@ -209,7 +209,7 @@ def test_unknown_producer_may_start_at_any_sequence_in_a_used_log(disk, partitio
     assert disk.append(partition, sequenced(1, 7, b"b")).outcome == Appended(1, -1)
 
 
-# --- rounds that fail --------------------------------------------------------------------------------------------
+# --- failed rounds -----------------------------------------------------------------------------------------------
 
 
 def test_failed_round_fails_later_writes_and_resets_the_pending_state(disk, partition):
@@ -579,7 +579,7 @@ def test_other_flush_modes_need_no_interval_sync(flush_mode):
         assert partition.take_sync() is None
 
 
-# --- the end of a topic ------------------------------------------------------------------------------------------
+# --- topic deletion ----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(autouse=True)
@@ -643,7 +643,7 @@ async def test_retired_partition_rejects_appends(disk, partition):
     assert "deleted" in partition.failure
 
 
-# --- the rest ----------------------------------------------------------------------------------------------------
+# --- timestamps, watchers, expiry and reads ----------------------------------------------------------------------
 
 
 def test_log_append_time_is_stamped_and_repeated_for_a_resend():

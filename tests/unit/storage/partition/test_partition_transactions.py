@@ -1,4 +1,4 @@
-"""Transactions of a partition's log: markers, the last stable offset, what is told when."""
+"""Transactions in a partition log: markers, the last stable offset, and when results are reported."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def partition(disk):
 
 
 def write(disk, partition, producer_id, sequence=0, *values, epoch=0, **options):
-    """A batch of a transaction, verified; to be committed by the next round."""
+    """Append a verified transactional batch, which the next group commit stores."""
     batch = sequenced(producer_id, sequence, *(values or (b"v",)), epoch=epoch, is_transactional=True)
     return disk.append(partition, batch, is_verified=True, **options)
 
@@ -40,7 +40,7 @@ def refused(ask):
 
 
 def last_batch(partition):
-    """The bytes of the last committed batch."""
+    """Return the bytes of the last committed batch."""
     segment = partition.segments[-1]
     *_, (position, header) = segment.headers_from(0)
     return segment.read_batch(position, header)
@@ -50,7 +50,7 @@ def last_batch(partition):
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_marker_is_a_control_batch_as_kafka_writes_it(disk, partition, is_commit):
+def test_marker_is_a_control_batch_in_kafkas_format(disk, partition, is_commit):
     write(disk, partition, 7, epoch=3)
     disk.run_round()
     disk.clock.time_ms += 5
@@ -68,7 +68,7 @@ def test_a_marker_is_a_control_batch_as_kafka_writes_it(disk, partition, is_comm
     assert decode_marker_batch(batch) == TransactionMarker(is_commit=is_commit, coordinator_epoch=12)
 
 
-def test_a_marker_shares_the_round_and_the_version_of_what_comes_with_it(disk, partition):
+def test_marker_shares_a_group_commit_and_version_with_other_appends(disk, partition):
     asks = [write(disk, partition, 7), disk.append(partition, batch_of(b"plain")), disk.append_marker(partition, 7)]
     assert [ask.told for ask in asks] == [None, None, None]
 
@@ -78,7 +78,7 @@ def test_a_marker_shares_the_round_and_the_version_of_what_comes_with_it(disk, p
     assert (partition.table.version, partition.last_stable_offset) == (1, 3)
 
 
-def test_a_marker_of_a_log_that_stamps_its_time_is_stamped_too():
+def test_marker_is_stamped_with_log_append_time():
     config = TopicConfig(message_timestamp_type="LogAppendTime")
     with DataDirectory(config=config) as disk:
         partition = disk.make()
@@ -91,7 +91,7 @@ def test_a_marker_of_a_log_that_stamps_its_time_is_stamped_too():
         assert decode_header(last_batch(partition)).is_log_append_time
 
 
-def test_a_marker_that_is_refused_is_told_so_once_what_it_was_judged_by_is_committed(disk, partition):
+def test_marker_rejection_waits_for_the_commit_of_earlier_writes(disk, partition):
     write(disk, partition, 7, epoch=3)
     late = disk.append_marker(partition, 7, epoch=2)
     equal = disk.append_marker(partition, 7, epoch=3, transaction_version=2)
@@ -101,20 +101,20 @@ def test_a_marker_that_is_refused_is_told_so_once_what_it_was_judged_by_is_commi
     assert (late.error, equal.error, partition.high_watermark) == (*[ErrorCode.INVALID_PRODUCER_EPOCH] * 2, 1)
 
 
-def test_a_marker_of_a_replaced_coordinator_is_refused_by_what_is_decided(disk, partition):
+def test_marker_of_an_old_coordinator_is_rejected_based_on_pending_state(disk, partition):
     write(disk, partition, 7)
     disk.append_marker(partition, 7, coordinator_epoch=5)
 
     assert refused(disk.append_marker(partition, 7, coordinator_epoch=4)) is ErrorCode.TRANSACTION_COORDINATOR_FENCED
 
 
-def test_a_partition_that_has_failed_takes_no_marker(disk, partition):
+def test_offline_partition_rejects_markers(disk, partition):
     partition.fail("broken")
 
     assert refused(disk.append_marker(partition, 7)) is ErrorCode.KAFKA_STORAGE_ERROR
 
 
-def test_a_marker_with_a_raised_epoch_fences_what_the_producer_sends_late(disk, partition):
+def test_marker_with_a_bumped_epoch_fences_late_batches(disk, partition):
     write(disk, partition, 7, 0)
     disk.append_marker(partition, 7, epoch=1, is_commit=False, transaction_version=2)
 
@@ -126,7 +126,7 @@ def test_a_marker_with_a_raised_epoch_fences_what_the_producer_sends_late(disk, 
 # --- batches ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_of_no_open_transaction_needs_the_word_of_its_coordinator(disk, partition):
+def test_first_batch_of_a_transaction_needs_verification(disk, partition):
     batch = sequenced(7, 0, b"v", is_transactional=True)
 
     assert refused(disk.append(partition, batch)) is ErrorCode.INVALID_TXN_STATE
@@ -135,7 +135,7 @@ def test_a_batch_of_no_open_transaction_needs_the_word_of_its_coordinator(disk, 
     assert isinstance(disk.append(partition, following).outcome, Appended)
 
 
-def test_what_a_coordinator_writes_has_no_sequence(disk, partition):
+def test_coordinator_batch_needs_no_sequence(disk, partition):
     batch = sequenced(7, -1, b"offset", is_transactional=True)
 
     ask = disk.append(partition, batch, is_client=False, is_verified=True)
@@ -144,7 +144,7 @@ def test_what_a_coordinator_writes_has_no_sequence(disk, partition):
     assert (ask.offset, partition.last_stable_offset) == (0, 0)
 
 
-def test_whose_epoch_is_raised_each_time_begins_at_zero(disk, partition):
+def test_first_sequence_must_be_zero_when_the_caller_requires_it(disk, partition):
     disk.commit(partition, batch_of(b"there was something before"))
 
     late = write(disk, partition, 7, 5, first_sequence_max=0)
@@ -152,7 +152,7 @@ def test_whose_epoch_is_raised_each_time_begins_at_zero(disk, partition):
     assert refused(late) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_open_transactions_are_known_as_soon_as_they_are_decided(disk, partition):
+def test_open_transactions_include_pending_writes(disk, partition):
     write(disk, partition, 7, epoch=3)
     write(disk, partition, 8)
 
@@ -165,7 +165,7 @@ def test_open_transactions_are_known_as_soon_as_they_are_decided(disk, partition
     assert len(partition.committed.producers) == 0
 
 
-def test_a_refused_round_takes_back_what_it_began_and_what_it_ended(disk, partition):
+def test_failed_group_commit_rolls_back_transaction_starts_and_ends(disk, partition):
     write(disk, partition, 7)
     disk.run_round()
     write(disk, partition, 8)
@@ -181,7 +181,7 @@ def test_a_refused_round_takes_back_what_it_began_and_what_it_ended(disk, partit
     assert (partition.last_stable_offset, partition.committed.aborted_transactions(0, 2)) == (2, ())
 
 
-def test_too_many_open_transactions_are_refused(disk, partition, monkeypatch):
+def test_open_transactions_per_partition_are_limited(disk, partition, monkeypatch):
     monkeypatch.setattr(producer_state, "OPEN_TRANSACTIONS_PER_PARTITION_MAX", 1)
     write(disk, partition, 7)
 
@@ -191,7 +191,7 @@ def test_too_many_open_transactions_are_refused(disk, partition, monkeypatch):
 # --- the last stable offset -------------------------------------------------------------------------------------------
 
 
-def test_it_is_where_the_oldest_open_transaction_begins_and_else_the_high_watermark(disk, partition):
+def test_last_stable_offset_is_the_oldest_open_transaction_or_the_high_watermark(disk, partition):
     seen = []
     for append in (
         lambda: disk.append(partition, batch_of(b"plain")),
@@ -209,7 +209,7 @@ def test_it_is_where_the_oldest_open_transaction_begins_and_else_the_high_waterm
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_version_has_that_of_its_own_end(flush_mode):
+def test_version_has_the_last_stable_offset_as_of_its_own_end(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -227,7 +227,7 @@ def test_a_version_has_that_of_its_own_end(flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_several_versions_published_together_have_each_their_own(flush_mode):
+def test_versions_published_together_each_have_their_own_last_stable_offset(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -241,7 +241,7 @@ def test_several_versions_published_together_have_each_their_own(flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_who_watches_is_called_when_only_it_moves(flush_mode):
+def test_watcher_is_called_when_only_the_last_stable_offset_moves(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -259,7 +259,7 @@ def test_who_watches_is_called_when_only_it_moves(flush_mode):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_it_never_lies_below_the_log_start(flush_mode):
+def test_last_stable_offset_is_never_below_the_log_start(flush_mode):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -285,7 +285,7 @@ def test_it_never_lies_below_the_log_start(flush_mode):
 
 @pytest.mark.parametrize("checkpoint_interval", [1, 100])
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_a_start_finds_open_transactions_and_goes_on_with_them(flush_mode, checkpoint_interval):
+def test_open_transaction_survives_a_restart_and_can_continue(flush_mode, checkpoint_interval):
     with DataDirectory(flush_mode=flush_mode, checkpoint_interval=checkpoint_interval) as disk:
         partition = disk.make()
         disk.append(partition, batch_of(b"plain"))
@@ -309,7 +309,7 @@ def test_a_start_finds_open_transactions_and_goes_on_with_them(flush_mode, check
         assert (aborted.first_offset, aborted.last_offset) == (1, 4)
 
 
-# --- control batches that somebody else has written -------------------------------------------------------------------
+# --- control batches from other writers -------------------------------------------------------------------------------
 
 
 def control_batch(key, *, producer_id=7, value=b"\x00\x00\x00\x00\x00\x00", base_offset):
@@ -331,7 +331,7 @@ def put_behind(disk, partition, batch):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_tail_ends_before_a_marker_that_cannot_be_read(flush_mode, caplog):
+def test_recovery_truncates_the_unpublished_tail_at_an_unreadable_marker(flush_mode, caplog):
     with DataDirectory(flush_mode=flush_mode) as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -348,7 +348,7 @@ def test_a_tail_ends_before_a_marker_that_cannot_be_read(flush_mode, caplog):
         assert "offsets 1 to 1" in caplog.text
 
 
-def test_a_version_with_a_marker_that_cannot_be_read_is_refused():
+def test_version_with_an_unreadable_marker_is_corruption():
     with DataDirectory() as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -360,7 +360,7 @@ def test_a_version_with_a_marker_that_cannot_be_read_is_refused():
             disk.open()
 
 
-def test_a_control_batch_that_says_something_else_ends_no_transaction():
+def test_other_control_batch_ends_no_transaction():
     with DataDirectory() as disk:
         partition = disk.make()
         write(disk, partition, 7)
@@ -375,10 +375,10 @@ def test_a_control_batch_that_says_something_else_ends_no_transaction():
         assert len(partition.committed.producers) == 1
 
 
-# --- what is settled --------------------------------------------------------------------------------------------------
+# --- producers without pending writes ---------------------------------------------------------------------------------
 
 
-def test_a_producer_is_settled_once_its_own_batches_are_committed_whatever_others_write(disk, partition):
+def test_producer_is_settled_when_its_own_batches_are_committed(disk, partition):
     assert partition.is_settled(7)
     write(disk, partition, 7)
     assert not partition.is_settled(7)
@@ -396,7 +396,7 @@ def test_a_producer_is_settled_once_its_own_batches_are_committed_whatever_other
     assert partition.is_settled(8)
 
 
-def test_a_producer_whose_batch_the_disk_refused_is_settled(disk, partition):
+def test_producer_is_settled_after_its_write_fails(disk, partition):
     write(disk, partition, 7)
     disk.run_round()
     write(disk, partition, 7, 1)

@@ -1,4 +1,4 @@
-"""Records leave from the front: by DeleteRecords, by retention; files go once two checkpoints can do without them."""
+"""DeleteRecords and retention move the log start. Files are deleted once two checkpoints no longer need them."""
 
 import pytest
 
@@ -63,7 +63,7 @@ def check_reopens(disk, partition):
 # --- moving the log start ----------------------------------------------------------------------------------------
 
 
-def test_the_log_start_moves_within_a_segment_and_no_segment_goes(disk, partition):
+def test_log_start_can_move_within_a_segment(disk, partition):
     assert disk.move_log_start(partition, 1) is ErrorCode.NONE
 
     assert partition.log_start_offset == 1
@@ -72,7 +72,7 @@ def test_the_log_start_moves_within_a_segment_and_no_segment_goes(disk, partitio
     check_reopens(disk, partition)
 
 
-def test_whole_segments_below_the_log_start_are_removed_by_the_same_version(disk, partition):
+def test_segments_below_the_log_start_are_removed_in_the_same_version(disk, partition):
     assert disk.move_log_start(partition, 5) is ErrorCode.NONE
 
     commit = last_commit(disk, partition)
@@ -87,7 +87,7 @@ def test_whole_segments_below_the_log_start_are_removed_by_the_same_version(disk
     assert disk.commit(again, batch_of(b"next")) == 7
 
 
-def test_everything_can_be_removed_and_the_log_goes_on_in_a_new_segment(disk, partition):
+def test_log_continues_in_a_new_segment_after_everything_is_removed(disk, partition):
     assert disk.move_log_start(partition, -1) is ErrorCode.NONE
 
     assert (partition.log_start_offset, partition.high_watermark, partition.segments) == (7, 7, [])
@@ -99,7 +99,7 @@ def test_everything_can_be_removed_and_the_log_goes_on_in_a_new_segment(disk, pa
     check_reopens(disk, partition)
 
 
-def test_what_is_appended_while_everything_is_being_removed_stays(disk, partition):
+def test_append_during_removal_of_everything_is_kept(disk, partition):
     partition.move_log_start(-1)
     late = disk.append(partition, batch_of(b"late"))
     disk.run_round()
@@ -112,7 +112,7 @@ def test_what_is_appended_while_everything_is_being_removed_stays(disk, partitio
     check_reopens(disk, partition)
 
 
-def test_with_a_batch_on_its_way_the_active_segment_stays(disk, partition):
+def test_active_segment_is_kept_while_it_has_a_pending_batch(disk, partition):
     ask = disk.append(partition, batch_of(b"on its way"))
     assert disk.move_log_start(partition, 7) is ErrorCode.NONE
 
@@ -122,7 +122,7 @@ def test_with_a_batch_on_its_way_the_active_segment_stays(disk, partition):
 
 
 @pytest.mark.parametrize("offset", [8, 100, -2])
-def test_an_offset_that_is_not_there_changes_nothing(disk, partition, offset):
+def test_out_of_range_offset_changes_nothing(disk, partition, offset):
     version = partition.table.version
     assert disk.move_log_start(partition, offset) is ErrorCode.OFFSET_OUT_OF_RANGE
     assert partition.log_start_offset == 0
@@ -130,7 +130,7 @@ def test_an_offset_that_is_not_there_changes_nothing(disk, partition, offset):
         assert partition.table.version == version
 
 
-def test_what_is_gone_already_takes_no_version(disk, partition):
+def test_offset_at_or_below_the_log_start_writes_no_version(disk, partition):
     disk.move_log_start(partition, 3)
     version = partition.table.version
     for offset in (0, 2, 3):
@@ -138,7 +138,7 @@ def test_what_is_gone_already_takes_no_version(disk, partition):
     assert (partition.table.version, partition.log_start_offset) == (version, 3)
 
 
-def test_several_removals_on_their_way_take_each_segment_once(disk, partition):
+def test_several_pending_removals_remove_each_segment_once(disk, partition):
     for offset in (2, 3, 4, 7):
         assert partition.move_log_start(offset) is ErrorCode.NONE
     told = []
@@ -150,7 +150,7 @@ def test_several_removals_on_their_way_take_each_segment_once(disk, partition):
     check_reopens(disk, partition)
 
 
-def test_a_removal_that_the_disk_refuses_has_not_happened(disk, partition):
+def test_failed_removal_is_rolled_back(disk, partition):
     disk.publish(partition)
     told = []
     partition.move_log_start(-1)
@@ -166,12 +166,12 @@ def test_a_removal_that_the_disk_refuses_has_not_happened(disk, partition):
     check_reopens(disk, partition)
 
 
-def test_a_stopped_partition_removes_nothing(disk, partition):
+def test_offline_partition_removes_nothing(disk, partition):
     partition.fail("for a test")
     assert partition.move_log_start(3) is ErrorCode.KAFKA_STORAGE_ERROR
 
 
-def test_times_are_looked_up_from_the_log_start_on(disk):
+def test_timestamp_lookup_begins_at_the_log_start(disk):
     partition = disk.make()
     for number in range(4):
         disk.commit(partition, batch_of(b"a", b"b", timestamp_ms=FIRST_MS + 10 - number))
@@ -212,17 +212,17 @@ SEGMENTS = [FakeSegment(10, 100, 1_000), FakeSegment(20, 100, 2_000), FakeSegmen
         (Retention(ms=500, bytes_max=100), 1_501, 20),
     ],
 )
-def test_retention_takes_whole_segments_from_the_front(retention, now_ms, start):
+def test_retention_removes_whole_segments_from_the_front(retention, now_ms, start):
     assert find_retained_start(SEGMENTS, retention, now_ms=now_ms) == start
 
 
-def test_a_segment_without_times_is_never_too_old_and_keeps_those_behind_it():
+def test_segment_without_timestamps_never_expires_and_keeps_later_ones():
     segments = [FakeSegment(10, 100, -1), *SEGMENTS[1:]]
 
     assert find_retained_start(segments, Retention(ms=0), now_ms=10**12) is None
 
 
-def test_retention_moves_the_log_start_to_a_segment(disk, partition):
+def test_retention_moves_the_log_start_to_a_segment_boundary(disk, partition):
     partition.apply_retention(Retention(bytes_max=partition.segments[-1].size + 1), now_ms=FIRST_MS)
     disk.run_round()
     disk.publish(partition)
@@ -232,7 +232,7 @@ def test_retention_moves_the_log_start_to_a_segment(disk, partition):
     check_reopens(disk, partition)
 
 
-def test_retention_of_all_empties_the_log(disk, partition):
+def test_retention_can_empty_the_log(disk, partition):
     for _ in range(2):
         partition.apply_retention(Retention(ms=0), now_ms=FIRST_MS + 1)
         disk.run_round()
@@ -252,7 +252,7 @@ def sweep(disk, partition, *, times=1):
         disk.publish(partition)
 
 
-def test_files_go_after_their_delay_and_behind_two_checkpoints(disk, partition):
+def test_files_are_deleted_after_the_delay_and_two_checkpoints(disk, partition):
     disk.move_log_start(partition, 4)
     sweep(disk, partition, times=5)
     assert len(logs_of(disk)) == 4
@@ -265,7 +265,7 @@ def test_files_go_after_their_delay_and_behind_two_checkpoints(disk, partition):
     check_reopens(disk, partition)
 
 
-def test_until_two_checkpoints_stand_the_older_one_still_gives_the_same(disk, partition):
+def test_older_checkpoint_still_recovers_the_state_after_a_sweep(disk, partition):
     disk.commit(partition, sequenced(1, 0, b"of a producer"))
     disk.publish(partition)
     disk.move_log_start(partition, -1)
@@ -279,7 +279,7 @@ def test_until_two_checkpoints_stand_the_older_one_still_gives_the_same(disk, pa
     assert state_of(disk.open()) == before
 
 
-def test_files_whose_time_had_not_come_go_after_the_next_start(disk, partition):
+def test_files_awaiting_deletion_are_deleted_after_a_restart(disk, partition):
     disk.move_log_start(partition, 4)
     disk.restart()
     partition = disk.open()
@@ -290,7 +290,7 @@ def test_files_whose_time_had_not_come_go_after_the_next_start(disk, partition):
     assert logs_of(disk) == segment_names(partition)
 
 
-def test_a_sweep_leaves_a_busy_partition_alone():
+def test_sweep_skips_a_partition_with_pending_writes():
     with DataDirectory(config=CONFIG, checkpoint_interval=1_000) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(5, size=40))
