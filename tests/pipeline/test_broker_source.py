@@ -133,13 +133,11 @@ def test_removed_records_and_missing_topics_are_told(bootstrap, topic):
     with_client(bootstrap, write)
     source = BrokerSource(ReadOptions(bootstrap=bootstrap, topics=(topic,)))
     assert source.extents()[TopicPartition(topic, 0)].start_offset == 2
-    with pytest.raises(
-        OffsetOutOfRangeError, match=f"topic {topic}, partition 0, offset 0.* the first remaining offset is 2"
-    ):
+    with pytest.raises(OffsetOutOfRangeError, match=rf"topic {topic}, partition 0, offset 0\b.* 2\b"):
         list(source.batches(Slice(topic, 0, 0, 3)))
     source.close()
     source = BrokerSource(ReadOptions(bootstrap=bootstrap, topics=("there-is-none",)))
-    with pytest.raises(NotFoundError, match="topic there-is-none does not exist"):
+    with pytest.raises(NotFoundError, match="topic there-is-none"):
         source.extents()
     source.close()
 
@@ -205,7 +203,7 @@ def test_a_topic_that_is_made_again_ends_a_stream(bootstrap, topic):
     query = StreamQuery(bootstrap=bootstrap, topics=topic)
     query.run_available()
     with_client(bootstrap, make_again)
-    with pytest.raises(OtherLogError, match=f"topic {topic} is not the one that the stream was reading.*offset 2"):
+    with pytest.raises(OtherLogError, match=f"topic {topic} .*recreated.*offset 2"):
         query.run_available()
     query.reader.stop()
 

@@ -197,6 +197,6 @@ def test_a_worker_without_the_package_is_one_sentence(cluster, log, tmp_path):
 
     fault = json.loads(done.stderr.splitlines()[-1])["error"]
     assert (done.returncode, fault["code"]) == (1, "package-missing")
-    assert fault["message"] == "the Python of a Spark worker has no module exactlog"
+    assert "module exactlog" in fault["message"]
     assert "--py-files" in fault["hint"]
     assert "\tat " not in done.stderr

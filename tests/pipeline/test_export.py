@@ -243,9 +243,9 @@ def test_json_values_are_parsed_and_corrupt_ones_are_kept(spark, kind, broker, w
     ("schema", "told"),
     [
         ("id NOPE", "id NOPE"),
-        ("", "names no field"),
-        ("_corrupt_record STRING", "names _corrupt_record"),
-        ("a STRUCT<b: ARRAY<VARCHAR(3)>>", r"is varchar\(3\)"),
+        ("", "no field"),
+        ("_corrupt_record STRING", "_corrupt_record"),
+        ("a STRUCT<b: ARRAY<VARCHAR(3)>>", r"varchar\(3\)"),
     ],
 )
 def test_invalid_value_schema_is_rejected(spark, kind, log, target, *, schema, told):
@@ -352,7 +352,7 @@ def test_deleted_unexported_records_are_reported(spark, kind, broker, writers, t
     for future in admin.delete_records([confluent_kafka.TopicPartition("orders", 0, 3)]).values():
         future.result(30)
 
-    with pytest.raises(RecordsLostError, match="topic orders, partition 0: offsets 2 to 2 were removed"):
+    with pytest.raises(RecordsLostError, match=r"topic orders, partition 0\b.* 2 to 2\b"):
         kind.run(spark, target=target, path=broker.data_dir)
     kind.run(spark, target=target, path=broker.data_dir, fail_on_data_loss=False)
     assert values(kind, target) == [b"a", b"b", b"d"]

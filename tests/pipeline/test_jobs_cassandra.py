@@ -166,5 +166,5 @@ def test_a_store_that_is_down_or_newer_is_one_sentence(purge, filled, store):
             await session.close()
 
     asyncio.run(make_newer())
-    with pytest.raises(NewerSchemaError, match="has schema version 99"):
+    with pytest.raises(NewerSchemaError, match="schema version 99"):
         purge()

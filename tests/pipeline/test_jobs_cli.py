@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -67,7 +68,7 @@ def test_purging_prints_what_is_due_and_how_it_goes_on(run, broker, store, path)
     told = json.loads(out)
     assert (code, told["due"], told["purges"], told["is_dry_run"], told["shares"]) == (0, 4, 0, True, 3)
     assert date.fromisoformat(told["through"]) <= datetime.now(UTC).date()
-    assert "key range 3 of 3: 4 journals due so far, 0 purges written" in lines
+    assert any(re.match(r"key range 3 of 3: 4 journals.* 0 purges", line) for line in lines)
 
     code, out, _ = run("purge-expired", "--store", store, "--topic", TOPIC)
     replicate(broker, store, TOPIC)

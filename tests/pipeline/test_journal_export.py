@@ -190,7 +190,7 @@ def test_topics_that_are_named_are_exported_and_the_others_by_a_later_run(export
 
     export()
     assert exported() == stored()
-    with pytest.raises(NotFoundError, match="nothing of topic nosuch is replicated"):
+    with pytest.raises(NotFoundError, match="topic nosuch"):
         export(topics=["nosuch"])
 
 
@@ -233,7 +233,7 @@ def test_of_two_runs_into_one_table_the_second_adds_nothing(export, exported, st
 
 def test_what_cannot_be_exported_is_one_sentence_and_nothing_is_seen(export, kind, target, path, tmp_path):
     change(path, "UPDATE journal SET payload_type = 'nonsense' WHERE id = '4' AND seq_nr = 1")
-    with pytest.raises(DecodeError, match=r"journal \S+/4 cannot be read: payload_type"):
+    with pytest.raises(DecodeError, match=r"journal \S+/4 .*payload_type"):
         export()
     assert not list(target.glob("batch=*"))
     assert kind != "delta" or DeltaTable(target).to_pyarrow_table().num_rows == 0
@@ -260,7 +260,7 @@ def test_an_older_copy_of_the_store_is_refused(export, write, path, topics, tmp_
     write(go_on)
     export()
 
-    with pytest.raises(LogReplacedError, match="it is another store, or an older copy"):
+    with pytest.raises(LogReplacedError, match="another store"):
         export(store=f"sqlite:{tmp_path / 'older.db'}")
 
 

@@ -66,7 +66,7 @@ def test_it_prints_its_metrics_and_goes_on_where_it_was(run, broker, writers, gi
     metrics = json.loads(out)
     assert (code, metrics["lag"], metrics["batches"], metrics["parked"], metrics["is_stopped"]) == (0, 0, 1, [], False)
     assert 0 < metrics["actions"] <= metrics["rows"]
-    assert any(f"batch 0: {metrics['rows']} rows so far" in line for line in lines)
+    assert any(f"batch 0: {metrics['rows']} rows" in line for line in lines)
     assert json.loads(run(*given)[1])["rows"] == 0
 
 

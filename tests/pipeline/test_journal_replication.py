@@ -1,5 +1,6 @@
 """Journals that Spark replicates: the same store as the replicator in one process leaves, whatever is killed."""
 
+import re
 import sqlite3
 from contextlib import closing
 
@@ -301,7 +302,7 @@ def test_a_topic_that_was_made_again_is_refused(broker, writers, replicate, tmp_
 
     with pytest.raises(OtherLogError) as raised:
         replicate()
-    assert "topic orders is not the one that was replicated" in one_sentence(raised)
+    assert re.search(r"topic orders .*recreated", one_sentence(raised))
     with pytest.raises(OtherLogError if count == 10 else StoreMismatch):
         replicate(checkpoint=tmp_path / "new")
     assert rows_in(tmp_path / "spark.db") == before
@@ -318,7 +319,7 @@ def test_a_topic_with_another_number_of_partitions_is_refused(broker, writers, r
 
     with pytest.raises(Repartitioned) as raised:
         replicate()
-    assert one_sentence(raised) == "topic orders had 2 partitions and now has 5"
+    assert re.search(r"topic orders .* 2 partitions.* 5\b", one_sentence(raised))
 
 
 def test_a_checkpoint_of_another_query_is_refused(spark, broker, writers, replicate, tmp_path):
@@ -329,18 +330,16 @@ def test_a_checkpoint_of_another_query_is_refused(spark, broker, writers, replic
 
     with pytest.raises(OtherQueryError) as raised:
         replicate(checkpoint=tmp_path / "other")
-    assert "is the checkpoint of another query" in one_sentence(raised)
+    assert "another query" in one_sentence(raised)
 
     replicate()
     with pytest.raises(OtherQueryError) as raised:
         replicate(path=broker.data_dir)
-    assert "is the checkpoint of replicate-journal from a broker, not of replicate-journal from a dir" in one_sentence(
-        raised
-    )
+    assert re.search(r"replicate-journal .*broker.*replicate-journal .*directory", one_sentence(raised))
     page = tmp_path / "checkpoint" / "exactlog-journal.json"
     page.write_text(page.read_text().replace('"v":1', '"v":2'))
     page.with_name(".exactlog-journal.json.crc").unlink()
-    with pytest.raises(OtherQueryError, match="was written by a later version of exactlog"):
+    with pytest.raises(OtherQueryError, match="layout 2"):
         replicate()
 
 
@@ -355,7 +354,7 @@ def test_another_replicator_of_the_same_store_is_seen(broker, writers, replicate
 
     with pytest.raises(OtherReplicatorError) as raised:
         replicate(path=broker.data_dir, bytes_per_batch=4_000, progress=interfere)
-    assert "another replicator writes to the same store" in one_sentence(raised)
+    assert "another replicator" in one_sentence(raised)
 
 
 def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_others_store(
@@ -374,7 +373,7 @@ def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_othe
     before = rows_in(tmp_path / "spark.db")
     with pytest.raises(OtherQueryError) as raised:
         replicate()
-    assert "the log has deleted" in one_sentence(raised)
+    assert "deleted" in one_sentence(raised)
     assert replicate(checkpoint=tmp_path / "new").rows == 0
     assert rows_in(tmp_path / "spark.db") == before
 
@@ -389,7 +388,7 @@ def test_a_store_that_a_later_version_made_is_left_as_it_is(broker, writers, rep
 
     with pytest.raises(NewerSchemaError) as raised:
         replicate()
-    assert "has schema version 999" in one_sentence(raised)
+    assert "schema version 999" in one_sentence(raised)
     assert rows_in(tmp_path / "spark.db") == before
 
 

@@ -192,7 +192,7 @@ def test_a_copy_prints_its_metrics_and_goes_on_where_it_was(run, broker, writer,
     metrics = json.loads(out)
     assert (code, metrics["rows"], metrics["batches"], metrics["lag"]) == (0, 50, 1, 0)
     assert metrics["versions"]["orders/0"] == 3
-    assert any("batch 0: 50 rows so far" in line for line in lines)
+    assert any("batch 0: 50 rows" in line for line in lines)
 
     writer.plain(b"50")
     assert json.loads(run("copy", *given)[1])["rows"] == 1
@@ -254,7 +254,7 @@ def test_a_copy_that_follows_ends_well_when_it_is_told_to(broker, writer, other,
         said = []
         for line in running.stderr:
             said.append(line)
-            if "batch 0: 2 rows so far" in line:
+            if "batch 0: 2 rows" in line:
                 running.send_signal(number)
         out = running.stdout.read()
 

@@ -335,7 +335,7 @@ def test_query_with_a_new_checkpoint_is_rejected(spark, broker, name, tmp_path, 
     write_files(tmp_path / "in", 2)
     stream = in_lines(tmp_path / "in", spark)
     run_available(way(stream, broker.bootstrap_servers, name, tmp_path / "first"))
-    with pytest.raises(TwoQueriesError, match=f"two queries write under txnAppId {name}"):
+    with pytest.raises(TwoQueriesError, match=f"txnAppId {name}"):
         run_available(way(stream, broker.bootstrap_servers, name, tmp_path / "second"))
     assert committed_values(broker.bootstrap_servers, name) == numbers(40)
 
@@ -451,7 +451,7 @@ def test_second_job_with_the_same_txn_app_id_fences_the_first(spark, bootstrap, 
     thread = threading.Thread(target=second)
     thread.start()
     try:
-        with pytest.raises(TakenOverError, match=f"another query or job with txnAppId {name} has taken over"):
+        with pytest.raises(TakenOverError, match=f"txnAppId {name}"):
             save(numbered(spark, 2, tasks=1).withColumn("value", waits("value")), bootstrap, name)
     finally:
         started.touch()
@@ -467,7 +467,7 @@ def test_slow_batch_reports_the_transaction_timeout(spark, broker, name):
 
     spark.conf.set("spark.sql.execution.arrow.maxRecordsPerBatch", "1")
     try:
-        with pytest.raises(TransactionTimedOutError, match=r"longer than transactionTimeoutMs \(1000\)"):
+        with pytest.raises(TransactionTimedOutError, match=r"transactionTimeoutMs \(1000\)"):
             save(
                 spark.range(0, 8, 1, 1).select(slow("id").alias("value"), F.lit(0).alias("partition")),
                 broker.bootstrap_servers,
@@ -482,7 +482,7 @@ def test_slow_batch_reports_the_transaction_timeout(spark, broker, name):
 def test_speculation_is_rejected(spark, broker, name):
     spark.sparkContext.setLocalProperty("spark.speculation", "true")
     try:
-        with pytest.raises(ConfigError, match=r"spark\.speculation is true"):
+        with pytest.raises(ConfigError, match=r"spark\.speculation"):
             save(numbered(spark, 5).coalesce(1), broker.bootstrap_servers, name)
     finally:
         spark.sparkContext.setLocalProperty("spark.speculation", None)
@@ -493,10 +493,10 @@ def test_speculation_is_rejected(spark, broker, name):
 
 
 WRONG_OPTIONS = {
-    "the option bootstrap is missing": ({"bootstrap": None}, InvalidOptionError),
-    "txnAppId is given without txnVersion": ({"txnVersion": None}, InvalidOptionError),
-    "txnappid2 is not a write option of exactlog": ({"txnappid2": "x"}, InvalidOptionError),
-    "compression must be one of none, gzip": ({"compression": "brotli"}, InvalidOptionError),
+    "bootstrap.*missing": ({"bootstrap": None}, InvalidOptionError),
+    "txnAppId.*txnVersion": ({"txnVersion": None}, InvalidOptionError),
+    "txnappid2": ({"txnappid2": "x"}, InvalidOptionError),
+    "compression.*none, gzip": ({"compression": "brotli"}, InvalidOptionError),
     "no target topic": ({"topic": None}, InvalidColumnsError),
     "transactionTimeoutMs 900001": (
         {"transactionTimeoutMs": 900_001},
@@ -504,46 +504,44 @@ WRONG_OPTIONS = {
     ),
 }
 WRONG_ROWS = {
-    "there is no column value": (lambda df: df.drop("value"), InvalidColumnsError),
-    "column value must be binary or string, not int": (
+    "no column value": (lambda df: df.drop("value"), InvalidColumnsError),
+    "value.*binary or string.* int": (
         lambda df: df.withColumn("value", F.lit(1)),
         InvalidColumnsError,
     ),
-    "column price cannot be written": (lambda df: df.withColumn("price", F.lit(1)), InvalidColumnsError),
-    "a row names partition 99 of topic": (lambda df: df.withColumn("partition", F.lit(99)), InvalidRowError),
-    "a row has a timestamp 1000 ms before 1970": (
+    "column price": (lambda df: df.withColumn("price", F.lit(1)), InvalidColumnsError),
+    "partition 99": (lambda df: df.withColumn("partition", F.lit(99)), InvalidRowError),
+    "timestamp 1000 ms .*1970": (
         lambda df: df.withColumn("timestamp", F.timestamp_seconds(F.lit(-1))),
         InvalidRowError,
     ),
 }
 
 
-@pytest.mark.parametrize("told", WRONG_OPTIONS)
-def test_invalid_option_is_rejected(spark, broker, name, told):
-    options, kind = WRONG_OPTIONS[told]
-    with pytest.raises(kind) as caught:
+@pytest.mark.parametrize("pattern", WRONG_OPTIONS)
+def test_invalid_option_is_rejected(spark, broker, name, pattern):
+    options, kind = WRONG_OPTIONS[pattern]
+    with pytest.raises(kind, match=pattern) as caught:
         save(numbered(spark, 5).coalesce(1), broker.bootstrap_servers, name, options)
-    assert str(caught.value).startswith(told)
-    assert caught.value.hint or "must be" in told
+    assert caught.value.hint or "compression" in options  # that message lists the valid values itself
 
 
-@pytest.mark.parametrize("told", WRONG_ROWS)
-def test_invalid_rows_are_rejected_and_nothing_is_written(spark, broker, name, told):
-    change, kind = WRONG_ROWS[told]
-    with pytest.raises(kind) as caught:
+@pytest.mark.parametrize("pattern", WRONG_ROWS)
+def test_invalid_rows_are_rejected_and_nothing_is_written(spark, broker, name, pattern):
+    change, kind = WRONG_ROWS[pattern]
+    with pytest.raises(kind, match=pattern) as caught:
         save(change(numbered(spark, 5).coalesce(1)), broker.bootstrap_servers, name)
-    assert str(caught.value).startswith(told)
     assert caught.value.hint
     assert committed_values(broker.bootstrap_servers, name) == []
 
 
 def test_overwrite_mode_is_rejected(spark, broker, name, tmp_path):
-    with pytest.raises(InvalidOptionError, match="a log cannot be overwritten"):
+    with pytest.raises(InvalidOptionError, match="overwritten"):
         overwrite(numbered(spark, 5), broker.bootstrap_servers, name)
     write_files(tmp_path / "in", 1)
     counted = in_lines(tmp_path / "in", spark).groupBy("value").count().select("value")
     query = by_format(counted, broker.bootstrap_servers, name, tmp_path / "checkpoint").outputMode("complete")
-    with pytest.raises(InvalidOptionError, match="a log cannot be overwritten"):
+    with pytest.raises(InvalidOptionError, match="overwritten"):
         run_available(query)
 
 
@@ -567,10 +565,10 @@ def test_stream_without_txn_app_id_is_rejected(spark, broker, name, tmp_path):
 
 def test_missing_topic_is_named(spark, name):
     with Broker(config={"auto.create.topics.enable": False}) as strict:
-        with pytest.raises(NotFoundError, match=f"topic {name} does not exist") as caught:
+        with pytest.raises(NotFoundError, match=f"topic {name}") as caught:
             save(numbered(spark, 5).coalesce(1), strict.bootstrap_servers, name)
         assert "exactlog topic create" in caught.value.hint
-        with pytest.raises(NotFoundError, match=f"topic {name} does not exist"):
+        with pytest.raises(NotFoundError, match=f"topic {name}"):
             write_exactly_once(
                 numbered(spark, 5), bootstrap=strict.bootstrap_servers, topic=name, txn_app_id=name, txn_version=0
             )

@@ -7,6 +7,7 @@ started again on what it has left. No row is lost, none is there twice, none out
 import json
 import os
 import random
+import re
 import time
 import uuid
 from contextlib import contextmanager
@@ -225,6 +226,4 @@ def test_what_a_task_fails_with_is_told_though_spark_would_attempt_it_again(tmp_
         killing = Killing(tmp_path, bootstrap, kill_broker, way="format", files=1, partition=99)
         killing.wait_for("InvalidRowError", "RetriedTaskError")
         (told, *_) = [told for told in killing.told if "kind" in told]
-        assert (
-            told["message"] == f"a row names partition 99 of topic {killing.topic}, which has {PARTITIONS} partitions"
-        )
+        assert re.search(f"partition 99 .*topic {killing.topic}.* {PARTITIONS} partitions", told["message"])

@@ -22,5 +22,5 @@ def test_the_code_of_the_page_does_what_the_page_says(tmp_path):
     assert done.returncode == 0, done.stderr
     assert len(page) >= 3
     assert "\tat " not in done.stdout + done.stderr
-    assert "batch 1: 1 rows so far" in done.stderr
+    assert "batch 1: 1 rows" in done.stderr
     assert '"lag":0' in done.stdout

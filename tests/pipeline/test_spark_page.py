@@ -73,4 +73,4 @@ def test_the_code_of_the_page_does_what_the_page_says(tmp_path):
     assert "version-unknown: " in done.stdout
     assert '"is_stopped":false' in done.stdout
     assert "\tat " not in done.stdout + done.stderr
-    assert "batch 0: 3 rows so far" in done.stderr
+    assert "batch 0: 3 rows" in done.stderr

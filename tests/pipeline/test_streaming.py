@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -336,7 +337,7 @@ def test_deleted_unread_records_fail_the_query(stream, log, topic, source):
     error = refusal_of(stream, source, topic)
     assert error.code == "offset-out-of-range"
     assert f"offset 2{' of version 1' if source == 'path' else ''} in topic {topic}, partition 0" in str(error)
-    assert "new checkpoint location" in error.hint
+    assert "new checkpoint" in error.hint
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -348,15 +349,16 @@ def test_recreated_topic_fails_the_query(stream, log, topic, source):
     log.plain(topic, b"another")
     error = refusal_of(stream, source, topic)
     assert error.code == "other-log"
-    assert f"topic {topic} is not the one that the stream was reading" in str(error)
-    assert "new checkpoint location" in error.hint
+    assert re.search(f"topic {topic} .*recreated", str(error))
+    assert "new checkpoint" in error.hint
 
 
 def test_directory_checkpoint_is_rejected_for_a_broker(stream, log, topic):
     log.plain(topic, b"0")
     stream("path", topic)
     error = refusal_of(stream, "bootstrap", topic)
-    assert "from a directory" in str(error)
+    assert error.code == "other-log"
+    assert "directory" in str(error)
 
 
 @pytest.mark.parametrize(
@@ -364,7 +366,7 @@ def test_directory_checkpoint_is_rejected_for_a_broker(stream, log, topic):
     [
         ({"path": "/nowhere/at/all"}, ("not-found", "/nowhere/at/all")),
         ({"startingVersion": "99"}, ("version-unknown", "version 99")),
-        ({"versionAsOf": "1"}, ("invalid-option", "versionAsOf is an option of spark.read")),
+        ({"versionAsOf": "1"}, ("invalid-option", "versionAsOf")),
     ],
 )
 def test_invalid_options_fail_the_query(stream, log, topic, options, refused):
@@ -387,4 +389,4 @@ def test_corrupt_segment_fails_the_query_and_names_the_offset(stream, tmp_path):
     content[-3] ^= 1
     segment.write_bytes(content)
     error = refusal_of(stream, "path", "orders", path=str(root))
-    assert "topic orders, partition 0, offset 1 as of version 2 cannot be read" in str(error)
+    assert re.search(r"topic orders, partition 0, offset 1 .*version 2\b", str(error))

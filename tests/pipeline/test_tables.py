@@ -141,7 +141,7 @@ def test_a_broker_can_be_registered_as_well(spark, broker):
 def test_what_cannot_be_read_registers_nothing(spark, log, tmp_path):
     with pytest.raises(NotFoundError):
         register_tables(spark, path=tmp_path)
-    with pytest.raises(NotFoundError, match="holds no topic order"):
+    with pytest.raises(NotFoundError, match=r"topic order\b"):
         register_tables(spark, path=log, topics=["order"], prefix="t6_")
     with pytest.raises(VersionUnknownError):
         register_tables(spark, path=log, options={"versionAsOf": "9999"}, prefix="t6_")

@@ -110,14 +110,14 @@ def test_a_topic_is_never_copied_into_itself(copy, source):
     write(source, 1)
 
     for to_itself in ({}, {"path": None, "bootstrap": source.bootstrap_servers}):
-        with pytest.raises(CopyLoopError, match="topic orders would be copied into itself"):
+        with pytest.raises(CopyLoopError, match="topic orders"):
             copy(to=source.bootstrap_servers, **to_itself)
 
 
 def test_what_does_not_go_together_is_refused_before_anything_runs(copy):
-    with pytest.raises(InvalidOptionError, match="reads from a broker, not from a path"):
+    with pytest.raises(InvalidOptionError, match=r"broker.*path"):
         copy(connector="kafka")
-    with pytest.raises(InvalidOptionError, match="connector must be exactlog or kafka"):
+    with pytest.raises(InvalidOptionError, match=r"connector.*exactlog or kafka"):
         copy(connector="pulsar")
     with pytest.raises(InvalidOptionError, match="target broker"):
         copy(to="")

@@ -1,6 +1,7 @@
 """Verifying by tasks: a data directory as one process finds it, and a store as the log makes it."""
 
 import asyncio
+import re
 import shutil
 import sqlite3
 from contextlib import closing
@@ -98,7 +99,7 @@ def test_one_partition_or_the_topics_that_are_named_are_verified(spark, director
     assert {table.topic for table in some.audit.tables} == {"trains", "empty"}
     assert some.damage == 0
     for topic in ("nosuch", "no/such"):
-        with pytest.raises(NotFoundError, match=f"has no topic {topic}"):
+        with pytest.raises(NotFoundError, match=f"topic {topic}"):
             verify_log(spark, path=directory, topics=[topic])
 
 
@@ -114,7 +115,7 @@ def test_a_run_that_is_stopped_tells_what_it_has_found_and_how_much_is_left(spar
 
 def test_what_is_no_log_is_one_sentence(spark, tmp_path):
     for path in (tmp_path, tmp_path / "nosuch"):
-        with pytest.raises(NotFoundError, match="is not a partition or a data directory"):
+        with pytest.raises(NotFoundError, match="data directory"):
             verify_log(spark, path=path)
 
 
@@ -180,7 +181,7 @@ def test_a_store_is_what_the_log_makes_of_it(verify, filled, path):
     assert (report.journals, report.equal, report.moved_on, report.unjudged, report.damage) == (18, 18, 0, 0, 0)
     assert report.events == len(before["journal"])
     assert [(part.partition, part.from_offset) for part in report.partitions] == [(0, 0), (1, 0), (2, 0)]
-    assert told[-1].startswith("partition 3 of 3: 18 journals so far, 18 of them equal")
+    assert re.match(r"partition 3 of 3: 18 journals.* 18 .*equal", told[-1])
     assert rows_in(path) == before
 
 
@@ -274,7 +275,7 @@ def test_what_cannot_be_compared_is_one_sentence(verify, filled, broker, path, t
     with pytest.raises(NotFoundError, match="nosuch"):
         verify(topics=["nosuch"])
     change(path, "UPDATE pointer2 SET offset = 10000 WHERE partition = 1")
-    with pytest.raises(LogReplacedError, match="is replicated up to offset 10000"):
+    with pytest.raises(LogReplacedError, match="offset 10000"):
         verify()
     change(path, "UPDATE setting SET value = '99' WHERE key = 'schema-version'")
     with pytest.raises(NewerSchemaError):

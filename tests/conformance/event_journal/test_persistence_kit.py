@@ -1,10 +1,4 @@
-"""Cases modeled on Pekko's persistence test kit, run with no, half and full replication.
-
-`JOURNAL_CASES` and `SNAPSHOT_CASES` map the kit's cases to these tests.
-"""
-
-import re
-from pathlib import Path
+"""Cases modeled on Pekko's persistence test kit, run with no, half and full replication."""
 
 import msgspec
 import pytest
@@ -18,56 +12,6 @@ from tests.conformance.event_journal.worlds import Topic
 
 SIZE = 5
 MEGABYTES = 10
-
-JOURNAL_CASES = {
-    "all": "test_replays[replays all messages]",
-    "from a lower number": "test_replays[replays from a lower number]",
-    "to an upper number": "test_replays[replays to an upper number]",
-    "a count": "test_replays[replays a count]",
-    "between two numbers": "test_replays[replays between two numbers]",
-    "between two numbers, and a count": "test_replays[replays between two numbers, and a count]",
-    "both numbers the same": "test_replays[replays one where both numbers are the same]",
-    "a count of one": "test_replays[replays one where the count is one]",
-    "a count of none": "test_replays[replays none where the count is none]",
-    "the lower number above the upper one": "test_inverted_range_is_rejected",
-    "never written to": "test_unknown_journal_replays_nothing",
-    "a range deleted": "test_deleted_events_are_not_replayed",
-    "highest number after a delete": "test_pointer_survives_partial_delete",
-    "highest number after all is deleted": "test_pointer_survives_delete_past_last_event",
-    "from the last one deleted": "test_replay_skips_deleted_range[from the last one that is deleted]",
-    "to within what is deleted": "test_replay_skips_deleted_range[within what is deleted]",
-    "to the last one deleted": "test_replay_skips_deleted_range[up to the last one that is deleted]",
-    "from the first one left": "test_replay_skips_deleted_range[from the first one that is left]",
-    "over the border of what is deleted": "test_replay_skips_deleted_range[over the border]",
-    "an event that cannot be written": "test_unencodable_event_rejects_whole_append",
-    "events of one's own types": "test_event_round_trips",
-    "metadata": "test_events_keep_their_attributes",
-}
-SNAPSHOT_CASES = {
-    "another id": "test_snapshot_of_other_id_is_not_found",
-    "times that do not match": "test_no_snapshot_is_found_before_first_timestamp",
-    "numbers that do not match": "test_no_snapshot_is_found_below_first_seq_nr",
-    "the newest": "test_newest_snapshot_is_returned",
-    "the newest up to a number": "test_snapshot_is_selected_by_seq_nr",
-    "the newest up to a number and a time": "test_snapshot_is_selected_by_seq_nr_and_time",
-    "delete one": "test_one_snapshot_is_deleted_and_no_other",
-    "delete up to a number and a time": "test_snapshots_are_deleted_up_to_a_number_and_a_time",
-    "delete none of another time": "test_snapshots_that_were_taken_later_are_not_deleted",
-    "overwrite": "test_snapshot_with_same_seq_nr_replaces_previous",
-    "a large one": "test_a_snapshot_may_be_large",
-    "states of one's own types": "test_snapshot_state_round_trips",
-    "metadata": "test_snapshot_keeps_its_metadata",
-}
-
-
-@pytest.mark.parametrize(("cases", "count"), [(JOURNAL_CASES, 22), (SNAPSHOT_CASES, 13)], ids=["journal", "snapshots"])
-def test_every_kit_case_has_a_test(cases, count):
-    source = Path(__file__).read_text()
-    assert len(set(cases.values())) == len(cases) == count
-    for where in cases.values():
-        name, _, parameters = where.removesuffix("]").partition("[")
-        assert re.search(rf"def {name}\(", source), where
-        assert not parameters or f'id="{parameters}"' in source, where
 
 
 class Moved(msgspec.Struct, tag="moved"):

@@ -63,7 +63,7 @@ async def test_new_process_detects_added_partitions(broker, log_url, before, aft
                 anext(journal.read()),
                 anext(journal.read_replicated()),
             ):
-                with pytest.raises(Repartitioned, match=f"has {after} partitions"):
+                with pytest.raises(Repartitioned, match=f" {after} partitions"):
                     await ask
     assert await ends(log_url, topic, after) == was  # nothing was written where it does not belong
 
@@ -74,7 +74,7 @@ async def test_running_process_detects_added_partitions_after_metadata_refresh(b
         await journals[topic, "a"].append(["a"])
         await grow(log_url, topic, 2)
         journals.parts.client._cluster.forget(topic)
-        with pytest.raises(Repartitioned, match="had 1 partitions and now has 2"):
+        with pytest.raises(Repartitioned, match=r" 1 partitions.* 2"):
             await journals[topic, "a"].pointer()
 
 

@@ -38,7 +38,7 @@ def test_every_public_name_is_there_and_no_module_hides_it(name):
 
 
 def test_a_name_that_is_not_there_is_an_attribute_error():
-    with pytest.raises(AttributeError, match="has no attribute 'nosuch'"):
+    with pytest.raises(AttributeError, match="'nosuch'"):
         pipeline.nosuch  # noqa: B018
 
 

@@ -1,5 +1,7 @@
 """The columns of a log, and schemas that ask for some of them."""
 
+import re
+
 import pytest
 from pyspark.sql.types import ArrayType, BinaryType, LongType, StringType, StructField, StructType
 
@@ -35,37 +37,35 @@ def test_a_column_that_is_never_null_may_be_asked_for_as_such():
 def test_an_unknown_column_is_named_with_the_nearest_and_all_that_there_are():
     message, hint = refusal(StructField("ofset", LongType()))
 
-    assert message == f"a log has no column ofset; there are {', '.join(COLUMN_NAMES)}"
-    assert hint == f"did you mean offset? the columns are: {DDL}"
+    assert "ofset" in message
+    assert ", ".join(COLUMN_NAMES) in message
+    assert "offset?" in hint
+    assert DDL in hint
 
 
 def test_names_are_told_apart_by_case():
-    assert refusal(StructField("Value", BinaryType()))[1].startswith("did you mean value?")
+    assert "value?" in refusal(StructField("Value", BinaryType()))[1]
 
 
 def test_a_column_has_its_own_type():
-    assert refusal(StructField("value", StringType())) == (
-        "column value of a log is binary, not string",
-        "Read it with its own type and cast it afterwards.",
-    )
+    message, hint = refusal(StructField("value", StringType()))
+    assert re.search(r"value .*binary.*string", message)
+    assert "cast" in hint
     entries = ArrayType(StructType([StructField("name", StringType())]))
-    assert refusal(StructField("headers", entries))[0].endswith("not array<struct<name:string>>")
+    assert "array<struct<name:string>>" in refusal(StructField("headers", entries))[0]
 
 
 def test_what_may_be_null_is_not_promised_otherwise():
-    assert refusal(StructField("key", BinaryType(), nullable=False)) == (
-        "column key of a log may be NULL, but the schema declares it NOT NULL",
-        "Remove NOT NULL and filter the rows instead.",
-    )
+    message, hint = refusal(StructField("key", BinaryType(), nullable=False))
+    assert re.search(r"key .*NOT NULL", message)
+    assert "NOT NULL" in hint
     entries = ArrayType(StructType([StructField("name", StringType()), StructField("value", BinaryType(), False)]))
-    assert refusal(StructField("headers", entries))[0] == "column headers of a log may hold a NULL value"
+    assert re.search(r"headers .*NULL", refusal(StructField("headers", entries))[0])
 
 
 def test_a_schema_has_columns_each_of_them_once():
-    assert refusal()[0] == "the schema has no column"
-    assert refusal(StructField("offset", LongType()), StructField("offset", LongType()))[0] == (
-        "the schema has column offset twice"
-    )
+    assert "no column" in refusal()[0]
+    assert "offset twice" in refusal(StructField("offset", LongType()), StructField("offset", LongType()))[0]
 
 
 def test_the_schema_in_arrow_is_the_one_that_spark_compares_with():

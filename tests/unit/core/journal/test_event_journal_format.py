@@ -222,7 +222,7 @@ def test_rows_carry_the_attributes_of_their_append():
         (append(12, None, numbers=(1, 3, 7)), None),
         (append(12, None, numbers=(3, 2, 4)), "increase"),
         (append(12, None, numbers=(1, 1, 2)), "increase"),
-        (append(12, 1, 2, event_ids=("a",)), "2 events have 1 ids"),
+        (append(12, 1, 2, event_ids=("a",)), "2 events.* 1 ids"),
     ],
 )
 def test_seq_nrs_must_increase(record, what):

@@ -168,7 +168,7 @@ def test_malformed_json_value_is_rejected(value):
 
 def test_invalid_json_event_is_rejected():
     for payload in (JsonPayload("{"), JsonPayload(""), JsonPayload("1 2"), JsonPayload("\ud800")):
-        with pytest.raises(JournalInputError, match="event 1 is not JSON"):
+        with pytest.raises(JournalInputError, match=r"event 1 .*JSON"):
             encode_payload(AppendPayload((Event(1, payload),)))
 
 

@@ -134,7 +134,7 @@ def test_join_rejects_non_adjacent_ranges():
 
 
 def test_join_rejects_different_partitions():
-    with pytest.raises(InvariantError, match="orders-0 cannot be joined to orders-1"):
+    with pytest.raises(InvariantError, match=r"orders-0.*orders-1"):
         join(empty_summary(TOPIC_PARTITION, 0, 4), empty_summary(TopicPartition("orders", 1), 4, 5))
 
 

@@ -69,9 +69,9 @@ def test_rows_carry_the_attributes_of_their_append():
         ([NewEvent(seq_nr=7), NewEvent(seq_nr=7)], "number 7"),
         ([NewEvent(seq_nr=0)], "not 0"),
         ([NewEvent(seq_nr=SEQ_NR_MAX), NewEvent()], "9223372036854775807"),
-        ([NewEvent(event_id="a"), NewEvent()], "1 of 2 events have an id"),
-        ([NewEvent(event_id="a"), NewEvent(event_id="a")], "the same id"),
-        ([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("{"))], "event 7 is not JSON"),
+        ([NewEvent(event_id="a"), NewEvent()], "1 of 2"),
+        ([NewEvent(event_id="a"), NewEvent(event_id="a")], "same id"),
+        ([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("{"))], "event 7 .*JSON"),
     ],
 )
 def test_invalid_append_is_rejected(events, what):
@@ -89,7 +89,7 @@ def test_delete_is_capped_at_last_event():
 
 def test_delete_of_missing_journal_is_none():
     assert new_delete(3, state=None) is None
-    with pytest.raises(JournalInputError, match="the number to delete to"):
+    with pytest.raises(JournalInputError, match=r"delete.* 0"):
         new_delete(0, state=None)
 
 

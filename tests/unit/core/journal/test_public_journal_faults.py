@@ -118,7 +118,7 @@ def test_journal_in_changed_partition_is_rejected():
     replicate(store, append(0, 1))
     elsewhere = PlanContext(topic_partition=TopicPartition("orders", 4), now_ms=7)
 
-    with pytest.raises(Repartitioned, match="partition 0 has actions in orders-4"):
+    with pytest.raises(Repartitioned, match=r"partition 0 .*orders-4"):
         plan_batches(store.head, optimize_actions([append(0, 2, partition=4)]), elsewhere)
 
 

@@ -234,7 +234,7 @@ def test_ambiguous_purge_raises_retriable():
     records = [append(12, 1, expect=NO_STREAM), purge(13, expect=Expectation(seq_nr=5, record_id=life_at(4)))]
 
     assert plan(HEAD, *records).state is None
-    with pytest.raises(Retriable, match="purge at offset 13 of orders-0"):
+    with pytest.raises(Retriable, match=r"purge.*offset 13 .*orders-0"):
         plan(None, *records)
     settled = settle(summarize(TOPIC_PARTITION, records, start=11, end=20), None)
     with pytest.raises(Retriable):

@@ -14,7 +14,7 @@ from exactlog.core.journal.payload import TextPayload
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
-from exactlog.journal import Journals
+from exactlog.journal import Conflict, Journals
 from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.replication import partition_replicator
 from exactlog.journal.replication.partition_replicator import ActionApplier, PartitionReplicator
@@ -190,7 +190,7 @@ async def test_new_store_fills_despite_committed_group_offsets(journals, log_url
 async def test_an_append_whose_expectation_failed_is_not_replicated(journals, log_url, store, topic):
     journal = journals[topic, "a"]
     await journal.append(["1"])
-    with pytest.raises(Exception, match="expected"):
+    with pytest.raises(Conflict):
         await journal.append(["x"], 7)
     last = await journal.append(["2"])
     async with replicating(log_url, store, topic) as replicator:

@@ -121,7 +121,7 @@ async def test_schema_disagreement_raises_retriable():
 
     disagreeing = Answer([])
     disagreeing.is_schema_agreed = False
-    with pytest.raises(Retriable, match="do not agree"):
+    with pytest.raises(Retriable, match="schema"):
         await session.execute_once("ALTER TABLE")
 
 

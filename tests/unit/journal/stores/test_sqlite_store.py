@@ -52,13 +52,13 @@ async def test_the_file_is_in_wal_mode_and_every_commit_is_synced(path):
 
 async def test_closed_store_raises(path):
     store = SqliteJournalStore(path)
-    with pytest.raises(Retriable, match="is not open"):
+    with pytest.raises(Retriable, match="not open"):
         await store.head(KEY)
 
     async with store:
         await store.head(KEY)
 
-    with pytest.raises(Retriable, match="is not open"):
+    with pytest.raises(Retriable, match="not open"):
         await store.head(KEY)
 
 

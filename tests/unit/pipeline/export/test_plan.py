@@ -59,7 +59,7 @@ def test_an_empty_partition_has_nothing_to_export():
 
 @pytest.mark.parametrize("extent", [Extent(0, 9, version=7), Extent(0, 30, version=3)], ids=["shorter", "older"])
 def test_log_shorter_than_the_export_is_rejected(extent):
-    with pytest.raises(LogReplacedError, match=r"topic orders, partition 1: the log ends at offset \d+ at version \d,"):
+    with pytest.raises(LogReplacedError, match=r"topic orders, partition 1:.* offset \d+ .*version \d\b"):
         remaining(extent, ExportedUpTo(10, 4))
 
 
@@ -74,7 +74,7 @@ def test_requested_older_version_needs_no_export():
 
 
 def test_deleted_unexported_records_are_named():
-    with pytest.raises(RecordsLostError, match="partition 1: offsets 10 to 14 were removed before"):
+    with pytest.raises(RecordsLostError, match=r"partition 1\b.* 10 to 14\b"):
         remaining(Extent(15, 20), ExportedUpTo(10))
 
 

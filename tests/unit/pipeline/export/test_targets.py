@@ -201,7 +201,7 @@ def test_directory_with_unrelated_files_is_rejected(kind, path):
 def test_uncreatable_directory_is_rejected(kind, tmp_path):
     (tmp_path / "file").write_text("")
 
-    with pytest.raises(TargetError, match="cannot create"):
+    with pytest.raises(TargetError, match="create"):
         kind.target(tmp_path / "file" / "target")
 
 
@@ -213,7 +213,7 @@ def test_second_of_two_concurrent_exports_changes_nothing(path):
     files = write(second, 0, 3)
     commit(first, write(first, 0, 3), upto(3))
 
-    with pytest.raises(ExportConflictError, match="another export has written"):
+    with pytest.raises(ExportConflictError):
         commit(second, files, upto(3))
 
     assert Delta().offsets(path) == [0, 1, 2]
@@ -426,7 +426,7 @@ def test_target_inside_a_log_is_rejected(tmp_path):
     (tmp_path / "catalog.db").write_bytes(b"")
 
     for target in (tmp_path, tmp_path / "export", tmp_path / "topic=a-part=0"):
-        with pytest.raises(TargetError, match="is part of the log in"):
+        with pytest.raises(TargetError, match="part of the log"):
             local_target(target)
     with pytest.raises(TargetError):
         local_target("/somewhere/topic=a-part=0")

@@ -309,7 +309,7 @@ def test_what_is_not_right_is_refused_where_the_reader_of_single_records_refuses
         rows = rows if in_order else None
 
     if rows is None:
-        with pytest.raises(DamageError, match=r"topic orders, partition 3, offset \d+ as of version 7 cannot be read"):
+        with pytest.raises(DamageError, match=r"topic orders, partition 3, offset \d+ .*version 7\b"):
             rows_of(broken)
     else:
         assert rows_of(broken) == rows
@@ -381,12 +381,11 @@ def test_the_first_offset_that_cannot_be_read_is_named():
     bad = plain_batch(3, base_offset=43)
     bad = msgspec.structs.replace(bad, records=bad.records[:-1])
 
-    with pytest.raises(DamageError) as caught:
+    with pytest.raises(
+        DamageError, match=r"topic orders, partition 3, offset 45 .*version 7\b.*record 2 of 3"
+    ) as caught:
         rows_of([good, bad])
 
-    assert str(caught.value).startswith(
-        "topic orders, partition 3, offset 45 as of version 7 cannot be read: the batch ends inside record 2 of 3"
-    )
     assert "exactlog log verify" in caught.value.hint
 
 
@@ -394,5 +393,5 @@ def test_the_first_offset_that_cannot_be_read_is_named():
 def test_offsets_that_are_not_those_of_the_header_are_damage(deltas):
     found = gapped(10, deltas, last=3)
 
-    with pytest.raises(DamageError, match=r"offset 1\d as of version 7 cannot be read: a record has offset"):
+    with pytest.raises(DamageError, match=r"offset 1\d .*version 7\b.*record.* offset"):
         rows_of([found])

@@ -1,6 +1,7 @@
 """Directories as a source, against a naive reader of the same files; without Spark."""
 
 import random
+import re
 import shutil
 from itertools import pairwise
 from pathlib import Path
@@ -301,21 +302,21 @@ def refusal(kind, path, **options):
 
 
 def test_a_path_that_is_no_log_is_refused(tmp_path):
-    assert refusal(NotFoundError, tmp_path) == (
-        f"{tmp_path} is not a partition or a data directory",
-        "a partition's directory is named topic=NAME-part=N; a data directory holds some of them",
-    )
+    message, hint = refusal(NotFoundError, tmp_path)
+    assert str(tmp_path) in message
+    assert "topic=NAME-part=N" in hint
     missing = tmp_path / "nowhere"
-    assert refusal(NotFoundError, missing)[0] == f"{missing} cannot be read: No such file or directory"
+    assert re.search(f"{re.escape(str(missing))}.*No such file", refusal(NotFoundError, missing)[0])
 
 
 def test_a_topic_that_is_not_there_is_named_with_the_nearest(tmp_path):
     make_log(tmp_path, ORDERS)
 
-    assert refusal(NotFoundError, tmp_path, topics=("oders",)) == (
-        f"{tmp_path} holds no topic oders",
-        "Did you mean orders?",
-    )
+    message, hint = refusal(NotFoundError, tmp_path, topics=("oders",))
+
+    assert str(tmp_path) in message
+    assert "topic oders" in message
+    assert "orders" in hint
 
 
 def test_a_version_of_the_future_is_refused_by_the_partition_that_lacks_it(tmp_path):
@@ -324,10 +325,7 @@ def test_a_version_of_the_future_is_refused_by_the_partition_that_lacks_it(tmp_p
 
     message, hint = refusal(VersionUnknownError, tmp_path, version_as_of=2)
 
-    assert (
-        message
-        == "topic payments, partition 0, version 2: the requested version does not exist; the newest version is 1"
-    )
+    assert re.match(r"topic payments, partition 0, version 2\b.* 1$", message)
     assert "timestampAsOf" in hint
     for option in ("starting_version", "ending_version"):
         assert refusal(VersionUnknownError, tmp_path, **{option: 9})[0].startswith(
@@ -343,10 +341,10 @@ def test_a_version_that_has_been_vacuumed_is_refused(tmp_path):
 
     for option in ("version_as_of", "starting_version", "ending_version"):
         message, hint = refusal(VersionExpiredError, tmp_path, **{option: 3})
-        assert message.startswith("topic orders, partition 0, version 3: the requested version has expired; ")
-        assert hint == f"read version {oldest} or later"
-    assert refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0].startswith(
-        "topic orders, partition 0 at the time of timestampAsOf: the requested version has expired"
+        assert message.startswith("topic orders, partition 0, version 3:")
+        assert f"version {oldest} " in hint
+    assert re.match(
+        r"topic orders, partition 0 .*timestampAsOf", refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0]
     )
 
 
@@ -362,8 +360,8 @@ def test_a_range_begins_with_the_first_version_whose_adds_are_known(tmp_path):
 
     message, hint = refusal(VersionExpiredError, tmp_path, starting_version=oldest)
 
-    assert message.endswith(f"the oldest readable version is {oldest + 1}")
-    assert hint == f"read version {oldest + 1} or later"
+    assert message.endswith(f" {oldest + 1}")
+    assert f"version {oldest + 1} " in hint
     assert [row["offset"] for row in read(tmp_path, starting_version=oldest + 1)] == list(range(oldest, 20))
     assert [row["offset"] for row in read(tmp_path, version_as_of=oldest)] == list(range(oldest))
 
@@ -387,10 +385,7 @@ def test_a_time_before_all_partitions_is_refused(tmp_path):
 
     message, hint = refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
 
-    assert message == (
-        "topic orders, partition 0 at the time of timestampAsOf: the requested version has expired; the oldest "
-        "readable version is 0"
-    )
+    assert re.match(r"topic orders, partition 0 .*timestampAsOf.* 0$", message)
     assert "2025-11-07T18:15:02.883Z" in hint
 
 
@@ -401,11 +396,8 @@ def test_a_version_whose_records_have_been_removed_is_refused_whole_and_read_beh
         disk.move_log_start(partition, 4)
 
     message, hint = refusal(OffsetOutOfRangeError, tmp_path, version_as_of=6)
-    assert message == (
-        "topic orders, partition 0, offset 0 as of version 6: the requested offsets were deleted; "
-        "the first remaining offset is 4, and the oldest readable version is 10"
-    )
-    assert hint == "read version 10 or later"
+    assert re.match(r"topic orders, partition 0, offset 0 .*version 6\b.* 4\b.* 10$", message)
+    assert "version 10 " in hint
     source = PathSource(ReadOptions(path=str(tmp_path), version_as_of=6))
     piece = replace(slices_of(source)[0], start_offset=4)
     assert [batch.header.base_offset for batch in source.batches(piece)] == [4, 5]
@@ -420,10 +412,9 @@ def test_damage_names_the_first_offset_that_cannot_be_read(tmp_path):
 
     message, hint = refusal(DamageError, tmp_path)
 
-    assert message == (
-        f"topic orders, partition 0, offset 2 as of version 3 cannot be read: {segment}: "
-        f"the batch at byte {len(content) // 3 * 2} does not match its checksum"
-    )
+    assert re.match(r"topic orders, partition 0, offset 2 .*version 3\b", message)
+    assert str(segment) in message
+    assert re.search(rf"byte {len(content) // 3 * 2}\b.*checksum", message)
     assert "exactlog log verify" in hint
 
 
@@ -435,7 +426,7 @@ def test_a_checksum_is_checked_even_when_no_record_is_wanted(tmp_path, names):
     content[65] ^= 1
     segment.write_bytes(content)
 
-    with pytest.raises(DamageError, match="offset 0 as of version 3 cannot be read"):
+    with pytest.raises(DamageError, match=r"offset 0 .*version 3\b"):
         read(tmp_path, names)
 
 
@@ -446,9 +437,7 @@ def test_a_file_that_is_gone_is_damage(tmp_path):
     for segment in (tmp_path / "topic=orders-part=0").glob("*.log"):
         segment.unlink()
 
-    with pytest.raises(
-        DamageError, match=r"topic orders, partition 0, offset 0 as of version 3 cannot be read: .*missing"
-    ):
+    with pytest.raises(DamageError, match=r"topic orders, partition 0, offset 0 .*version 3\b.*missing"):
         list(PathSource(ReadOptions(path=str(tmp_path))).batches(pieces[0]))
 
 

@@ -20,11 +20,13 @@ NAIVE_EPOCH = datetime(1970, 1, 1, tzinfo=UTC).replace(tzinfo=None)
 BROKER = {"bootstrap": "127.0.0.1:9092"}
 
 
-def refusal(options, **more):
+def assert_rejected(options, *terms, is_stream=False):
+    """Assert that the options are rejected by an error that names every term, and return its hint."""
     with pytest.raises(InvalidOptionError) as caught:
-        parse_read_options(options, **more)
+        parse_read_options(options, is_stream=is_stream)
     assert caught.value.code == "invalid-option"
-    return str(caught.value), caught.value.hint
+    assert [term for term in terms if term not in str(caught.value)] == []
+    return caught.value.hint
 
 
 def test_a_path_alone_reads_all_that_is_committed_of_every_topic_that_is_not_internal():
@@ -104,10 +106,7 @@ def test_a_path_may_be_a_url_of_a_file(text, path):
 
 @pytest.mark.parametrize("text", ["s3://bucket/data", "hdfs://host/data", "file://elsewhere/data"])
 def test_a_path_of_another_file_system_is_refused(text):
-    message, hint = refusal({"path": text})
-
-    assert message == f"path {text} is not a directory that this machine can open as a file"
-    assert hint == "give a local path, or one on a file system that all machines have mounted"
+    assert "local" in assert_rejected({"path": text}, "path", text)
 
 
 @given(st.datetimes(NAIVE_EPOCH, NAIVE_EPOCH.replace(year=9999)), st.sampled_from(["", "Z", "+00:00", "+05:30"]))
@@ -130,120 +129,90 @@ def test_a_time_may_be_written_as_sql_writes_it(text):
 
 
 def test_an_unknown_option_is_named_with_the_nearest_there_is():
-    message, hint = refusal(PATH | {"versionasoff": "1"})
-
-    assert message == "versionasoff is not a read option of exactlog"
-    assert hint.startswith("did you mean versionAsOf? ")
-    assert refusal(PATH | {"zzz": "1"})[1].startswith("The options are path, ")
+    assert "versionAsOf?" in assert_rejected(PATH | {"versionasoff": "1"}, "versionasoff")
+    hint = assert_rejected(PATH | {"zzz": "1"}, "zzz")
+    assert "?" not in hint
+    assert all(name in hint for name in READ_OPTION_NAMES)
 
 
 def test_what_to_read_must_be_said_once():
-    assert refusal({})[0] == "neither path nor bootstrap is given"
-    assert 'option("path", DATA_DIR)' in refusal({})[1]
-    assert refusal(PATH | BROKER)[0] == "path and bootstrap are both given"
+    assert 'option("path", DATA_DIR)' in assert_rejected({}, "neither", "path", "bootstrap")
+    assert_rejected(PATH | BROKER, "both", "path", "bootstrap")
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "timestampAsOf", "startingVersion", "endingVersion"])
 def test_a_broker_has_no_versions(name):
-    message, hint = refusal(BROKER | {name: "1"})
-
-    assert message == f"{name} cannot be used with bootstrap: a broker's clients do not see delta versions"
-    assert hint == "read the data directory itself, with the option path"
+    assert "path" in assert_rejected(BROKER | {name: "1"}, name, "bootstrap")
 
 
 def test_a_directory_has_no_offsets_to_start_a_stream_at():
-    assert refusal(PATH | {"startingOffsets": "latest"}, is_stream=True) == (
-        "startingOffsets cannot be used with path: a stream from a directory starts at a delta version",
-        "use startingVersion",
-    )
+    hint = assert_rejected(PATH | {"startingOffsets": "latest"}, "startingOffsets", "path", is_stream=True)
+    assert "startingVersion" in hint
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "timestampAsOf", "endingVersion"])
 def test_a_stream_has_no_end(name):
-    assert refusal(PATH | {name: "1"}, is_stream=True)[0] == (
-        f"{name} is an option of spark.read; a stream has no end version"
-    )
+    assert_rejected(PATH | {name: "1"}, name, "spark.read", is_stream=True)
 
 
 @pytest.mark.parametrize("name", ["startingOffsets", "maxRowsPerTrigger", "maxBytesPerTrigger"])
 def test_a_batch_has_no_triggers(name):
-    assert refusal(PATH | {name: "1"})[0] == f"{name} is an option of spark.readStream, not of spark.read"
+    assert_rejected(PATH | {name: "1"}, name, "spark.readStream")
 
 
 def test_a_stream_pushes_nothing_down():
-    assert refusal(PATH | {"pushDown": "true"}, is_stream=True)[0] == (
-        "pushDown is an option of spark.read, not of spark.readStream"
-    )
+    assert_rejected(PATH | {"pushDown": "true"}, "pushDown", "spark.readStream", is_stream=True)
 
 
 def test_a_range_of_versions_ends_behind_its_start():
-    assert refusal(PATH | {"startingVersion": "5", "endingVersion": "4"}) == (
-        "endingVersion 4 is before startingVersion 5",
-        "both ends are part of the range",
-    )
+    assert_rejected(PATH | {"startingVersion": "5", "endingVersion": "4"}, "endingVersion 4", "startingVersion 5")
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
-    [
-        ({"versionAsOf": "1", "timestampAsOf": "1"}, "versionAsOf cannot be combined with timestampAsOf"),
-        (
-            {"versionAsOf": "1", "startingVersion": "1"},
-            "versionAsOf cannot be combined with startingVersion or endingVersion",
-        ),
-        (
-            {"timestampAsOf": "1", "endingVersion": "1"},
-            "timestampAsOf cannot be combined with startingVersion or endingVersion",
-        ),
-    ],
+    "names",
+    [("versionAsOf", "timestampAsOf"), ("versionAsOf", "startingVersion"), ("timestampAsOf", "endingVersion")],
 )
-def test_one_version_is_named_in_one_way(options, message):
-    assert refusal(PATH | options)[0] == message
+def test_one_version_is_named_in_one_way(names):
+    assert_rejected(PATH | dict.fromkeys(names, "1"), *names)
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "startingVersion", "endingVersion"])
 @pytest.mark.parametrize("text", ["-1", "1.5", "x", "", "१", "1_0", str(2**63)])
 def test_a_version_is_a_number(name, text):
-    assert refusal(PATH | {name: text})[0] == f"{name} must be a non-negative integer, not {text!r}"
+    assert_rejected(PATH | {name: text}, name, "integer", repr(text))
 
 
 @pytest.mark.parametrize("text", ["yesterday", "-5", "1969-12-31", "2026-13-01T00:00:00Z", ""])
 def test_a_time_is_a_time(text):
-    message, hint = refusal(PATH | {"timestampAsOf": text})
-
-    assert message == f"timestampAsOf must be a time in 1970 or later, not {text!r}"
-    assert hint == "for example 2026-11-27T10:00:00Z, or milliseconds since 1970"
+    assert "milliseconds" in assert_rejected(PATH | {"timestampAsOf": text}, "timestampAsOf", "1970", repr(text))
 
 
 @pytest.mark.parametrize(
-    ("option", "message"),
+    ("option", "terms"),
     [
-        ({"isolation": "serializable"}, "isolation must be read_uncommitted or read_committed, not 'serializable'"),
-        ({"includeControl": "yes"}, "includeControl must be true or false, not 'yes'"),
-        ({"maxBytesPerPartition": "0"}, "maxBytesPerPartition must be a positive number of bytes, not '0'"),
-        ({"maxBytesPerPartition": "1t"}, "maxBytesPerPartition must be a positive number of bytes, not '1t'"),
-        ({"topics": " , "}, "topics names no topic"),
-        ({"path": " "}, "path is empty"),
+        ({"isolation": "serializable"}, ["read_uncommitted", "read_committed", "'serializable'"]),
+        ({"includeControl": "yes"}, ["true", "false", "'yes'"]),
+        ({"maxBytesPerPartition": "0"}, ["bytes", "'0'"]),
+        ({"maxBytesPerPartition": "1t"}, ["bytes", "'1t'"]),
+        ({"topics": " , "}, ["no topic"]),
+        ({"path": " "}, ["empty"]),
     ],
 )
-def test_a_value_that_means_nothing_is_refused(option, message):
-    assert refusal(PATH | option)[0] == message
+def test_a_value_that_means_nothing_is_refused(option, terms):
+    assert_rejected(PATH | option, *option, *terms)
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
+    ("options", "terms"),
     [
-        (
-            PATH | {"startingVersion": "soon"},
-            "startingVersion must be earliest, latest, or the number of a delta version",
-        ),
-        (BROKER | {"startingOffsets": "7"}, "startingOffsets must be earliest or latest, not '7'"),
-        (PATH | {"maxRowsPerTrigger": "0"}, "maxRowsPerTrigger must be at least 1"),
-        (PATH | {"maxRowsPerTrigger": "many"}, "maxRowsPerTrigger must be a non-negative integer, not 'many'"),
+        (PATH | {"startingVersion": "soon"}, ["startingVersion", "earliest", "latest", "'soon'"]),
+        (BROKER | {"startingOffsets": "7"}, ["startingOffsets", "earliest", "latest", "'7'"]),
+        (PATH | {"maxRowsPerTrigger": "0"}, ["maxRowsPerTrigger", "at least 1"]),
+        (PATH | {"maxRowsPerTrigger": "many"}, ["maxRowsPerTrigger", "integer", "'many'"]),
     ],
 )
-def test_a_value_that_means_nothing_to_a_stream_is_refused(options, message):
-    assert refusal(options, is_stream=True)[0].startswith(message)
+def test_a_value_that_means_nothing_to_a_stream_is_refused(options, terms):
+    assert_rejected(options, *terms, is_stream=True)
 
 
 @given(

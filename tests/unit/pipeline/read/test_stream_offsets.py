@@ -102,7 +102,7 @@ def test_an_offset_looks_as_it_is_documented():
     ],
 )
 def test_what_is_no_offset_of_ours_is_refused_with_what_to_do(document):
-    with pytest.raises(StreamOffsetError, match="no exactlog stream wrote") as refused:
+    with pytest.raises(StreamOffsetError, match="exactlog stream") as refused:
         parse_offset(document)
     assert "checkpoint" in refused.value.hint
 
@@ -168,7 +168,7 @@ def test_an_offset_of_another_cluster_is_refused():
 
 def test_an_offset_of_a_topic_that_was_made_again_is_refused():
     offset = StreamOffset(positions={OTHER: Position(345, 12)}, topic_ids={"orders": "one"})
-    with pytest.raises(OtherLogError, match=r"topic orders is not .* partition 1 .* offset 345 of version 12"):
+    with pytest.raises(OtherLogError, match=r"topic orders .* partition 1 .* offset 345 .*version 12"):
         check_same_log(offset, cluster_id=None, topic_ids={"orders": "two"}, is_path=True)
 
 

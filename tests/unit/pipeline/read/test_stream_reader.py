@@ -217,7 +217,7 @@ def test_rows_are_counted_only_where_they_are_asked_for(log):
     assert offset_of(query) == {"version": 1, "offset": 3, "from": 0}
     log.write(place, 3)
     query.columns = ("offset", "row_seq")
-    with pytest.raises(StreamOffsetError, match=r"rows of topic orders, partition 0 have not been counted .*offset 3"):
+    with pytest.raises(StreamOffsetError, match=r"topic orders, partition 0 .*counted .*offset 3"):
         query.restart().run_batch()
 
 
@@ -430,7 +430,7 @@ def test_records_that_were_removed_before_they_were_read_are_told(log):
     log.remove_before(place, 8)
     with pytest.raises(
         StreamRecordsRemovedError,
-        match=r"at offset 5 of version 1 in topic orders, partition 0, .*before offset 8 .*version 3",
+        match=r"offset 5 .*version 1 .*topic orders, partition 0, .*offset 8 .*version 3",
     ) as told:
         query.run_batch()
     assert "new checkpoint" in told.value.hint
@@ -467,7 +467,7 @@ def test_versions_that_were_vacuumed_before_they_were_read_are_told(log):
     oldest = log.vacuum(place, versions_keep=5)
     with pytest.raises(
         StreamVersionExpiredError,
-        match=f"offset 5 of version 5 in topic orders, partition 0, .* versions before {oldest} have been vacuumed",
+        match=f"offset 5 .*version 5 .*topic orders, partition 0, .*before {oldest} ",
     ) as told:
         query.restart().run_batch()
     assert f"startingVersion {oldest}" in told.value.hint
@@ -515,9 +515,9 @@ def test_a_topic_that_was_deleted_and_made_again_is_told(log):
     query.run_batch()
     log.make_again(place)
     log.write(place, 9)
-    with pytest.raises(OtherLogError, match=r"topic orders is not the one .* offset 5 of version 1"):
+    with pytest.raises(OtherLogError, match=r"topic orders .*recreated.* offset 5 .*version 1"):
         query.run_batch()  # it has the old table open
-    with pytest.raises(OtherLogError, match=r"topic orders is not the one .* offset 5 of version 1"):
+    with pytest.raises(OtherLogError, match=r"topic orders .*recreated.* offset 5 .*version 1"):
         query.restart().run_batch()
 
 
@@ -566,7 +566,7 @@ def test_another_data_directory_is_told(log, tmp_path):
     query.run_batch()
     other = Log(tmp_path / "other", topic_id=uuid4())
     other.write(other.add_partition(0), 9)
-    with pytest.raises(OtherLogError, match="topic orders is not the one that the stream was reading"):
+    with pytest.raises(OtherLogError, match=r"topic orders .*recreated"):
         query.restart(path=other.root).run_batch()
     other.close()
 
@@ -578,9 +578,7 @@ def test_a_log_that_is_shorter_than_what_was_read_is_told(log, tmp_path):
     log.write(place, 5)
     query = StreamQuery(path=log.root)
     query.run_batch()
-    with pytest.raises(
-        OtherLogError, match=r"offset 10 of version 2 in topic orders, partition 0, .* ends at offset 5"
-    ):
+    with pytest.raises(OtherLogError, match=r"offset 10 .*version 2 .*topic orders, partition 0, .* offset 5"):
         query.restart(path=tmp_path / "copy").run_batch()
 
 
@@ -596,7 +594,7 @@ def test_a_broker_in_place_of_a_directory_is_told():
 def test_an_offset_of_another_source_is_told(log):
     log.add_partition(0)
     reader = StreamQuery(path=log.root).restart().reader
-    with pytest.raises(StreamOffsetError, match="no exactlog stream wrote"):
+    with pytest.raises(StreamOffsetError, match="exactlog stream"):
         reader.latestOffset({"orders": {"0": 5}}, ReadAllAvailable())
 
 

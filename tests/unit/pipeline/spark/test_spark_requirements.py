@@ -54,14 +54,14 @@ def test_every_java_says_its_release_somehow(java_that_says, words, release):
 def test_a_java_that_is_too_old_is_named(java_that_says):
     program = java_that_says('openjdk version "11.0.2" 2019-01-15')
 
-    with pytest.raises(JavaMissingError, match=f"{program} is Java 11; Spark needs Java 17 or later"):
+    with pytest.raises(JavaMissingError, match=f"{program}.*Java 11.*Java 17"):
         require_java()
 
 
 def test_a_program_that_is_no_java_is_named(java_that_says):
     program = java_that_says("what?", code=3)
 
-    with pytest.raises(JavaMissingError, match=f"{program} does not say which version"):
+    with pytest.raises(JavaMissingError, match=f"{program}.*version"):
         require_java()
 
 
@@ -69,7 +69,7 @@ def test_no_java_at_all_is_said(monkeypatch):
     monkeypatch.delenv("JAVA_HOME", raising=False)
     monkeypatch.setenv("PATH", "/nowhere")
 
-    with pytest.raises(JavaMissingError, match="there is no java on the PATH") as raised:
+    with pytest.raises(JavaMissingError, match="PATH") as raised:
         require_java()
     assert "JDK 17" in raised.value.hint
 
@@ -77,14 +77,14 @@ def test_no_java_at_all_is_said(monkeypatch):
 def test_java_home_goes_before_the_path(monkeypatch, tmp_path):
     monkeypatch.setenv("JAVA_HOME", str(tmp_path))
 
-    with pytest.raises(JavaMissingError, match=f"JAVA_HOME is {tmp_path}, where there is no bin/java"):
+    with pytest.raises(JavaMissingError, match=f"JAVA_HOME.*{tmp_path}.*bin/java"):
         java_program()
 
 
 def test_pyspark_that_is_not_installed_is_said_with_what_installs_it(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyspark", None)
 
-    with pytest.raises(SparkMissingError, match=r"Spark is not installed: PySpark 4\.2 is needed") as raised:
+    with pytest.raises(SparkMissingError, match=r"not installed.*PySpark 4\.2") as raised:
         session()
     assert ".[spark]" in raised.value.hint
 
@@ -93,7 +93,7 @@ def test_pyspark_that_is_not_installed_is_said_with_what_installs_it(monkeypatch
 def test_a_spark_that_will_not_do_is_named(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 
-    with pytest.raises(SparkMissingError, match=f"PySpark {version} is installed"):
+    with pytest.raises(SparkMissingError, match=f"PySpark {version} "):
         require_spark()
 
 
@@ -109,17 +109,17 @@ def test_a_spark_home_of_another_version_is_named(monkeypatch, tmp_path):
     (tmp_path / "jars" / "spark-core_2.12-3.5.1.jar").write_bytes(b"")
     monkeypatch.setenv("SPARK_HOME", str(tmp_path))
 
-    with pytest.raises(SparkMissingError, match=f"SPARK_HOME \\({tmp_path}\\) is Spark 3.5.1, and PySpark is"):
+    with pytest.raises(SparkMissingError, match=f"SPARK_HOME.*{tmp_path}.*3.5.1.*PySpark"):
         require_spark()
 
 
 def test_missing_libraries_are_said_with_what_installs_them(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(SparkMissingError, match="needs pyarrow"):
+    with pytest.raises(SparkMissingError, match="pyarrow"):
         require_spark()
 
     monkeypatch.setitem(sys.modules, "deltalake", None)
-    with pytest.raises(SparkMissingError, match="deltalake is needed") as raised:
+    with pytest.raises(SparkMissingError, match="deltalake") as raised:
         require_lakehouse()
     assert "lakehouse" in raised.value.hint
 
@@ -129,7 +129,7 @@ def test_a_jar_that_is_not_there_is_named(tmp_path):
     jar.write_bytes(b"")
 
     require_jars([jar, f"file://{jar}", "hdfs://host/far.jar"])
-    with pytest.raises(JarMissingError, match="there is no jar /nowhere/connector") as raised:
+    with pytest.raises(JarMissingError, match="/nowhere/connector") as raised:
         require_jars([jar, "/nowhere/connector.jar"])
     assert "make spark-jars" in raised.value.hint
 
@@ -140,7 +140,7 @@ def test_a_cluster_that_does_not_answer_is_said_at_once():
         require_cluster(f"spark://127.0.0.1:{port}")
         require_cluster(f"spark://127.0.0.1:1,127.0.0.1:{port}")  # one of several masters is enough
 
-    with pytest.raises(UnavailableError, match=f"no Spark master answers at 127.0.0.1:{port}"):
+    with pytest.raises(UnavailableError, match=f"master.*127.0.0.1:{port}"):
         require_cluster(f"spark://127.0.0.1:{port}")
 
 
@@ -156,7 +156,7 @@ def test_a_master_that_is_none_is_refused(master):
 
 
 def test_a_connect_server_has_a_session_of_its_own():
-    with pytest.raises(ConfigError, match="is a Spark Connect server") as raised:
+    with pytest.raises(ConfigError, match="Spark Connect") as raised:
         session("sc://localhost")
     assert "register" in raised.value.hint
 

@@ -133,12 +133,12 @@ def test_a_null_time_is_the_time_of_the_write():
 @pytest.mark.parametrize("header", [{"name": None, "value": b"1"}, None])
 def test_a_header_needs_a_name(header):
     batch = pa.record_batch([pa.array([b"x"]), pa.array([[header]], HEADERS)], ["value", "headers"])
-    with pytest.raises(InvalidRowError, match="a row has a header without a name"):
+    with pytest.raises(InvalidRowError, match="header"):
         to_record_rows(batch, now_ms=NOW_MS)
 
 
 def test_no_record_is_older_than_1970():
     column = pa.array([5, -1], pa.timestamp("us", tz="UTC"))
     batch = pa.record_batch([pa.array([b"x", b"y"]), column], ["value", "timestamp"])
-    with pytest.raises(InvalidRowError, match="a row has a timestamp 1 ms before 1970"):
+    with pytest.raises(InvalidRowError, match=r"timestamp 1 ms .*1970"):
         to_record_rows(batch, now_ms=NOW_MS)

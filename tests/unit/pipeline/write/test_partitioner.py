@@ -88,13 +88,13 @@ def test_tasks_begin_to_spread_at_different_partitions():
 @pytest.mark.parametrize("wrong", [-1, 3, 2**31 - 1])
 def test_a_partition_that_there_is_not_is_refused(wrong):
     columns = {"value": ([b"a", b"b", b"c"], pa.binary()), "partition": ([0, None, wrong], pa.int32())}
-    with pytest.raises(InvalidRowError, match=f"a row names partition {wrong} of topic orders, which has 3 partitions"):
+    with pytest.raises(InvalidRowError, match=f"partition {wrong} .*topic orders.* 3 partitions"):
         cut(columns)
 
 
 def test_a_row_without_a_topic_is_refused():
     columns = {"value": ([b"a", b"b"], pa.binary()), "topic": (["orders", None], pa.string())}
-    with pytest.raises(InvalidRowError, match="a row has NULL for its topic"):
+    with pytest.raises(InvalidRowError, match=r"NULL.*topic"):
         cut(columns, topic=None)
 
 

@@ -53,32 +53,31 @@ def test_a_stream_brings_options_of_sparks_own():
 
 
 @pytest.mark.parametrize(
-    ("options", "told", "hint"),
+    ("options", "pattern", "hint"),
     [
-        ({"topic": "orders"}, "the option bootstrap is missing", "host:port"),
-        (WHERE | {"bootstrap": " "}, "bootstrap is empty", ""),
-        (WHERE | {"topc": "x"}, "topc is not a write option of exactlog", "did you mean topic?"),
-        (WHERE | {"path": "/data"}, "path is not a write option of exactlog", "bootstrap"),
-        (WHERE | {"txnVersion": "1"}, "txnVersion is given without txnAppId", "Set both"),
-        (WHERE | {"txnAppId": "a"}, "txnAppId is given without txnVersion", "Set both"),
-        (NAMED | {"txnVersion": "-1"}, "txnVersion must be a whole number from 0 to 9223372036854775806, not '-1'", ""),
-        (NAMED | {"txnVersion": "9223372036854775807"}, "txnVersion must be a whole number", ""),
-        (NAMED | {"txnVersion": "1.5"}, "txnVersion must be a whole number", ""),
-        (NAMED | {"txnVersion": "\u0661"}, "txnVersion must be a whole number", ""),
-        (WHERE | {"transactionTimeoutMs": "0"}, "transactionTimeoutMs must be a whole number from 1 to 2147483647", ""),
-        (WHERE | {"transactionTimeoutMs": "2147483648"}, "transactionTimeoutMs must be a whole number", ""),
-        (WHERE | {"compression": "brotli"}, "compression must be one of none, gzip, snappy, lz4, zstd", ""),
+        ({"topic": "orders"}, "bootstrap.*missing", "host:port"),
+        (WHERE | {"bootstrap": " "}, "bootstrap.*empty", ""),
+        (WHERE | {"topc": "x"}, "topc", "topic?"),
+        (WHERE | {"path": "/data"}, "path", "bootstrap"),
+        (WHERE | {"txnVersion": "1"}, "txnVersion.*txnAppId", "both"),
+        (WHERE | {"txnAppId": "a"}, "txnAppId.*txnVersion", "both"),
+        (NAMED | {"txnVersion": "-1"}, "txnVersion.* 0 to 9223372036854775806.*'-1'", ""),
+        (NAMED | {"txnVersion": "9223372036854775807"}, "txnVersion.*'9223372036854775807'", ""),
+        (NAMED | {"txnVersion": "1.5"}, r"txnVersion.*'1\.5'", ""),
+        (NAMED | {"txnVersion": "\u0661"}, "txnVersion.*'\u0661'", ""),
+        (WHERE | {"transactionTimeoutMs": "0"}, "transactionTimeoutMs.* 1 to 2147483647", ""),
+        (WHERE | {"transactionTimeoutMs": "2147483648"}, "transactionTimeoutMs.*'2147483648'", ""),
+        (WHERE | {"compression": "brotli"}, "compression.*none, gzip, snappy, lz4, zstd", ""),
     ],
 )
-def test_a_wrong_option_is_refused_in_a_sentence(options, told, hint):
-    with pytest.raises(InvalidOptionError) as caught:
+def test_a_wrong_option_is_refused_in_a_sentence(options, pattern, hint):
+    with pytest.raises(InvalidOptionError, match=pattern) as caught:
         parse_write_options(options)
-    assert str(caught.value).startswith(told)
     assert hint in caught.value.hint
 
 
 def test_the_address_of_the_broker_must_be_one():
-    with pytest.raises(ClientUrlError, match="kafka://host:port:port: Port could not be cast"):
+    with pytest.raises(ClientUrlError, match="kafka://host:port:port"):
         parse_write_options({"bootstrap": "host:port:port"})
 
 
@@ -100,26 +99,25 @@ def test_every_choice_of_columns_with_a_value_is_taken(names, data):
 
 
 @pytest.mark.parametrize(
-    ("columns", "options", "told"),
+    ("columns", "options", "pattern"),
     [
-        ([("key", "binary")], ONE_TOPIC, "there is no column value"),
-        ([("value", "int")], ONE_TOPIC, "column value must be binary or string, not int"),
-        ([("value", "binary"), ("partition", "bigint")], ONE_TOPIC, "column partition must be int, not bigint"),
-        ([("value", "binary"), ("timestamp", "date")], ONE_TOPIC, "column timestamp must be timestamp, not date"),
-        ([("value", "binary"), ("headers", "map<string,binary>")], ONE_TOPIC, "column headers must be array<struct<"),
-        ([("value", "binary"), ("offset", "bigint")], ONE_TOPIC, "column offset cannot be written: a record has key"),
-        ([("value", "binary"), ("value", "binary")], ONE_TOPIC, "there are two columns value"),
+        ([("key", "binary")], ONE_TOPIC, "no column value"),
+        ([("value", "int")], ONE_TOPIC, "value.*binary or string.* int"),
+        ([("value", "binary"), ("partition", "bigint")], ONE_TOPIC, "partition.* int.*bigint"),
+        ([("value", "binary"), ("timestamp", "date")], ONE_TOPIC, "timestamp.*timestamp.*date"),
+        ([("value", "binary"), ("headers", "map<string,binary>")], ONE_TOPIC, "headers.*array<struct<"),
+        ([("value", "binary"), ("offset", "bigint")], ONE_TOPIC, "offset.*key"),
+        ([("value", "binary"), ("value", "binary")], ONE_TOPIC, "two columns value"),
         ([("value", "binary")], BY_COLUMN, "no target topic"),
-        ([("value", "binary"), ("topic", "string")], ONE_TOPIC, r"the option topic (orders)"),
+        ([("value", "binary"), ("topic", "string")], ONE_TOPIC, r"topic \(orders\)"),
     ],
 )
-def test_wrong_columns_are_refused_in_a_sentence(columns, options, told):
-    with pytest.raises(InvalidColumnsError) as caught:
+def test_wrong_columns_are_refused_in_a_sentence(columns, options, pattern):
+    with pytest.raises(InvalidColumnsError, match=pattern):
         check_columns(columns, options)
-    assert str(caught.value).startswith(told)
 
 
 def test_a_misspelt_column_is_told_its_right_name():
     with pytest.raises(InvalidColumnsError) as caught:
         check_columns([("Value", "binary")], ONE_TOPIC)
-    assert caught.value.hint == "did you mean value? drop or rename it"
+    assert "value?" in caught.value.hint

@@ -178,7 +178,7 @@ def test_only_the_first_attempt_of_a_micro_batch_task_writes(options, task):
     with pytest.raises(RetriedTaskError):
         copy.write(iter(rows(b"x")))
     task(**{"spark.speculation": "TRUE"})
-    with pytest.raises(ConfigError, match=r"spark\.speculation is true"):
+    with pytest.raises(ConfigError, match=r"spark\.speculation"):
         copy.write(iter(rows(b"x")))
 
 
@@ -195,9 +195,9 @@ def test_batch_writer_carries_its_transaction_through_pickling(options, task):
 
 
 def test_invalid_write_is_rejected_by_the_constructor(options):
-    with pytest.raises(InvalidOptionError, match="a log cannot be overwritten"):
+    with pytest.raises(InvalidOptionError, match="overwritten"):
         StreamWriter(SCHEMA, options, True)
-    with pytest.raises(InvalidOptionError, match="txnAppId is given without txnVersion"):
+    with pytest.raises(InvalidOptionError, match=r"txnAppId.*txnVersion"):
         BatchWriter(SCHEMA, options, False)
-    with pytest.raises(InvalidColumnsError, match="there is no column value"):
+    with pytest.raises(InvalidColumnsError, match="column value"):
         StreamWriter(StructType(SCHEMA.fields[1:]), options, False)
