@@ -210,7 +210,7 @@ def test_foreign_commit_file_stops_the_partition_and_names_both_writers(engine, 
     )
     assert path in outcome.reason
     assert filesystem.read_file(path) == stranger.documents[1]
-    assert filesystem.list_names(DELTA_LOG) == [group.commit.name], "nothing is published behind it, nothing left aside"
+    assert filesystem.list_names(DELTA_LOG) == [group.commit.name], "no later version and no temporary file is left"
 
 
 def test_foreign_commit_file_does_not_affect_other_partitions(engine, filesystem, rounds):

@@ -101,7 +101,7 @@ def table_of(filesystem, place):
     """Return the content of a table, independent of how it is divided into versions."""
     with DataDirectory(filesystem, config=CONFIG, leader_epoch=1) as disk:
         partition = disk.open(KEYS[place])
-        assert partition.table.next_offset == partition.high_watermark, "all of it has a version"
+        assert partition.table.next_offset == partition.high_watermark, "all data is published"
         table = partition.table.freeze()
         start, end = partition.log_start_offset, partition.high_watermark
         return (

@@ -183,7 +183,7 @@ class Judge:
             unfinished = partitions
             while unfinished:
                 message = reader.poll(PATIENCE_S)
-                assert message is not None, f"{topic} is not read to its end"
+                assert message is not None, f"{topic} was not read to its end"
                 if message.error() is None:
                     found.append(message.value())
                 else:

@@ -184,7 +184,7 @@ def test_context_entered_just_before_an_interrupt_is_exited(loop, monkeypatch):
     block = Block()
     interrupt_waiting(monkeypatch, loop, lambda future: future.result(10))
     with pytest.raises(KeyboardInterrupt), loop.within(block):
-        pytest.fail("nobody was told that it is entered")
+        pytest.fail("the body must not run")
     assert block.left == [KeyboardInterrupt]
 
 

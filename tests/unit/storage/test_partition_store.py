@@ -80,7 +80,7 @@ def test_settings_changed_while_closed_become_a_version_on_open(flush_mode):
             assert values_of(partition) == [b"v"]
             versions = version_count(disk)
             disk.restart()
-        assert version_count(disk) == versions, "the second opening had nothing to say"
+        assert version_count(disk) == versions, "the second open wrote no version"
 
 
 def test_new_settings_apply_from_the_next_append(disk):
@@ -227,7 +227,7 @@ def test_remove_deletes_a_partition_and_ignores_a_missing_one(disk):
     deleted = disk.store.remove(ORDERS, TOPIC_ID)
     assert disk.store.remove(ORDERS, TOPIC_ID) is None
     assert not disk.filesystem.exists(DIRECTORY)
-    assert disk.filesystem.exists(f"{deleted}/_delta_log/{3:020d}.json"), "readers that are at it keep it for a while"
+    assert disk.filesystem.exists(f"{deleted}/_delta_log/{3:020d}.json"), "files are kept for current readers"
 
     disk.store.remove_deleted(deleted)
     disk.store.remove_deleted(deleted)
@@ -344,7 +344,7 @@ def test_open_counts_replayed_versions(disk):
     for more in (1, 2):
         disk.restart()
         disk.open()
-        assert replayed() == 1 + 2 * more, "the two behind the checkpoint of version 10"
+        assert replayed() == 1 + 2 * more, "the two after the checkpoint of version 10"
 
 
 def test_real_and_in_memory_file_systems_end_up_identical(tmp_path):
@@ -401,7 +401,7 @@ def test_checkpoint_due_too_soon_is_skipped(disk):
     disk.restart()
     partition = disk.open()
     disk.commit(partition, *batches_of(10))
-    assert checkpoints(disk) == [10, 40], "the last one is remembered over a restart"
+    assert checkpoints(disk) == [10, 40], "the last checkpoint's time survives a restart"
     disk.clock.time_ms += 1_000
     disk.commit(partition, *batches_of(10))
     assert checkpoints(disk) == [10, 40, 80]

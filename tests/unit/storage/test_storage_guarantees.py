@@ -143,7 +143,7 @@ def test_startup_replays_the_later_commits_in_order(filled):
     filled.disk.open()
 
     read = filled.documents_read()
-    assert read[:2] == [f"{20:020d}.checkpoint.json", f"{20:020d}.json"], "the two must be of one history"
+    assert read[:2] == [f"{20:020d}.checkpoint.json", f"{20:020d}.json"], "the checkpoint is checked against its commit"
     assert read[2:] == [f"{version:020d}.json" for version in range(21, VERSIONS + 1)]
 
 

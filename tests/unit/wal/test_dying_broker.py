@@ -95,7 +95,7 @@ async def test_broker_killed_at_any_fault_point_loses_no_acknowledged_write(tmp_
                     await writer.step(number)
                 if broker.has_ended:
                     break
-                assert number < 200, f"{point} is not come by"
+                assert number < 200, f"{point} was never reached"
             await asyncio.to_thread(broker.kill)
             await asyncio.to_thread(broker.start)
 

@@ -51,7 +51,7 @@ async def promised_before_crash(backend):
             promised = so_far
     except CrashedError:
         return promised
-    pytest.fail("it was to crash")
+    pytest.fail("the scenario did not crash")
 
 
 PAYLOADS = {3: [b"a", b"b", b"c", b"d"], 4: [b"x", b"y", b"z"]}

@@ -43,7 +43,7 @@ async def test_response_without_records_waits_for_earlier_decisions(shard):
     assert get.told == []
     shard.rounds.run()
     assert (put.told, get.told) == ([1], [1])
-    assert shard.get("a").told == [1], "nothing is undecided: it leaves at once"
+    assert shard.get("a").told == [1], "with nothing pending, the response is immediate"
 
 
 @pytest.mark.parametrize(("forming", "written"), [(KeepAllBuffer, 50), (KeepLatestBuffer, 1)])
@@ -130,7 +130,7 @@ async def test_resign_fails_all_waiters_and_stops_deciding(shard):
     shard.rounds.finish(taken)
     shard.clock.time_ms += 1_000
     shard.timers.fire_due()
-    assert put.told == parked.told == [ErrorCode.NOT_COORDINATOR], "told once"
+    assert put.told == parked.told == [ErrorCode.NOT_COORDINATOR], "each waiter is notified once"
 
 
 async def test_state_machine_error_stops_the_shard_and_fails_all_waiters(shard):
@@ -199,7 +199,7 @@ async def test_load_includes_in_flight_writes_of_a_resigned_runner(shard):
     put = shard.put("a", 1)
     taken = shard.rounds.take()
     shard.runner.resign()
-    assert put.told == [ErrorCode.NOT_COORDINATOR], "what came of it was not known"
+    assert put.told == [ErrorCode.NOT_COORDINATOR], "the outcome was still unknown"
 
     machine = Numbers()
     loading = asyncio.ensure_future(load_shard(shard.partition, machine, is_wanted=lambda: True))

@@ -53,7 +53,7 @@ async def test_pending_record_takes_effect_when_its_transaction_commits(shard):
     assert shard.machine.pending_committed == {1: {"a": 1}}
 
     told = shard.end()
-    assert shard.machine.head == {"a": 1}, "who decides next sees the end of the transaction"
+    assert shard.machine.head == {"a": 1}, "the next decision sees the commit"
     assert (told, shard.machine.committed) == ([], {})
     shard.rounds.run()
     assert told == [ErrorCode.NONE]
@@ -79,7 +79,7 @@ async def test_log_keeps_the_order_of_decisions(shard):
     shard.put("a", 5)
     shard.end(producer=7)
     shard.put("d", 5)
-    assert shard.rounds.run() == 1, "one round has all of it"
+    assert shard.rounds.run() == 1, "one group commit writes everything"
     assert batches_of(shard.partition) == [
         (None, False, 2),
         (7, False, 1),
@@ -112,7 +112,7 @@ async def test_fenced_producer_is_rejected_without_affecting_others(shard):
     bystander = shard.put("b", 1)
     zombie = shard.put_pending("a", 2, epoch=3)
     behind = shard.put("c", 1)
-    assert zombie.told == [], "that it is fenced is not committed yet"
+    assert zombie.told == [], "the fencing marker is not committed yet"
     assert shard.machine.pending == {}
     shard.rounds.run()
     assert (bystander.told, zombie.told, behind.told) == ([1], [ErrorCode.INVALID_PRODUCER_EPOCH], [1])
@@ -124,7 +124,7 @@ async def test_marker_of_a_fenced_coordinator_changes_nothing(shard):
     shard.end(coordinator_epoch=5, is_commit=False)
     shard.put_pending("a", 2)
     refused = shard.end(coordinator_epoch=4)
-    assert refused == [], "that there is a newer one is not committed yet"
+    assert refused == [], "the newer coordinator's marker is not committed yet"
     shard.rounds.run()
     assert refused == [ErrorCode.TRANSACTION_COORDINATOR_FENCED]
     assert shard.machine.head == {}
@@ -209,7 +209,7 @@ async def test_only_immediate_responses_are_sent_before_the_commit(shard):
     seen = []
     told.answer = lambda outcome: seen.append((outcome.number, dict(shard.machine.head)))
     shard.runner.decide(lambda machine, now_ms: decision)
-    assert seen == [(2, {"a": 1})], "by then it is decided"
+    assert seen == [(2, {"a": 1})], "the record is applied before the response"
     assert waiting.told == []
     shard.rounds.run()
     assert (len(seen), waiting.told) == (1, [1])
@@ -327,7 +327,7 @@ async def test_rewrite_keeps_an_open_transaction_and_trims_the_log_after_it_ends
     partition = shard.partition
     assert partition.log_start_offset == partition.last_stable_offset == 1
     written = [number for number, batch in enumerate(batches_of(partition)) if batch == (1, False, 1)]
-    assert len(written) > 1, "it is said again behind the live values"
+    assert len(written) > 1, "the pending record is rewritten after the live records"
 
     again = await reloaded(directory)
     partition = again.partition

@@ -35,7 +35,7 @@ class Topics:
 
     async def create(self, name, *, partition_count, config, topic_id):
         await asyncio.sleep(0)
-        assert not self.partition_count, "made twice"
+        assert not self.partition_count, "the topic was created twice"
         self.partition_count = partition_count
         return self
 

@@ -129,7 +129,7 @@ def test_init_after_a_timeout_is_fenced_only_in_version_1_with_fence_on_timeout(
     runtime.advance(TIMEOUT_MS + CHECK_MS)
     runtime.write_markers()
 
-    assert runtime.add(producer).error_code is ErrorCode.PRODUCER_FENCED, "the epoch goes up in any case"
+    assert runtime.add(producer).error_code is ErrorCode.PRODUCER_FENCED, "the epoch is bumped in every case"
     assert runtime.init(producer_id=1, epoch=0).error_code is error
 
 

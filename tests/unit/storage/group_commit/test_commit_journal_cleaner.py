@@ -359,7 +359,7 @@ async def test_file_is_kept_while_the_disk_has_no_room_for_the_carryover(upkept)
 
     await upkept.age()
 
-    assert upkept.files == names(3), "the second one could not be begun"
+    assert upkept.files == names(3), "the second file could not be created"
     assert upkept.left() == VALUES
     assert upkept.failed_syncs == []
 

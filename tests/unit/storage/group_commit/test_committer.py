@@ -329,7 +329,7 @@ async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve)
     served.engine.let_end()
     await until(lambda: second.told is not None)
 
-    assert (second.offset, third[0].offset) == (0, 1), "they share a round: the third came before it began"
+    assert (second.offset, third[0].offset) == (0, 1), "the third arrived before the round began"
     assert fourth.told is None, "its round has not even begun"
     served.engine.let_end()
     await served.committer.flush()
@@ -632,7 +632,7 @@ async def test_published_waits_until_all_committed_data_has_a_version(serve):
     assert await served.committer.published() == []
 
     assert partition.table.next_offset == 1
-    assert await served.committer.published() == [], "there is nothing more"
+    assert await served.committer.published() == [], "nothing is left to publish"
 
 
 async def test_published_skips_deleted_topics(serve):

@@ -53,7 +53,7 @@ def test_loser_of_a_version_conflict_can_retry_with_the_reported_version(disk, p
     loser = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
     assert loser.outcome == Conflicted(0, 1)
     again = disk.append_conditional(partition, batch_of(b"b"), expected_version=1)
-    assert [ask.told for ask in (winner, loser, again)] == [None, None, None], "nothing is told before it is published"
+    assert [ask.told for ask in (winner, loser, again)] == [None, None, None], "no result before publication"
     disk.run_round()
 
     assert [ask.told for ask in (winner, loser, again)] == [ErrorCode.NONE] * 3

@@ -52,7 +52,7 @@ def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
 
     (operations, bytes_read), (operations_of_more, bytes_read_of_more) = costs
     assert operations_of_more == operations
-    assert operations.count("read_file") == 5, "the checkpoint, its commit, and the three behind it"
+    assert operations.count("read_file") == 5, "the checkpoint, its commit, and the three later ones"
     assert abs(bytes_read_of_more - bytes_read) <= DIGITS
 
 

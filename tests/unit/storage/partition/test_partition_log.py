@@ -246,7 +246,7 @@ def test_full_disk_leaves_no_trace_and_appends_resume_with_free_space():
 
         assert isinstance(outcome, WriteFailed)
         assert refused.error == ErrorCode.KAFKA_STORAGE_ERROR
-        assert values_of(partition) == [b"%020d" % number for number in range(3)], "reads go on"
+        assert values_of(partition) == [b"%020d" % number for number in range(3)], "reads continue"
         assert disk.commit(partition, batch_of(b"room")) == 3
         before = state_of(partition)
         disk.restart()
@@ -447,7 +447,7 @@ def test_version_covers_everything_committed_since_the_last_one():
         ]
         before = state_of(partition)
         disk.restart()
-        assert state_of(disk.open()) == before, "data_crc, too, is that of all the bytes"
+        assert state_of(disk.open()) == before, "data_crc also covers all the bytes"
 
 
 def test_data_committed_during_a_publication_forms_the_next_version(loose):
@@ -604,7 +604,7 @@ async def test_retire_waits_for_in_flight_rounds_and_takes_no_more(disk, partiti
 
     disk.complete_round(round_, disk.engine.commit([write for _, write in round_]))
     await some_turns()
-    assert not retiring.done(), "what was decided before is still to be written"
+    assert not retiring.done(), "the earlier append is still pending"
     disk.run_round()
     await retiring
 
@@ -631,7 +631,7 @@ async def test_retire_waits_for_publication_and_sync():
         await retiring
 
         assert partition.take_publication(now_ms=FIRST_MS) is None
-        assert partition.take_sync() is None, "its files are about to go: a sync of them would fail, which is final"
+        assert partition.take_sync() is None, "a sync of deleted files would be fatal"
 
 
 async def test_retired_partition_rejects_appends(disk, partition):

@@ -82,7 +82,7 @@ def test_segments_below_the_log_start_are_removed_in_the_same_version(disk, part
     ]
     assert commit.log_start_offset == partition.log_start_offset == 5
     assert segment_names(partition) == [f"{4:020d}.log", f"{6:020d}.log"]
-    assert len(logs_of(disk)) == 4, "files stay for readers that are at them"
+    assert len(logs_of(disk)) == 4, "files are kept for current readers"
     again = check_reopens(disk, partition)
     assert disk.commit(again, batch_of(b"next")) == 7
 
