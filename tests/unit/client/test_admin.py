@@ -277,7 +277,7 @@ async def test_existing_topic_is_rejected_with_the_broker_message():
     cluster = ToyCluster()
     cluster.add_topic("orders")
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"orders.*TOPIC_ALREADY_EXISTS.*it is there already") as error:
+        with pytest.raises(KafkaError, match=r"orders.*TOPIC_ALREADY_EXISTS.*the name is taken") as error:
             await client.create_topic("orders")
     assert error.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
 

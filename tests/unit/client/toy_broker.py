@@ -274,7 +274,7 @@ class ToyCluster:
         (asked,) = request.topics
         if asked.name in self.topics:
             result = CreatableTopicResult(
-                name=asked.name, error_code=ErrorCode.TOPIC_ALREADY_EXISTS, error_message="it is there already"
+                name=asked.name, error_code=ErrorCode.TOPIC_ALREADY_EXISTS, error_message="the name is taken"
             )
             return CreateTopicsResponse(topics=(result,))
         topic = self.add_topic(asked.name, leaders=(1,) * max(asked.num_partitions, 1))

@@ -1,4 +1,4 @@
-"""How transactional writes are registered, queued and rejected."""
+"""Registration, queueing and rejection of transactional writes."""
 
 import pytest
 

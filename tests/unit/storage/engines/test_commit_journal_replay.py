@@ -1,4 +1,4 @@
-"""What commit journal replay restores at startup, and what it leaves unchanged."""
+"""Commit journal replay restores lost files at startup, and leaves other files unchanged."""
 
 from random import Random
 from uuid import UUID

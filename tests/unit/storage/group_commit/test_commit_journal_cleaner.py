@@ -276,7 +276,7 @@ async def stopped(upkept):
     other = upkept.disk.make(OTHER)
     upkept.rounds._publisher.state = PublisherState.SCHEDULED  # No timer is set, so no publication starts.
     await upkept.append(*batches_of(3))
-    upkept.partition.fail("somebody else writes there")
+    upkept.partition.fail("another process wrote to the directory")
     upkept.rounds._publisher.state = PublisherState.IDLE
     return other
 

@@ -653,7 +653,7 @@ async def test_published_reports_an_offline_partition_on_every_call(serve):
     partition = served.make()
     ask = served.append(partition, batch_of(b"a"))
     await until(lambda: ask.told is not None)
-    partition.fail("somebody else writes there")
+    partition.fail("another process wrote to the directory")
 
     assert await served.committer.published() == [partition]
     assert await served.committer.published() == [partition]
