@@ -1,4 +1,4 @@
-"""An audit finds every bit that is not as it was written, and nothing where all is well, whatever happened before."""
+"""Verification detects every flipped bit, and reports no corruption after normal use or a crash."""
 
 import shutil
 import threading
@@ -35,7 +35,7 @@ from tests.support.watching import wait_until
 
 pytestmark = pytest.mark.both_engines
 
-# --- every bit -------------------------------------------------------------------------------------------------
+# --- corrupted bytes ------------------------------------------------------------------------------------------------
 
 
 def packed(filesystem):
@@ -59,7 +59,7 @@ LOGS = {
 
 
 def uncovered_bytes(log, name):
-    """The leader epochs of batches whose versions have expired: no checksum that is left covers them."""
+    """Return the positions that no checksum covers: the leader epochs of batches whose versions were vacuumed."""
     if log != "vacuumed" or name not in SEGMENTS[:2]:
         return set()
     epochs = range(LEADER_EPOCH_POSITION, MAGIC_POSITION)
@@ -68,7 +68,7 @@ def uncovered_bytes(log, name):
 
 @settings(max_examples=5 * settings.default.max_examples)
 @given(data=st.data())
-def test_any_bit_that_turns_over_is_found_in_its_file(data):
+def test_verify_reports_the_file_of_a_random_bit_flip(data):
     log = data.draw(st.sampled_from(sorted(LOGS)))
     filesystem = copy_of(LOGS[log])
     files = sorted(
@@ -88,7 +88,7 @@ def test_any_bit_that_turns_over_is_found_in_its_file(data):
 @pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("log", sorted(LOGS))
-def test_every_single_bit_is_covered(log):
+def test_verify_detects_every_single_bit_flip(log):
     filesystem = copy_of(LOGS[log])
     for path in [path for path in sorted(filesystem._files) if path.startswith(DIRECTORY)]:
         name = path.removeprefix(f"{DIRECTORY}/")
@@ -101,7 +101,7 @@ def test_every_single_bit_is_covered(log):
 
 
 @given(data=st.data())
-def test_any_bytes_in_place_of_others_are_met_with_a_report(data):
+def test_verify_reports_overwritten_bytes_that_make_recovery_fail(data):
     filesystem = copy_of(LOGS[data.draw(st.sampled_from(sorted(LOGS)))])
     paths = sorted(path for path in filesystem._files if path.startswith(DIRECTORY))
     for path in data.draw(st.lists(st.sampled_from(paths), min_size=1, max_size=4, unique=True)):
@@ -123,7 +123,7 @@ def test_any_bytes_in_place_of_others_are_met_with_a_report(data):
             assert any(finding.severity is Severity.DAMAGE for finding in report.findings)
 
 
-# --- what happens to a log -------------------------------------------------------------------------------------
+# --- normal use and crashes -----------------------------------------------------------------------------------------
 
 LIFE_CONFIG = replace(CONFIG, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 3, "versions_keep": 2, "pack_versions": 3}
@@ -142,7 +142,7 @@ scripts = st.lists(
 
 
 class Life:
-    """A partition that goes through a script, up to its end or to the crash of its machine."""
+    """Runs a script on one partition until the script ends or the machine crashes."""
 
     def __init__(self, flush_mode):
         self.filesystem = FailingFilesystem()
@@ -226,7 +226,7 @@ flush_modes = st.sampled_from(list(FlushMode))
 
 
 @given(flush_mode=flush_modes, script=scripts)
-def test_nothing_is_found_in_what_was_only_used(flush_mode, script):
+def test_verify_finds_no_corruption_after_normal_use(flush_mode, script):
     life = lived(flush_mode, script)
 
     report = audit(life.filesystem, is_deep=True)
@@ -245,7 +245,7 @@ def test_nothing_is_found_in_what_was_only_used(flush_mode, script):
 
 
 @given(flush_mode=flush_modes, script=scripts, crash_at=st.integers(0, 300))
-def test_no_damage_is_found_after_a_kill_nor_after_the_start_that_follows(flush_mode, script, crash_at):
+def test_verify_finds_no_corruption_after_a_kill_or_after_recovery(flush_mode, script, crash_at):
     left = lived(flush_mode, script, crash_at=crash_at).filesystem.after_kill()
 
     assert damage(left, is_deep=True) == []
@@ -256,7 +256,7 @@ def test_no_damage_is_found_after_a_kill_nor_after_the_start_that_follows(flush_
 
 
 @given(script=scripts, crash_at=st.integers(0, 300), seed=st.none() | st.integers(0, 1000))
-def test_a_power_cut_damages_no_more_than_indexes_which_are_not_synced(script, crash_at, seed):
+def test_power_cut_corrupts_only_the_unsynced_indexes(script, crash_at, seed):
     life = lived(FlushMode.COMMIT, script, crash_at=crash_at)
     left = life.filesystem.after_power_cut(None if seed is None else Random(seed))
 
@@ -264,7 +264,7 @@ def test_a_power_cut_damages_no_more_than_indexes_which_are_not_synced(script, c
 
 
 @given(flush_mode=flush_modes, script=scripts, crash_at=st.integers(0, 300), seed=st.none() | st.integers(0, 1000))
-def test_what_a_start_refuses_is_damage(flush_mode, script, crash_at, seed):
+def test_verify_reports_corruption_whenever_recovery_fails_after_a_power_cut(flush_mode, script, crash_at, seed):
     life = lived(flush_mode, script, crash_at=crash_at)
     left = life.filesystem.after_power_cut(None if seed is None else Random(seed))
 
@@ -277,11 +277,11 @@ def test_what_a_start_refuses_is_damage(flush_mode, script, crash_at, seed):
             assert any(finding.severity is Severity.DAMAGE for finding in findings)
 
 
-# --- beside a broker -------------------------------------------------------------------------------------------
+# --- while a broker is writing --------------------------------------------------------------------------------------
 
 
 def copy_live(source, target):
-    """A copy of a partition's directory, file by file: the delta log first, so that all it names is there, too."""
+    """Copy a partition file by file. The delta log comes first, so that all data it refers to is copied too."""
     (target / "_delta_log").mkdir(parents=True)
     names = [f"_delta_log/{path.name}" for path in (source / "_delta_log").iterdir()]
     for name in [*names, *(path.name for path in source.iterdir() if path.is_file())]:
@@ -292,7 +292,7 @@ def copy_live(source, target):
 
 
 class Load:
-    """Produces to a topic from a thread of its own until the block ends."""
+    """Produces to a topic from a background thread until the `with` block ends."""
 
     def __init__(self, broker):
         self._broker = broker
@@ -321,7 +321,7 @@ class Load:
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_copies_made_under_load_and_the_directory_itself_have_notes_at_the_most(tmp_path, flush_mode):
+def test_verify_finds_no_corruption_in_a_live_partition_or_its_copies(tmp_path, flush_mode):
     config = {"flush.mode": flush_mode.value, "segment.bytes": 2_000, "delta.checkpoint.min.interval.ms": 0}
     reports = []
     with Broker(tmp_path / "data", config=config) as broker, Load(broker):

@@ -1,4 +1,4 @@
-"""The delta log is the truth: what somebody writes into it is what a broker serves, or what stops it."""
+"""The delta log is the source of truth: an external change to it is either served or takes the partition offline."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def broker(tmp_path, engine):
         yield running
 
 
-def test_a_version_put_in_place_by_hand_changes_what_is_served_after_a_restart(broker, tmp_path):
+def test_externally_written_version_is_served_after_a_restart(broker, tmp_path):
     with RawClient(broker.port) as client:
         topic = client.create_topic("orders")
         client.produce(topic, batch_of(b"a", b"b"))
@@ -38,7 +38,7 @@ def test_a_version_put_in_place_by_hand_changes_what_is_served_after_a_restart(b
     assert offsets_and_values(records) == [(0, b"a"), (1, b"b"), (2, b"by"), (3, b"hand"), (4, b"and on")]
 
 
-def test_a_foreign_version_in_the_way_stops_that_partition_and_names_both_transactions(broker, engine, tmp_path):
+def test_conflicting_external_version_stops_its_partition_and_names_both_txn_ids(broker, engine, tmp_path):
     with RawClient(broker.port) as client:
         topic = client.create_topic("orders", partitions=2)
         for partition in (0, 1):
@@ -46,7 +46,7 @@ def test_a_foreign_version_in_the_way_stops_that_partition_and_names_both_transa
         wait_published(broker)
         put_version_in_place(OsFilesystem(), f"{tmp_path}/topic=orders-part=0", b"b", txn_id="somebody-else:7")
 
-        if engine == "journal":  # what is committed meets it when its version follows
+        if engine == "journal":  # the conflict is detected only when the version is published
             client.produce(topic, batch_of(b"c"), partition=0)
             wait_published(broker)
         for _ in range(2):
@@ -59,7 +59,7 @@ def test_a_foreign_version_in_the_way_stops_that_partition_and_names_both_transa
         assert offsets_and_values(client.fetch(topic, 0, partition=1).records) == [(0, b"a"), (1, b"c")]
 
 
-def test_a_damaged_partition_stays_closed_until_it_is_repaired_and_the_others_serve(broker, tmp_path, caplog):
+def test_corrupt_partition_is_offline_until_repaired_and_others_are_served(broker, tmp_path, caplog):
     with RawClient(broker.port) as client:
         topic = client.create_topic("orders", partitions=2)
         for partition in (0, 1):

@@ -1,10 +1,11 @@
-"""Long lives of several partitions over one commit journal: crash after crash, whatever each one leaves.
+"""Random histories of several partitions that share one commit journal, with repeated crashes.
 
-Rounds of some or all of the partitions, short runs of bytes and long ones, versions that come later or at once, removed
-records, topics that are deleted and made again, files of the journal that end and go, writes that the disk refuses,
-syncs that fail, starts on the other engine. The process is killed, or the power fails, at any step of the file system,
-also while it starts. After each stop all that was acknowledged is there once and in order, and the round that was under
-way is there for all of its partitions or for none.
+A history mixes group commits of some or all partitions, small and large writes, deferred and immediate versions, record
+deletion, topic recreation, commit journal rotation and cleanup, failed writes, failed syncs, and restarts with the
+other engine. The process is killed, or the power is cut, at any filesystem operation, including during startup.
+
+After each crash, all acknowledged records must exist once and in order. The group commit that was in flight must exist
+in all of its partitions or in none.
 """
 
 import errno
@@ -41,34 +42,34 @@ def some_runs_are_long(monkeypatch):
 
 
 class Stopped(BaseException):
-    """The process is gone, in the middle of whatever it was at."""
+    """Simulates the death of the process in the middle of an operation."""
 
 
 class Model:
-    """What must be in a partition, and what may be."""
+    """The records that a partition must contain, and those that it may contain."""
 
     def __init__(self):
         self.acknowledged = []
-        self.under_way = []  # of the round that may or may not be there
+        self.under_way = []  # the in-flight group commit, which may or may not survive
         self.start = 0
         self.start_under_way = None
 
 
 class Life:
-    """Processes that follow each other on one data directory."""
+    """A sequence of processes that use one data directory."""
 
     def __init__(self, seed):
         self.chance = Random(seed)
         self.filesystem = FailingFilesystem(sector_bytes=64)
         self.models = {key: Model() for key in KEYS}
         self.ids = dict.fromkeys(KEYS)
-        self.states = dict.fromkeys(KEYS, "creating")  # as the catalog has them
+        self.states = dict.fromkeys(KEYS, "creating")  # the topic states in the catalog
         self.topics = self.values = 0
         self.disk = None
         self.seen = Counter()
 
     def live(self):
-        """So many actions, with stops among them."""
+        """Run `ACTIONS` random actions, with crashes in between."""
         left = ACTIONS
         self.stop_in(None)
         self.start()
@@ -93,7 +94,7 @@ class Life:
     # --- stopping and starting --------------------------------------------------------------------------------------
 
     def stop_in(self, steps):
-        """Lets the process die before it does the step after so many; None: not at all."""
+        """Kill the process after `steps` more filesystem operations, or never if `steps` is None."""
         self.is_stopped = False
 
         def before(operation):
@@ -107,7 +108,7 @@ class Life:
         self.filesystem.before = before
 
     def leave(self):
-        """What is left when the process has stopped."""
+        """Return the filesystem as a randomly chosen kill or power cut leaves it."""
         if self.disk is not None:
             self.disk.close()
         self.stop_in(None)
@@ -120,7 +121,7 @@ class Life:
         return FailingFilesystem(content, sector_bytes=64)
 
     def go_on_after(self, filesystem):
-        """Looks at what is left, and starts on it, which may be stopped too."""
+        """Check the filesystem after a crash and start on it. The startup may crash too."""
         self.filesystem = filesystem
         self.check_copy()
         while True:
@@ -150,7 +151,7 @@ class Life:
             self.disk.open(key, self.ids[key])
 
     def finish_topic(self, key):
-        """Ends what a topic was in the middle of."""
+        """Finish an interrupted deletion or creation of a topic."""
         if self.states[key] == "deleting":
             self.disk.remove(key, self.ids[key])
             self.states[key], self.ids[key] = "creating", None
@@ -165,7 +166,7 @@ class Life:
     # --- checking -----------------------------------------------------------------------------------------------------
 
     def check_copy(self):
-        """A start on what is left, now, finds all of it, whichever engine it has; and one after that the same."""
+        """Check two consecutive startups on a copy of the filesystem, with a randomly chosen engine."""
         is_journaled = self.chance.random() < 0.5
         content = copy_of(self.filesystem.after_kill())
         for _ in range(2):
@@ -175,7 +176,7 @@ class Life:
                 self.look_at_all(found)
 
     def look_at_all(self, partitions):
-        """Whether the round under way is there, which must be so of all partitions or of none."""
+        """Check each partition against its model, and that the in-flight group commit is in all of them or none."""
         there = set()
         for key, partition in partitions.items():
             model = self.models[key]
@@ -192,7 +193,7 @@ class Life:
         return there
 
     def check_all(self, partitions):
-        """The same, of the process that goes on: what is there now stays."""
+        """Check the running process's partitions, and treat the records that survived as acknowledged from now on."""
         self.look_at_all(partitions)
         for key, partition in partitions.items():
             model = self.models[key]
@@ -226,7 +227,7 @@ class Life:
         self.seen[action.__name__] += 1
 
     def append(self):
-        """Batches for some of the partitions, which are under way."""
+        """Append batches to some of the partitions and record them as in flight."""
         self.was_atomic = isinstance(self.disk.engine, CommitJournalEngine)
         for key in self.chance.sample(KEYS, self.chance.randint(1, len(KEYS))):
             for _ in range(self.chance.randint(1, 3)):
@@ -254,19 +255,19 @@ class Life:
 
     def round(self, *, is_refused_in_part=False):
         self.append()
-        # What its own files refuse, a partition is refused alone: these rounds are of no transaction.
+        # These writes are not transactional, so an error in one partition's files fails only that partition.
         self.was_atomic = self.was_atomic and not is_refused_in_part
         self.run_round()
 
     def refused_round(self):
-        """The disk has no room for something of it."""
+        """Run a group commit in which one kind of operation fails with ENOSPC."""
         name = self.chance.choice(("write_at", "write_at", "create", "link"))
         pattern = self.chance.choice((f"{ROOT}/journal/*", "*.log", "*.tmp", "*"))
         with self.filesystem.fail(name, path_pattern=pattern, error=errno.ENOSPC, after=self.chance.randrange(4)):
             self.round(is_refused_in_part=True)
 
     def round_on_a_full_disk(self):
-        """What there is room for is written, and no more."""
+        """Run a group commit on a disk that has little free space."""
         self.filesystem.capacity_bytes = self.filesystem.used_bytes + self.chance.randrange(1_500)
         try:
             self.round(is_refused_in_part=True)
@@ -294,7 +295,7 @@ class Life:
     def on_terms(self):
         key = self.chance.choice(KEYS)
         self.values += 1
-        self.was_atomic = False  # of one partition
+        self.was_atomic = False  # only one partition is written
         self.models[key].under_way = [b"%06d" % self.values]
         asked = self.disk.append_conditional(
             self.disk.opened[key], batch_of(*self.models[key].under_way), txn_id=f"id-{self.values}"
@@ -317,7 +318,7 @@ class Life:
             self.disk.publish(self.disk.opened[key])
 
     def make_anew(self):
-        """A topic is deleted, and another one of its name is made."""
+        """Delete a topic and create another with the same name."""
         self.states[REMADE] = "deleting"
         self.models[REMADE] = Model()
         self.finish_topic(REMADE)
@@ -328,11 +329,11 @@ class Life:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_whatever_stops_it_nothing_acknowledged_is_lost_and_no_round_is_there_in_part(seed):
+def test_crashes_lose_no_acknowledged_record_and_tear_no_group_commit(seed):
     Life(seed).live()
 
 
-def test_these_lives_meet_all_that_matters():
+def test_random_histories_cover_every_action_and_kind_of_crash():
     seen = Counter()
     for seed in range(12):
         life = Life(seed)
@@ -349,6 +350,6 @@ def test_these_lives_meet_all_that_matters():
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(48))
-def test_many_more_lives(part):
+def test_crashes_lose_no_acknowledged_record_for_many_seeds(part):
     for seed in range(60 + part, 1_500, 48):
         Life(seed).live()

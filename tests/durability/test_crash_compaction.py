@@ -1,4 +1,4 @@
-"""A crash, a power cut or a disk that refuses, at every operation of a compaction: the old log, or the new one."""
+"""A kill, power cut or disk error at any operation of a compaction leaves either the old log or the new one."""
 
 import errno
 from random import Random
@@ -23,11 +23,11 @@ from tests.support.partitions import DIRECTORY, ORDERS, ROOT, DataDirectory, cop
 
 NAME = DIRECTORY.rpartition("/")[2]
 KEYS_MAX = 8
-"""So that it takes more than one pass."""
+"""Small enough that the compaction needs more than one pass."""
 
 
 def written():
-    """A partition with keys, producers and transactions in a few segments."""
+    """Build a partition with keys, producers and transactions in several segments."""
     with DataDirectory(config=COMPACT) as disk:
         writer = LogWriter(disk, disk.make(), Random(11))
         for _ in range(14):
@@ -46,14 +46,14 @@ def compact(filesystem):
 
 
 def reopened(filesystem):
-    """What the next start makes of it."""
+    """Return the partition's state after recovery."""
     epoch = TableReader(filesystem, DIRECTORY).snapshot().leader_epoch + 1
     with DataDirectory(filesystem, config=COMPACT, leader_epoch=epoch) as disk:
         return state_of(disk.open(ORDERS))
 
 
 class Expectation:
-    """What is true of a log before, during and after its compaction."""
+    """The invariants of a log before, during and after its compaction."""
 
     def __init__(self, log):
         self.before = committed(ROOT, NAME, filesystem=copy_of(log))
@@ -66,7 +66,7 @@ class Expectation:
         assert len(self.after) < len(self.before)
 
     def check(self, left):
-        """The table is one of a whole number of passes; the next start serves it, and the next compaction ends it."""
+        """Check that only whole passes were applied, that recovery succeeds, and that a new compaction finishes."""
         found = committed(ROOT, NAME, filesystem=left)
         assert newest_by_key(found) == newest_by_key(self.before)
         assert [record for record in self.before if record in found] == found
@@ -82,7 +82,7 @@ class Expectation:
 
 
 def damage_of(filesystem):
-    """What an audit finds; index files are not synced, and harmless."""
+    """Return the corruption that verification finds, except in index files, which are not synced."""
     found = findings_of(ROOT, NAME, filesystem=filesystem)
     return [finding for finding in found if finding.is_damage and finding.severity is not Severity.HARMLESS]
 
@@ -99,7 +99,7 @@ def steps_of(log):
 
 
 def crashed_at(log, step):
-    """A compaction that ended at one of its operations."""
+    """Return the filesystem of a compaction that crashed at operation `step`."""
     filesystem = FailingFilesystem(copy_of(log), sector_bytes=16)
     filesystem.crash_at(step)
     with pytest.raises(Crashed):
@@ -107,7 +107,7 @@ def crashed_at(log, step):
     return filesystem
 
 
-def test_a_process_killed_at_any_operation_leaves_the_old_log_or_the_new_one(log, expectation):
+def test_kill_at_any_operation_leaves_the_old_or_the_new_log(log, expectation):
     steps = steps_of(log)
     assert steps > 50
     for step in range(steps):
@@ -115,14 +115,14 @@ def test_a_process_killed_at_any_operation_leaves_the_old_log_or_the_new_one(log
 
 
 @pytest.mark.parametrize("first", range(3))
-def test_a_power_cut_at_any_operation_leaves_the_old_log_or_the_new_one(log, expectation, first):
+def test_power_cut_at_any_operation_leaves_the_old_or_the_new_log(log, expectation, first):
     for step in range(first, steps_of(log), 3):
         chance = None if step % 2 else Random(step)
         expectation.check(crashed_at(log, step).after_power_cut(chance))
 
 
 def refusal_of(filesystem):
-    """Why a compaction could not be done; None where it could."""
+    """Run a compaction and return its error, or None if it succeeded."""
     try:
         compact(filesystem)
     except (ExactlogError, OSError) as error:
@@ -130,7 +130,7 @@ def refusal_of(filesystem):
     return None
 
 
-def test_a_full_disk_at_any_moment_leaves_the_old_log_or_the_new_one(log, expectation):
+def test_full_disk_leaves_the_old_or_the_new_log(log, expectation):
     needed = 0
     for room in range(0, 5_000, 490):
         filesystem = FailingFilesystem(copy_of(log))
@@ -146,7 +146,7 @@ def test_a_full_disk_at_any_moment_leaves_the_old_log_or_the_new_one(log, expect
 
 
 @pytest.mark.parametrize("operation", ["sync", "sync_data", "sync_directory"])
-def test_a_sync_that_fails_leaves_the_old_log_or_the_new_one(log, expectation, operation):
+def test_failed_sync_leaves_the_old_or_the_new_log(log, expectation, operation):
     for number in range(100):
         filesystem = FailingFilesystem(copy_of(log))
         filesystem.fail(operation, after=number, times=1)
@@ -156,7 +156,7 @@ def test_a_sync_that_fails_leaves_the_old_log_or_the_new_one(log, expectation, o
     assert 3 < number < 99
 
 
-def test_what_a_crash_left_is_no_part_of_a_compaction_that_comes_after(log, expectation):
+def test_compaction_ignores_the_leftovers_of_a_crashed_one(log, expectation):
     filesystem = crashed_at(log, steps_of(log) // 2).after_kill()
     assert isinstance(filesystem, MemoryFilesystem)
     compact(filesystem)

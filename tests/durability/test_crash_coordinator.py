@@ -1,8 +1,8 @@
-"""A coordinator's shard over a real log, stopped at every step of the file system, also while it writes itself anew.
+"""A group coordinator shard on a real log, crashed at every filesystem operation, including during a log rewrite.
 
-What was answered is there after the next load, in the order in which it was decided; what was not may be there too, but
-never without what was decided before it. A shard that goes on from there ends up where it would have been. Offsets in
-transactions are no exception: they count once their marker is there. On plain files and through a commit journal.
+After the next load, every acknowledged change exists in its original order. An unacknowledged change may exist too, but
+only together with all earlier changes. A shard that resumes from there reaches the same final state. Transactional
+offsets take effect once their marker is stored. The tests run with both commit engines.
 """
 
 import asyncio
@@ -47,14 +47,14 @@ def log_is_rewritten_often(monkeypatch):
 
 
 def plain_script():
-    """A group and the offset that it commits; None: the group is deleted."""
+    """Yield a group and the offset that it commits. An offset of None deletes the group."""
     for number in range(ROUNDS * DECISIONS_A_ROUND):
         group_id = GROUPS[number % len(GROUPS)]
         yield group_id, None if number % 11 == 9 else number
 
 
 def transactions_script():
-    """The same beside transactions of two producers, one after the other, that overlap; and what ends them."""
+    """Return the plain script, interleaved with overlapping transactions of two producers and their markers."""
     decisions = list(plain_script())[:10]
     decisions.insert(1, (GROUPS[0], 100, 1))
     decisions.insert(4, (GROUPS[0], 101, 2))
@@ -71,9 +71,10 @@ SCRIPTS = {"plain": list(plain_script()), "transactions": transactions_script()}
 
 
 def states(script):
-    """The offsets by group, and those that are pending by group and producer, before the first decision and after each.
+    """Return the expected state before the first change and after each one.
 
-    An offset has the number of its decision with it: of two the later one counts.
+    A state holds the committed offsets by group and the pending offsets by group and producer. If two changes set the
+    same offset, the one that is later in the script wins.
     """
     offsets, pending = {}, {}
     found = [({}, {})]
@@ -96,7 +97,7 @@ def states(script):
 
 
 class Life:
-    """One run of a shard from wherever its log is."""
+    """One run of a shard, starting from the current contents of its log."""
 
     def __init__(self, content, mode):
         self.filesystem = FailingFilesystem(content, sector_bytes=64)
@@ -106,7 +107,7 @@ class Life:
         self.was_rewritten = False
 
     def start(self, *, is_first):
-        """Opens the log; the directory itself is made before the first crash."""
+        """Open the log. The first run creates it, before any crash is armed."""
         self.disk = DataDirectory(self.filesystem, config=CONFIG, **self.mode, **SETTINGS)
         self.partition = self.disk.make() if is_first else self.disk.open()
 
@@ -120,11 +121,11 @@ class Life:
 
     @property
     def answered(self):
-        """How many of its decisions were answered."""
+        """The number of changes that were acknowledged."""
         return sum(waiter.is_done for waiter in self.waiting)
 
     def state(self):
-        """The offsets by group, as a reader sees them, and those that are pending."""
+        """Return the committed offsets by group, as a reader sees them, and the pending offsets."""
         found = {group_id: self.shard.offsets(group_id).get(PLACE) for group_id in GROUPS}
         offsets = {group_id: committed.offset for group_id, committed in found.items() if committed is not None}
         pending = {
@@ -160,7 +161,7 @@ class Life:
         return waiter
 
     async def run(self, script, *, since=0):
-        """Carries out the script from a decision on, the next ones always while a round is under way."""
+        """Run the script from index `since`. Each change is submitted while a group commit is in flight."""
         left = script[since:]
         while left or self.rounds.gathering or self.disk.dirty:
             taken = self.rounds.take()
@@ -192,7 +193,7 @@ def _commit(fields, producer, waiter, shard, now_ms):
 
 
 async def finished(content, mode, script, *, crash_at=None):
-    """A life from an empty disk to its end, or to its crash."""
+    """Run the script on a new log. Return the run, and whether it ended without a crash."""
     life = Life(content, mode)
     life.start(is_first=True)
     await life.load()
@@ -207,7 +208,7 @@ async def finished(content, mode, script, *, crash_at=None):
 
 
 async def check_what_is_left(content, mode, script, *, answered):
-    """The next life begins with at least what was answered, and comes to the same end."""
+    """Check that the next run loads at least the acknowledged changes and reaches the same final state."""
     life = Life(content, mode)
     life.start(is_first=False)
     await life.load()
@@ -224,7 +225,7 @@ async def check_what_is_left(content, mode, script, *, answered):
 
 @pytest.mark.parametrize("mode", [FILES, JOURNAL, UNSYNCED], ids=NAMES)
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
-async def test_what_was_answered_is_there_wherever_the_process_dies(mode, script):
+async def test_acknowledged_offsets_survive_a_kill_at_any_operation(mode, script):
     step = 0
     while True:
         life, is_done = await finished(None, mode, script, crash_at=step)
@@ -239,7 +240,7 @@ async def test_what_was_answered_is_there_wherever_the_process_dies(mode, script
 @pytest.mark.parametrize("mode", [FILES, JOURNAL], ids=NAMES[:2])
 @pytest.mark.parametrize("chance", [None, 1])
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
-async def test_what_was_answered_is_there_wherever_the_power_goes(chance, mode, script):
+async def test_acknowledged_offsets_survive_a_power_cut_at_any_operation(chance, mode, script):
     step = 0
     while True:
         life, is_done = await finished(None, mode, script, crash_at=step)

@@ -1,12 +1,13 @@
-"""The crash matrix: a script of all that is done to a partition, stopped at every step of the file system.
+"""A script that uses every partition operation, crashed at every filesystem operation.
 
-The machine stops before a write, sync, link, rename, truncation, removal or creation; what is left is what a killed
-process leaves, what a power cut leaves at the least, or anything between. Then: the table is what a full replay gives,
-what was acknowledged is there once, what was not is there whole or not at all, and a client that goes on where it was
-ends up where it would have been. In the long run, the machine stops a second time on the way from there. Or it is the
-process that dies first, and the power fails while the next one is at work: what neither has synced goes.
+The crash comes before a write, sync, link, rename, truncation, removal or creation. It leaves everything (a kill), only
+the synced data (the worst power cut), or anything in between. Afterwards the table equals a full replay, acknowledged
+records exist once, unacknowledged writes are whole or absent, and a client that resumes reaches the same final state.
 
-All of it on the plain files and through a commit journal, which is put back at each start, ends and goes in between.
+Other tests crash a second time while the client resumes. If the first crash is a kill and the second a power cut, data
+that neither process synced is lost.
+
+The tests run with both commit engines. The commit journal is replayed at each startup and rotated during the script.
 """
 
 from random import Random
@@ -102,12 +103,12 @@ SHORT_SCRIPT = (
 
 @pytest.fixture(autouse=True)
 def some_runs_are_long(monkeypatch):
-    """Of these a journal says only where they are; those of one or two batches are in it."""
+    """Lower the threshold, so that the commit journal holds writes of one or two batches and refers to longer ones."""
     monkeypatch.setattr(journal_engine, "DIRECT_BYTES_MIN", 200)
 
 
 def sequences_of(script):
-    """The producer and the sequence of each record that an idempotent producer appends, by its offset."""
+    """Map the offset of each record from an idempotent producer to its producer id and sequence."""
     offset, found, next_sequence = 0, {}, [0] * PRODUCERS
     for step, argument in script:
         for _ in range(argument if step in (APPEND, TERMS, EXPECT) else 0):
@@ -120,20 +121,20 @@ def sequences_of(script):
 
 
 class Client:
-    """What a client remembers over crashes: how far it has come, and what it has been told."""
+    """The state that a client keeps across crashes: its position in the script and its acknowledgements."""
 
     def __init__(self, script):
         self.script = script
         self.sequences = sequences_of(script)
-        self.place = 0  # in the script
-        self.config = CONFIG  # what the catalog says
+        self.place = 0  # index into the script
+        self.config = CONFIG  # the configuration in the catalog
         self.is_created = False
-        self.acknowledged = 0  # records, from offset 0 on
+        self.acknowledged = 0  # number of records, from offset 0
         self.log_start = 0
-        self.versions = {}  # by the id of an append on terms
-        self.under_way = 0  # records that are being appended
+        self.versions = {}  # by the txn_id of a conditional append
+        self.under_way = 0  # number of records in flight
         self.start_under_way = None
-        self.others = 0  # topics of the other name
+        self.others = 0  # number of `OTHER` topics created so far
 
     def copy(self):
         other = Client(self.script)
@@ -146,11 +147,11 @@ class Client:
 
 
 class Killed(BaseException):
-    """The process is gone, and all that it gave to the operating system is still there."""
+    """Simulates a kill: the process ends, but the operating system keeps its unsynced writes."""
 
 
 class Life:
-    """One run of the process on some disk, from wherever the client is to the end of the script, or to its crash."""
+    """One process, which runs the script from the client's position until the end or a crash."""
 
     def __init__(self, client, content=None, **mode):
         self.client = client
@@ -160,7 +161,7 @@ class Life:
         self.mode = mode
 
     def kill_at(self, step):
-        """Lets the process die at a step; the machine goes on."""
+        """Kill the process at a filesystem operation. The machine keeps running."""
         left = iter(range(step))
 
         def before(operation):
@@ -170,7 +171,7 @@ class Life:
         self.filesystem.before = before
 
     def run(self, *, crash_at=None, kill_at=None):
-        """Whether the script came to its end."""
+        """Run the script and return whether it reached the end."""
         if crash_at is not None:
             self.filesystem.crash_at(crash_at)
         if kill_at is not None:
@@ -194,12 +195,12 @@ class Life:
         for deleted in self.disk.store.prepare():
             self.disk.store.remove_deleted(deleted)
         if not self.client.is_created:
-            self.disk.remove()  # as a start does with a topic whose creation was not known to be whole
+            self.disk.remove()  # as startup does for a topic whose creation may be incomplete
             self.disk.create()
             self.client.is_created = True
         self.partition = self.disk.open()
 
-    # --- the steps: each can be done again when it is not known how far it came -------------------------------------
+    # --- the steps: each can be retried if its outcome is unknown ---------------------------------------------------
 
     def do_append(self, count):
         self.disk.publish(self.partition)
@@ -238,7 +239,7 @@ class Life:
 
     def do_configure(self, segment_bytes):
         config = replace(CONFIG, overrides={"segment.bytes": str(segment_bytes)}, segment_bytes=segment_bytes)
-        self.disk.config = self.client.config = config  # the catalog comes first
+        self.disk.config = self.client.config = config  # the catalog is updated first
         self.disk.store.apply(self.partition, config)
         self.disk.run_round()
         self.disk.publish(self.partition)
@@ -251,7 +252,7 @@ class Life:
             self.disk.publish(self.partition)
 
     def do_other_topic(self, _):
-        """Two topics of one name, one after the other, with the same offsets."""
+        """Create and delete two topics in turn that have the same name and the same offsets."""
         for _ in range(2):
             self.disk.remove(OTHER, UUID(int=self.client.others))
             self.client.others += 1
@@ -274,12 +275,12 @@ class Life:
 
 
 def settings_of(partition):
-    """What was set on the topic, as the table says."""
+    """Return the topic's configuration overrides as stored in the table."""
     return {name: value for name, value in partition.table.metadata.config.items() if name != FLUSH_MODE_KEY}
 
 
 def check(content, client, **mode):
-    """What is left is a partition as it should be."""
+    """Check that the filesystem holds a valid partition that agrees with the client's acknowledgements."""
     config = client.config
     if not content.exists(DIRECTORY):
         assert not client.is_created
@@ -322,7 +323,7 @@ def leftovers(filesystem, seed):
 
 
 def go_on(client, content, **mode):
-    """The client comes to the end of its script on what is left."""
+    """Resume the client's script on the filesystem after a crash, and check the result."""
     life = Life(client.copy(), content, **mode)
     assert life.run()
     assert life.client.is_done
@@ -331,7 +332,7 @@ def go_on(client, content, **mode):
 
 @on_each_engine
 @pytest.mark.parametrize("part", range(8))
-def test_a_crash_at_every_step(part, engine):
+def test_partition_recovers_from_a_crash_at_every_step(part, engine):
     for step in range(part, steps_of(SCRIPT, **engine), 8):
         life = Life(Client(SCRIPT), **engine)
         assert not life.run(crash_at=step)
@@ -341,7 +342,7 @@ def test_a_crash_at_every_step(part, engine):
 
 
 @pytest.mark.parametrize("part", range(4))
-def test_a_start_with_the_other_engine_after_a_crash_at_every_step(part):
+def test_partition_recovers_with_the_other_engine_from_a_crash_at_every_step(part):
     for engine, other in ((FILES, JOURNAL), (JOURNAL, FILES)):
         for step in range(part, steps_of(SHORT_SCRIPT, **engine), 4):
             life = Life(Client(SHORT_SCRIPT), **engine)
@@ -352,7 +353,7 @@ def test_a_start_with_the_other_engine_after_a_crash_at_every_step(part):
 
 
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_a_kill_at_every_step_where_nothing_is_synced(flush_mode):
+def test_unsynced_partition_recovers_from_a_kill_at_every_step(flush_mode):
     for step in range(steps_of(SCRIPT, flush_mode=flush_mode)):
         life = Life(Client(SCRIPT), flush_mode=flush_mode)
         assert not life.run(crash_at=step)
@@ -366,8 +367,8 @@ def test_a_kill_at_every_step_where_nothing_is_synced(flush_mode):
 
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
-def test_a_second_crash_at_every_step_after_the_first(part, engine, request):
-    """Every pair in the long run, some of them always."""
+def test_partition_recovers_from_a_second_crash_after_the_first(part, engine, request):
+    """With `--long` this tries every pair of steps, and otherwise a sample."""
     chance = Random(part)
     is_long_run = request.config.getoption("--long")
     for first in range(part, steps_of(SHORT_SCRIPT, **engine), 16):
@@ -385,8 +386,8 @@ def test_a_second_crash_at_every_step_after_the_first(part, engine, request):
 
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
-def test_a_power_cut_while_the_next_process_is_at_work_after_a_kill_at_every_step(part, engine, request):
-    """Every pair in the long run, some of them always."""
+def test_partition_recovers_from_a_kill_followed_by_a_power_cut(part, engine, request):
+    """With `--long` this tries every pair of steps, and otherwise a sample."""
     chance = Random(part)
     is_long_run = request.config.getoption("--long")
     for first in range(part, steps_of(SHORT_SCRIPT, **engine), 16):
@@ -407,7 +408,7 @@ def test_a_power_cut_while_the_next_process_is_at_work_after_a_kill_at_every_ste
 
 @on_each_engine
 @pytest.mark.parametrize("script", [SCRIPT, SHORT_SCRIPT], ids=["script", "short script"])
-def test_the_script_does_all_that_is_done_to_a_partition(script, engine):
+def test_script_covers_every_kind_of_file_operation(script, engine):
     life = Life(Client(script), **engine)
     assert life.run()
     done = {(operation.name, kind_of(operation.path)) for operation in life.filesystem.operations}
@@ -419,10 +420,10 @@ def test_the_script_does_all_that_is_done_to_a_partition(script, engine):
         ("link", "commit"),
         ("rename", "checkpoint"),
         ("link", "pack"),
-        ("remove", "commit"),  # packed
+        ("remove", "commit"),  # packing
         ("remove", "pack"),  # vacuum
         ("remove", "checkpoint"),
-        ("remove", "segment"),  # removed records
+        ("remove", "segment"),  # record deletion
         ("rename", "deleted partition"),
         ("remove_directory", "deleted partition"),
         ("sync_directory", "partition"),
@@ -431,7 +432,7 @@ def test_the_script_does_all_that_is_done_to_a_partition(script, engine):
 
 
 def kind_of(path):
-    """What a path is, in a word."""
+    """Classify a path as a segment, checkpoint, partition and so on."""
     name = path.rpartition("/")[2]
     parent = path.rpartition("/")[0]
     if parent.endswith("/.deleted"):

@@ -1,8 +1,7 @@
-"""A crash, or a power cut, at every single operation on files: what was acknowledged is there, and nothing half.
+"""A kill or power cut at every filesystem operation loses no acknowledged record and leaves no partial write.
 
-The scenario goes through everything that writes: rounds of one and of several groups, new segments, checkpoints, index
-files, versions that follow later, syncs. It is run again and again, ended one operation later each time, and what is
-left is opened as the next start would.
+The scenario covers every kind of write: group commits to one or several segments, new segments, checkpoints, index
+files, deferred versions and syncs. Each run crashes one operation later than the previous one, and is then recovered.
 """
 
 from random import Random
@@ -24,11 +23,11 @@ from tests.support.partitions import (
 CONFIG = TopicConfig(segment_bytes=600, index_interval_bytes=150)
 SETTINGS = {"checkpoint_interval": 4}
 PRODUCERS = 3
-ROUNDS = [1, 2, 1, 3, 1, 1, 7, 1, 2, 1, 1, 4, 1]  # how many batches each brings
+ROUNDS = [1, 2, 1, 3, 1, 1, 7, 1, 2, 1, 1, 4, 1]  # the number of batches in each group commit
 
 
 def failing_filesystem():
-    """One that has a data directory, and tears what is written in small pieces, as the batches here are small."""
+    """Return a filesystem with a data directory. Its sectors are small, so that the small batches here can be torn."""
     filesystem = FailingFilesystem(sector_bytes=16)
     filesystem.make_directories("/data")
     filesystem.sync_directory("/")
@@ -36,7 +35,7 @@ def failing_filesystem():
 
 
 class Life:
-    """One run of the scenario, up to its end or to its crash."""
+    """One run of the scenario, until it ends or crashes."""
 
     def __init__(self, flush_mode):
         self.flush_mode = flush_mode
@@ -45,7 +44,7 @@ class Life:
         self.partition = self.disk.make()
         self.filesystem.clear()
         self.sent = []
-        self.synced = 0  # how many of the records a finished sync covers
+        self.synced = 0  # the number of records that a completed sync covers
 
     def crash_at(self, step):
         self.filesystem.crash_at(step)
@@ -91,9 +90,9 @@ def steps_of(flush_mode):
 
 
 def check_reopened(life, filesystem, *, at_least, is_replay_whole=True):
-    """What is there now is a run of what was sent, as long as it must be; a full replay agrees; it can go on.
+    """Check that the log is a long enough prefix of the sent records, equals a full replay, and accepts retries.
 
-    A power cut may take unsynced commits behind a checkpoint, which is synced: then a full replay is not whole.
+    Pass `is_replay_whole=False` if a power cut may have lost unsynced commits that a synced checkpoint covers.
     """
     replayed = copy_of(filesystem)
     disk = DataDirectory(filesystem, config=CONFIG, flush_mode=life.flush_mode, **SETTINGS)
@@ -109,7 +108,7 @@ def check_reopened(life, filesystem, *, at_least, is_replay_whole=True):
         with DataDirectory(replayed, config=CONFIG, flush_mode=life.flush_mode, **SETTINGS) as other:
             assert state_of(other.open()) == state_of(partition)
 
-    # Each producer sends again what it has no answer for, as if the answers of the last five were lost.
+    # The producers resend all unacknowledged batches, as if the last five responses had been lost.
     first = max(0, len(found) - 5)
     for number in range(first, len(life.sent)):
         value = b"%06d" % number
@@ -122,7 +121,7 @@ def check_reopened(life, filesystem, *, at_least, is_replay_whole=True):
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_after_a_crash_at_any_operation_all_that_was_acknowledged_is_there_once(flush_mode):
+def test_acknowledged_records_exist_once_after_a_kill_at_any_operation(flush_mode):
     for step in range(steps_of(flush_mode)):
         life = Life(flush_mode)
         assert life.crash_at(step)
@@ -133,7 +132,7 @@ def test_after_a_crash_at_any_operation_all_that_was_acknowledged_is_there_once(
 
 
 def is_between_groups(found, life):
-    """Batches of one round in one segment are one group."""
+    """Return whether the log ends at the end of a write group: the batches of one group commit in one segment."""
     after_round, ends = 0, {0}
     for batches in ROUNDS:
         after_round += batches
@@ -144,8 +143,8 @@ def is_between_groups(found, life):
     return len(found) in ends | bases
 
 
-def test_after_a_power_cut_at_any_operation_all_that_was_acknowledged_is_there_once():
-    """Flush mode `commit`: with nothing more than what was synced, and with any part of what was not."""
+def test_acknowledged_records_exist_once_after_a_power_cut_at_any_operation():
+    """In flush mode `commit`, the power cut leaves only the synced data, or a random part of the rest too."""
     for step in range(steps_of(FlushMode.COMMIT)):
         life = Life(FlushMode.COMMIT)
         assert life.crash_at(step)
@@ -154,7 +153,7 @@ def test_after_a_power_cut_at_any_operation_all_that_was_acknowledged_is_there_o
         life.disk.close()
 
 
-def test_interval_keeps_over_a_power_cut_all_that_its_last_sync_covered():
+def test_flush_mode_interval_keeps_synced_records_after_a_power_cut():
     for step in range(steps_of(FlushMode.INTERVAL)):
         life = Life(FlushMode.INTERVAL)
         assert life.crash_at(step)
@@ -164,7 +163,7 @@ def test_interval_keeps_over_a_power_cut_all_that_its_last_sync_covered():
         life.disk.close()
 
 
-def test_none_keeps_over_a_power_cut_a_run_of_what_was_sent_and_opens():
+def test_flush_mode_none_recovers_a_prefix_after_a_power_cut():
     for step in range(steps_of(FlushMode.NONE)):
         life = Life(FlushMode.NONE)
         assert life.crash_at(step)
@@ -174,7 +173,7 @@ def test_none_keeps_over_a_power_cut_a_run_of_what_was_sent_and_opens():
 
 
 @pytest.mark.parametrize("before", [FlushMode.INTERVAL, FlushMode.NONE])
-def test_what_was_written_without_syncs_is_durable_once_the_mode_promises_that(before):
+def test_unsynced_records_become_durable_on_a_restart_in_flush_mode_commit(before):
     life = Life(before)
     life.run()
     life.disk.restart(flush_mode=FlushMode.COMMIT)
@@ -186,7 +185,7 @@ def test_what_was_written_without_syncs_is_durable_once_the_mode_promises_that(b
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_a_crash_at_any_operation_of_a_recovery_changes_nothing_for_the_next(flush_mode):
+def test_crash_during_recovery_does_not_affect_the_next_recovery(flush_mode):
     crashes = 0
     for step in range(20, steps_of(flush_mode), 7):
         life = Life(flush_mode)
@@ -210,7 +209,7 @@ def test_a_crash_at_any_operation_of_a_recovery_changes_nothing_for_the_next(flu
     assert crashes > 20
 
 
-def test_a_crash_at_any_operation_of_a_creation_leaves_a_whole_partition_or_none():
+def test_crash_during_creation_leaves_a_whole_partition_or_none():
     for step in range(1_000):
         filesystem = failing_filesystem()
         disk = DataDirectory(filesystem)

@@ -1,7 +1,7 @@
-"""Transactions over a crash at every step of the file system: what is open, what is stable, what was aborted.
+"""Open transactions, the last stable offset and aborted transactions after a crash at every filesystem operation.
 
-Whatever is left of the log, all that a start says of transactions is what that much of the log says by a naive reading.
-In each flush mode, and through a commit journal.
+The recovered transaction state must equal what a simple model computes from the surviving part of the log. The tests
+run in each flush mode and with the commit journal.
 """
 
 from random import Random
@@ -74,14 +74,14 @@ SCRIPT = (
 
 @pytest.fixture(autouse=True)
 def some_runs_are_long(monkeypatch):
-    """Of these a journal says only where they are; the others are in it."""
+    """Lower the threshold, so that the commit journal holds small writes and only refers to longer ones."""
     monkeypatch.setattr(journal_engine, "DIRECT_BYTES_MIN", 250)
 
 
 class Life:
-    """The script on a disk, until it ends or the machine stops; and the log that was decided by then.
+    """Runs the script until it ends or the machine crashes.
 
-    `acknowledged` says how much of it is promised.
+    `log` holds the entries that were appended, and `acknowledged` the number of them that were acknowledged.
     """
 
     def __init__(self, mode):
@@ -150,7 +150,7 @@ class Life:
 
 
 def check(content, life, *, is_promised):
-    """What a start finds is what the log that is left says."""
+    """Check that the recovered state matches the model of the surviving log."""
     if not content.exists(DIRECTORY):
         assert not life.log
         return
@@ -177,7 +177,7 @@ def check(content, life, *, is_promised):
 
 
 def _is_wrong(finding):
-    """Sparse indexes are not synced: a power cut may leave anything of them."""
+    """Return whether a finding is corruption. Sparse indexes are exempt, because they are not synced."""
     return finding.is_damage and not (finding.kind is Kind.INDEX_DAMAGED and not finding.file.endswith(".txnindex"))
 
 
@@ -188,7 +188,7 @@ def steps_of(mode):
 
 
 @in_each_mode
-def test_the_script_meets_all_that_matters(mode):
+def test_script_covers_segment_removal_and_open_and_aborted_transactions(mode):
     life = Life(mode)
 
     assert life.run()
@@ -204,7 +204,7 @@ def test_the_script_meets_all_that_matters(mode):
 
 @pytest.mark.parametrize("mode", [FILES, JOURNAL], ids=NAMES[:2])
 @pytest.mark.parametrize("part", range(4))
-def test_a_crash_at_every_step(part, mode):
+def test_transaction_state_recovers_from_a_crash_at_every_step(part, mode):
     for step in range(part, steps_of(mode), 4):
         life = Life(mode)
         assert not life.run(crash_at=step)
@@ -218,7 +218,7 @@ def test_a_crash_at_every_step(part, mode):
 
 
 @pytest.mark.parametrize("mode", UNSYNCED, ids=NAMES[2:])
-def test_a_crash_at_every_step_where_nothing_is_synced(mode):
+def test_unsynced_transaction_state_recovers_from_a_crash_at_every_step(mode):
     for step in range(steps_of(mode)):
         life = Life(mode)
         assert not life.run(crash_at=step)
@@ -227,7 +227,7 @@ def test_a_crash_at_every_step_where_nothing_is_synced(mode):
 
 
 @in_each_mode
-def test_a_full_replay_says_the_same(mode):
+def test_full_replay_rebuilds_the_same_transaction_state(mode):
     life = Life(mode)
     script_without_removal = [step for step in SCRIPT if step[0] not in ("remove", "sweep")]
     life.disk = DataDirectory(life.filesystem, config=CONFIG, **mode, **SETTINGS)

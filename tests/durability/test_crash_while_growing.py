@@ -1,4 +1,4 @@
-"""A crash, or a power cut, at every operation on files while a topic is given more partitions: all of them, or none."""
+"""A kill or power cut at any filesystem operation while partitions are added to a topic adds all of them or none."""
 
 import uuid
 from random import Random
@@ -18,7 +18,7 @@ BEFORE, AFTER = 1, 3
 
 
 class Life:
-    """The topics of one run of the process."""
+    """The topic registry of one process."""
 
     def __init__(self, filesystem, catalog):
         self.filesystem = filesystem
@@ -45,7 +45,7 @@ class Life:
 
 
 async def crash_at(step):
-    """What is left of a life that ends at a step of growing: files, and the catalog; None when it did not end there."""
+    """Crash at one step of adding partitions. Return the filesystem and the catalog, or None if the step never came."""
     catalog = Catalog(None)
     life = Life(FailingFilesystem(sector_bytes=64), catalog)
     topic = await life.registry.create("t", partition_count=BEFORE, config=CONFIG, topic_id=uuid.uuid4())
@@ -63,7 +63,7 @@ async def crash_at(step):
 
 
 @pytest.mark.parametrize("leave", ["kill", "power cut", "something between"])
-async def test_after_a_crash_at_any_operation_a_topic_has_grown_or_not(leave):
+async def test_crash_while_adding_partitions_adds_all_or_none(leave):
     step = 0
     while (left := await crash_at(step)) is not None:
         filesystem, catalog = left

@@ -1,10 +1,13 @@
-"""Every file of a partition, damaged in every way: the log is as a full replay gives it, or refused with a next step.
+"""Every file of a partition, corrupted in every way: recovery equals a full replay, or fails with a hint.
 
-Known cases of other systems that stand in the matrix: half a commit that a crash left under its name (delta-rs #94), a
-commit without bytes taken for an empty version (deltalake opens it so), a damaged newest checkpoint that is picked all
-the same (delta #7259) or keeps the table from opening (seed 000's own code), a gap in the commits that nobody notices
-(delta #7052) or only once it is replayed (seed 000's own code), a checkpoint at the very version that is asked for
-(delta-rs #1403), a table without any checkpoint that does not open (DeltaLakeReader #41).
+The matrix includes these known faults of other systems:
+
+- A crash leaves a partial commit file under its final name (delta-rs #94).
+- An empty commit file is read as an empty version (deltalake).
+- A corrupt newest checkpoint is used anyway (delta #7259), or prevents the table from opening.
+- A gap in the commits is never noticed (delta #7052), or only during a replay.
+- A checkpoint exists at exactly the requested version (delta-rs #1403).
+- A table without a checkpoint does not open (DeltaLakeReader #41).
 """
 
 import json
@@ -43,7 +46,7 @@ def settings_of(layout, flush_mode):
 
 
 class Written:
-    """A partition as it was left, and others whose files have the same names: another topic's, another life of it."""
+    """A written partition, and two with the same file names: one of another topic, and another incarnation of it."""
 
     def __init__(self, layout, flush_mode):
         self.settings = settings_of(layout, flush_mode)
@@ -66,7 +69,7 @@ class Written:
 LOGS = {(layout, flush_mode): Written(layout, flush_mode) for layout in LAYOUTS for flush_mode in FlushMode}
 
 
-# --- what is damaged -----------------------------------------------------------------------------------------------
+# --- files to corrupt -----------------------------------------------------------------------------------------------
 
 
 def names(files, directory, pattern):
@@ -113,7 +116,7 @@ TARGETS = {
 DISPENSABLE = ("newest checkpoint", "older checkpoint", "all checkpoints", "an index", "a time index", "all indexes")
 
 
-# --- how -------------------------------------------------------------------------------------------------------------
+# --- kinds of corruption --------------------------------------------------------------------------------------------
 
 
 def flipped(place):
@@ -125,7 +128,7 @@ def flipped(place):
 
 
 def torn_at(place):
-    """A sector that never reached the disk."""
+    """Return a function that zeroes 64 bytes, like a sector that never reached the disk."""
 
     def tear(content):
         start = int(len(content) * place)
@@ -135,7 +138,7 @@ def torn_at(place):
 
 
 def edited(edit, *, sealed):
-    """The first document of a file with one thing changed, with its own CRC or with the one that was right."""
+    """Return a function that edits the first JSON document of a file. If `sealed`, it recomputes the CRC."""
 
     def apply(content):
         line, newline, rest = content.partition(b"\n")
@@ -208,14 +211,14 @@ SWAPS = {
 
 
 def neighbour_of(files, path):
-    """A file of the same kind."""
+    """Return another file of the same kind."""
     directory, _, name = path.rpartition("/")
     alike = names(files, directory, r"[\d-]+" + re.escape(name.lstrip("0123456789-")))
     return alike[alike.index(path) - 1]
 
 
 def damaged(written, target, damage):
-    """The partition with that done to it, and the paths of what was changed."""
+    """Return a corrupted copy of the partition and the paths that were changed."""
     files = copy_of(written.files)
     changed = []
     for path in TARGETS[target](files):
@@ -231,11 +234,11 @@ def damaged(written, target, damage):
     return files, changed
 
 
-# --- what comes of it ----------------------------------------------------------------------------------------------
+# --- expected outcomes ----------------------------------------------------------------------------------------------
 
 
 def check_refusal(error, target, changed):
-    """Checkpoints and indexes can be done without; of the rest an error says what, where and what to do."""
+    """Check that the file is essential, and that the error names the partition, version and path and has a hint."""
     message = str(error)
     assert target not in DISPENSABLE, message
     assert message.startswith("orders-0: ")
@@ -265,7 +268,7 @@ def check(written, target, damage, caplog):
     assert "dropping" in caplog.text or "truncating" in caplog.text
     assert found[3] <= written.state[3]
     if is_synced:
-        # Bytes without a document were never acknowledged; a last document that is gone cannot be missed.
+        # Bytes without a commit file count as unacknowledged, so the loss of the last commit file is undetectable.
         assert (target, damage) == ("last commit", "missing")
 
 
@@ -279,7 +282,7 @@ def check(written, target, damage, caplog):
         if TARGETS[target](LOGS[layout, FlushMode.COMMIT].files)
     ],
 )
-def test_the_log_is_as_a_full_replay_gives_it_or_it_is_refused_with_a_next_step(layout, target, flush_mode, caplog):
+def test_corrupt_file_is_recovered_like_a_full_replay_or_rejected_with_a_hint(layout, target, flush_mode, caplog):
     written = LOGS[layout, flush_mode]
     assert TARGETS[target](written.files), "there must be something to damage"
     is_document = not re.search("segment|index", target)

@@ -1,4 +1,4 @@
-"""A broker whose disk fills up or fails to sync while clients write: nothing that was acknowledged is missing."""
+"""No acknowledged record is lost if the broker's disk fills up or fails to sync while clients write."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def refused_rounds(faulty):
     return faulty.broker.metrics()["exactlog_rounds_refused_total"]
 
 
-def test_on_a_full_disk_writers_wait_readers_go_on_and_all_is_there_when_there_is_room_again(faulty):
+def test_full_disk_blocks_writers_but_not_readers_and_loses_nothing(faulty):
     load = start_load(faulty)
     for times in range(1, 4):
         load.go_on(until=len(load.acknowledged) + 500)
@@ -49,7 +49,7 @@ def test_on_a_full_disk_writers_wait_readers_go_on_and_all_is_there_when_there_i
 
 
 @pytest.mark.parametrize("operation", ["sync_data", "sync", "sync_directory"])
-def test_after_a_failed_sync_no_answer_leaves_and_the_broker_says_why_it_stopped(faulty, operation):
+def test_failed_sync_stops_the_broker_and_loses_no_acknowledged_record(faulty, operation):
     load = start_load(faulty)
     load.go_on(until=500)
     faulty.files.fail(operation, times=1)

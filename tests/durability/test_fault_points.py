@@ -1,7 +1,7 @@
-"""A broker dies by SIGKILL at a named point, as a process of its own, and its clients go on with the next one.
+"""A broker process is killed with SIGKILL at a named fault point, and its clients continue after a restart.
 
-Every point that a small load can reach in a served broker is reached here, some of them in more than one place. After
-each death what was acknowledged is there once, a topic is there whole or not at all, and everything goes on.
+The tests cover every storage fault point that a small load can reach, some in several situations. After each kill,
+acknowledged records exist once, each topic is whole or absent, and the broker keeps working.
 """
 
 from concurrent.futures import TimeoutError as NotYetError
@@ -25,7 +25,7 @@ SEGMENT_BYTES = 4_096
 
 
 class Death(NamedTuple):
-    """Where a life of the broker ends, and how it was started."""
+    """The fault point at which a broker is killed, and the settings that it starts with."""
 
     point: str
     at: int = 1
@@ -37,14 +37,14 @@ class Death(NamedTuple):
         return f"{self.point}:{self.at}"
 
 
-# One death after the other, and then a life that lasts.
+# Each list is a sequence of kills, followed by a run that is not killed.
 DEATHS = [
-    # the first partition of a topic; the second, when the first has its name
+    # Topic creation: at the first partition, or at the second after the first was published.
     [Death("storage.create.before_rename")],
     [Death("storage.create.before_rename", 2)],
     [Death("storage.create.after_rename")],
     [Death("storage.create.after_rename", 2)],
-    # under load; the first four commits are those that make the partitions of two topics
+    # Under load. The first four commits create the partitions of the two topics.
     [Death("storage.round.before_write", 7)],
     [Death("storage.round.after_segment_write", 8)],
     [Death("storage.round.after_segment_sync", 9)],
@@ -60,12 +60,12 @@ DEATHS = [
     [Death("storage.checkpoint.before_rename", 2)],
     [Death("storage.checkpoint.after_rename", 2)],
     [Death("storage.checkpoint.after_directory_sync", 3)],
-    # the first partition of a topic; the second, when the first is gone
+    # Topic deletion: at the first partition, or at the second after the first was deleted.
     [Death("storage.delete.before_rename")],
     [Death("storage.delete.before_rename", 2)],
     [Death("storage.delete.after_rename")],
     [Death("storage.delete.before_files", 2)],
-    # while it recovers from an earlier death
+    # During recovery from an earlier kill.
     [
         Death("storage.round.after_segment_write", 9, segment_bytes=1_000_000),
         Death("storage.recovery.before_truncate"),
@@ -76,7 +76,7 @@ DEATHS = [
         Death("storage.recovery.before_publish", flush_mode="none"),
         Death("storage.recovery.before_publish", 2),
     ],
-    # through a commit journal; the last life is on plain files
+    # With the commit journal. The final run uses the `files` engine.
     [Death("storage.journal.after_create", commit_engine="journal")],
     [Death("storage.journal.before_write", 9, commit_engine="journal")],
     [Death("storage.journal.after_write", 10, commit_engine="journal")],
@@ -90,11 +90,11 @@ DEATHS = [
 ]
 
 AT_START = {"storage.journal.before_redo_sync"}
-"""Where a broker dies before it serves anybody."""
+"""The fault points that are reached before the broker accepts connections."""
 
 DEATHS_IN_REMOVAL = [Death("storage.removal.before_unlink", 2), Death("storage.removal.after_unlink", 3)]
 
-# What a small load does not reach, and why; tests inside one process reach it.
+# The fault points that a small load does not reach, with the reason. In-process tests cover them.
 OUT_OF_REACH = {
     "storage.pack.before_rename": "commits are packed once a partition has more than 1,000 of them",
     "storage.pack.after_rename": "commits are packed once a partition has more than 1,000 of them",
@@ -107,7 +107,7 @@ OUT_OF_REACH = {
 
 
 class Clients:
-    """What clients do to a broker again and again: each step makes sure of something, or ends when the broker does."""
+    """A repeatable client workload. Each step either succeeds or stops when the broker dies."""
 
     def __init__(self, address):
         self._config = {"bootstrap.servers": address, "log_level": 0, "reconnect.backoff.max.ms": 100}
@@ -115,7 +115,7 @@ class Clients:
         self._to_doomed = Producer(self._config)
 
     def live(self, broker):
-        """Every step once, as far as the broker lets them."""
+        """Run each step once, or until the broker dies."""
         admin = AdminClient(self._config)
         self._create(admin, KEPT, broker)
         self._create(admin, DOOMED, broker)
@@ -150,7 +150,7 @@ class Clients:
 
 
 class ClientsOfTrimmed(Clients):
-    """The same to a topic of which not much is kept."""
+    """A workload for a topic with a small `retention.bytes`."""
 
     def __init__(self, address):
         super().__init__(address)
@@ -162,7 +162,7 @@ class ClientsOfTrimmed(Clients):
 
 
 def error_of(future, broker):
-    """The error that a request ends with; None for success, and when the broker ends before it answers."""
+    """Return a request's error code, or None if it succeeds or the broker dies before responding."""
     for _ in range(PATIENCE_S * 20):
         if broker.has_ended:
             return None
@@ -181,7 +181,7 @@ def error_of(future, broker):
 
 def broker_in(directory, *, port, flush_mode="commit", segment_bytes=SEGMENT_BYTES, commit_engine="files"):
     settings = {
-        "auto.create.topics.enable": "false",  # a topic is there because it was created, or it is not
+        "auto.create.topics.enable": "false",  # a topic exists only if the test created it
         "flush.mode": flush_mode,
         "commit.engine": commit_engine,
         "segment.bytes": segment_bytes,
@@ -194,7 +194,7 @@ def broker_in(directory, *, port, flush_mode="commit", segment_bytes=SEGMENT_BYT
 
 
 def check_topics(broker, data_dir, *, among):
-    """Each of some topics is there with all its partitions, or not at all: for clients and on disk."""
+    """Check that each topic has all of its partitions or none, both in metadata and on disk."""
     listed = AdminClient({"bootstrap.servers": broker.address}).list_topics(timeout=PATIENCE_S).topics
     topics = {name: topic for name, topic in listed.items() if name != CONSUMER_OFFSETS}
     assert topics.keys() <= among
@@ -207,7 +207,7 @@ def check_topics(broker, data_dir, *, among):
 
 
 def die(directory, deaths, clients_of):
-    """Lives up to each of the deaths, with the same clients; their broker's port, and the clients."""
+    """Run a broker until each kill in turn, with the same clients. Return the port and the clients."""
     port, clients = 0, None
     for death in deaths:
         modes = {"flush_mode": death.flush_mode, "commit_engine": death.commit_engine}
@@ -230,7 +230,7 @@ def die(directory, deaths, clients_of):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("deaths", DEATHS, ids=lambda deaths: str(deaths[-1]))
-def test_after_a_death_nothing_is_lost_nothing_is_double_and_topics_are_whole(tmp_path, deaths):
+def test_sigkill_at_a_fault_point_keeps_records_once_and_topics_whole(tmp_path, deaths):
     port, clients = die(tmp_path, deaths, Clients)
 
     with broker_in(tmp_path, port=port) as broker:
@@ -250,7 +250,7 @@ def test_after_a_death_nothing_is_lost_nothing_is_double_and_topics_are_whole(tm
 
 @pytest.mark.slow
 @pytest.mark.parametrize("death", DEATHS_IN_REMOVAL, ids=str)
-def test_after_a_death_among_removed_files_they_go_and_the_rest_is_there(tmp_path, death):
+def test_sigkill_during_segment_removal_resumes_it_and_keeps_the_rest(tmp_path, death):
     port, clients = die(tmp_path, [death], ClientsOfTrimmed)
     oldest = [min(path.glob("*.log")) for path in tmp_path.glob("data/topic=*")]
 
@@ -268,7 +268,7 @@ def test_after_a_death_among_removed_files_they_go_and_the_rest_is_there(tmp_pat
         assert kept[number] == found[number][-len(kept[number]) :]
 
 
-def test_every_point_is_died_at_or_says_why_not():
+def test_every_storage_fault_point_is_tested_or_exempt():
     died_at = {death.point for deaths in [*DEATHS, DEATHS_IN_REMOVAL] for death in deaths}
 
     assert died_at.isdisjoint(OUT_OF_REACH)

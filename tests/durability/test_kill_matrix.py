@@ -1,9 +1,9 @@
-"""The kill matrix: fifty producers, and a broker that dies at every step of a transaction and of the disk under it.
+"""Fifty transactional producers and a broker that dies at every transaction and storage fault point.
 
-The producers write transactions over several partitions; some copy, with the offsets of a group among what commits;
-some abort, are fenced, or leave things open. The broker dies, by a kill or with the power, is started on what is left,
-and the same producers go on, with whatever they were told or not. Then every transaction is there whole or not at all,
-what was acknowledged is there, nothing is open, the last stable offsets are the ends, and an audit finds nothing.
+The producers write to several partitions. Some also commit a group's offsets, abort, are fenced, or leave transactions
+open. The broker is killed or loses power, restarts, and the same producers continue, whether or not they got their
+responses. In the end every transaction is atomic, acknowledged records exist, no transaction is open, each last stable
+offset equals the high watermark, and verification finds no corruption.
 """
 
 import os
@@ -27,7 +27,7 @@ WRITERS, COPIERS, PARTITIONS = 44, 6, 6
 SEEDS = 200
 TIMEOUT_OF_TRANSACTIONS_MS = 61_000
 
-# How often the load comes by a point at the least, halved: a broker that dies there dies under load.
+# Half of the minimum number of times that the workload reaches each point, so that the broker dies under load.
 STEPS = {
     "txn.add.before_data": 50,
     "txn.add.after_data": 50,
@@ -52,7 +52,7 @@ STORAGE_STEPS = {
     "storage.checkpoint.after_rename": 12,
     "storage.checkpoint.after_directory_sync": 12,
 }
-STORAGE_STEPS_WITHOUT_SYNCS = {  # there, versions follow by the clock
+STORAGE_STEPS_WITHOUT_SYNCS = {  # in these modes, versions are published on a timer
     "storage.round.before_write": 200,
     "storage.round.after_segment_write": 200,
     "storage.publish.after_write": 6,
@@ -76,7 +76,7 @@ POWER_CUT = "power cut"
 JOURNAL = "journal"
 POWER_CUT_JOURNAL = "power cut, journal"
 MODES = ("commit", "none", "interval", JOURNAL)
-"""Of flushing, for brokers that are killed while the machine runs on; the power goes where rounds are synced."""
+"""The modes for brokers that are killed. Power cuts are tested only in modes that sync each group commit."""
 
 
 def is_journaled(how):
@@ -84,13 +84,13 @@ def is_journaled(how):
 
 
 def settings_of(how):
-    """How such a broker makes its rounds durable."""
+    """Return the flush mode and commit engine for a mode."""
     mode = how if how in ("none", "interval") else "commit"
     return {"flush.mode": mode, "commit.engine": "journal" if is_journaled(how) else "files"}
 
 
 def steps_of(how):
-    """The points where such a broker may die, and up to which time."""
+    """Return the fault points of a mode, each with the highest hit count at which to die."""
     if is_journaled(how):
         return STEPS | STORAGE_STEPS_WITH_JOURNAL
     return STEPS | (STORAGE_STEPS_WITHOUT_SYNCS if how in ("none", "interval") else STORAGE_STEPS)
@@ -103,7 +103,7 @@ def some_death(how, chance):
 
 
 def death_at(point, how):
-    """In the middle of the load, at the same time in every run."""
+    """Return a deterministic kill at a fault point, in the middle of the workload."""
     steps = steps_of(how)
     return Death(point, Random(point + how).randint(steps[point] // 3 or 1, steps[point]))
 
@@ -124,13 +124,13 @@ def broker_in(directory, how, deaths, *, seed=0):
 
 
 def workload(seed, **fields):
-    """Fifty producers in transactions."""
+    """Return a workload of fifty transactional producers."""
     usual = {"rounds": 1, "readers": 1, "plain_writers": 0, "idempotent_writers": 0, "partition_count": PARTITIONS}
     return Workload(seed=seed, transactional_writers=WRITERS, copiers=COPIERS, **usual | fields)
 
 
 def check_lives(tmp_path, how, deaths, *, seed, after_crash=None, **fields):
-    """Lets a broker die under the workload, and looks at all that is left; returns where it has died."""
+    """Run the workload on a broker that dies, and check the result. Return the points at which it died."""
     with broker_in(tmp_path / "data", how, deaths, seed=seed) as broker:
         unknown = []
 
@@ -154,7 +154,7 @@ def check_lives(tmp_path, how, deaths, *, seed, after_crash=None, **fields):
     [(point, POWER_CUT) for point in STEPS | STORAGE_STEPS]
     + [(point, POWER_CUT_JOURNAL) for point in STEPS | STORAGE_STEPS_WITH_JOURNAL],
 )
-def test_a_power_cut_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_path, point, how):
+def test_power_cut_at_each_step_keeps_transactions_atomic(tmp_path, point, how):
     death = death_at(point, how)
 
     assert check_lives(tmp_path, how, [death], seed=death.at) == [death]
@@ -162,7 +162,7 @@ def test_a_power_cut_at_each_step_leaves_every_transaction_whole_or_not_at_all(t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at", range(4, BETWEEN_AT_MAX + 1, 3))
-def test_a_round_that_reaches_some_of_its_partitions_leaves_every_transaction_whole_or_not_at_all(tmp_path, at):
+def test_power_cut_between_partitions_of_a_group_commit_keeps_transactions_atomic(tmp_path, at):
     death = Death(BETWEEN_PARTITIONS, at)
 
     assert check_lives(tmp_path, POWER_CUT, [death], seed=4 * at + 1 + at % 2) == [death]
@@ -175,7 +175,7 @@ def test_a_round_that_reaches_some_of_its_partitions_leaves_every_transaction_wh
     + [(point, MODES[1 + number % 2]) for number, point in enumerate(STORAGE_STEPS_WITHOUT_SYNCS)]
     + [(point, JOURNAL) for point in STORAGE_STEPS_WITH_JOURNAL],
 )
-def test_a_kill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_path, point, how):
+def test_kill_at_each_step_keeps_transactions_atomic(tmp_path, point, how):
     death = death_at(point, how)
 
     assert check_lives(tmp_path, how, [death], seed=death.at) == [death]
@@ -184,8 +184,8 @@ def test_a_kill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_pa
 @pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_deaths_one_after_the_other_leave_every_transaction_whole_or_not_at_all(tmp_path, seed):
-    """Of all kinds, some of them while the broker is still busy with what the one before has left."""
+def test_repeated_crashes_keep_transactions_atomic(tmp_path, seed):
+    """The crashes are of all kinds, and some happen while the broker is still recovering from the previous one."""
     chance = Random(seed)
     how = chance.choice([POWER_CUT, POWER_CUT_JOURNAL, *MODES])
     first = some_death(how, chance)
@@ -211,8 +211,8 @@ def test_deaths_one_after_the_other_leave_every_transaction_whole_or_not_at_all(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", [POWER_CUT, POWER_CUT_JOURNAL, "none"])
-def test_what_a_dead_broker_has_left_open_times_out(tmp_path, how):
-    """Nobody needs to come by: after the timeout of the transactions none is open, whoever had it."""
+def test_transactions_left_open_by_a_crash_time_out(tmp_path, how):
+    """No transaction is open after the transaction timeout, even if no client returns."""
     point = "txn.marker.after_all"
     left = []
 
@@ -233,11 +233,11 @@ def test_what_a_dead_broker_has_left_open_times_out(tmp_path, how):
     assert broker.died_at
 
 
-# --- a process of its own -------------------------------------------------------------------------------------------
+# --- a broker in a separate process ---------------------------------------------------------------------------------
 
 
 def check_served_lives(tmp_path, how, deaths, *, seed, **fields):
-    """The same where the broker is a process, and the disk is one."""
+    """Like `check_lives`, but with a broker process and a real disk."""
     with ServedDyingBroker(tmp_path, deaths=deaths, **settings_of(how)) as broker:
         system = DyingSystem(broker, transaction_version=1 + seed % 2)
         asked = workload(seed, **fields)
@@ -251,7 +251,7 @@ def check_served_lives(tmp_path, how, deaths, *, seed, **fields):
 
 
 def check_ends(system, asked, groups):
-    """Nothing is open, nor about to change: in no partition, and in no group."""
+    """Check that no partition has an open transaction and no group has pending offsets."""
     session = system.connect()
 
     def ask(call):
@@ -281,7 +281,7 @@ def check_ends(system, asked, groups):
         ("storage.checkpoint.after_rename", "commit"),
     ],
 )
-def test_sigkill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_path, point, how):
+def test_sigkill_at_each_step_keeps_transactions_atomic(tmp_path, point, how):
     death = death_at(point, how)
 
     assert check_served_lives(tmp_path, how, [death], seed=death.at) == [death]
@@ -290,7 +290,7 @@ def test_sigkill_at_each_step_leaves_every_transaction_whole_or_not_at_all(tmp_p
 @pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_sigkills_one_after_the_other_leave_every_transaction_whole_or_not_at_all(tmp_path, seed):
+def test_repeated_sigkills_keep_transactions_atomic(tmp_path, seed):
     chance = Random(seed)
     how = chance.choice(MODES)
     first = some_death(how, chance)
@@ -310,18 +310,18 @@ def test_sigkills_one_after_the_other_leave_every_transaction_whole_or_not_at_al
 
 
 @pytest.mark.slow
-def test_whoever_looks_for_a_broker_that_is_dying_finds_the_next_one(tmp_path, monkeypatch):
+def test_harness_restarts_a_broker_that_is_still_exiting(tmp_path, monkeypatch):
     with ServedDyingBroker(tmp_path, deaths=[]) as broker:
         os.kill(broker.pid, signal.SIGKILL)
-        while broker.listens():  # it is the first that goes
+        while broker.listens():  # the socket closes before the process has ended
             time.sleep(0.001)
-        monkeypatch.setattr(ServedBroker, "has_ended", False)  # as long as the system takes the rest down
+        monkeypatch.setattr(ServedBroker, "has_ended", False)  # the kernel is still tearing the process down
 
         with socket.create_connection(broker.address()):
             assert len(broker.died_at) == 1
 
 
-def test_the_matrix_has_every_step_of_a_transaction():
+def test_matrix_covers_every_transaction_and_commit_fault_point():
     assert list(STEPS) == [point.name for point in points() if point.name.startswith("txn.")]
     of_storage = {point.name for point in points() if point.name.startswith(("storage.round.", "storage.publish."))}
     assert of_storage <= STORAGE_STEPS.keys()

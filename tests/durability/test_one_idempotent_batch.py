@@ -1,7 +1,7 @@
-"""A crash at every write of one idempotent batch: what is saved of its producer and what the log alone tells agree.
+"""After a crash at any write of an idempotent batch, the checkpointed producer state agrees with the log.
 
-A client that is killed between its data and its saved sequence cannot tell any more what it has sent (B122, franz-go
-c7cc61e2); a broker must not get there: the log alone is enough.
+A client that is killed between writing its data and saving its sequence no longer knows what it sent (franz-go
+c7cc61e2). The broker avoids this, because it can rebuild the producer state from the log alone.
 """
 
 from random import Random
@@ -18,7 +18,7 @@ BATCH = b"the batch"
 
 
 class Attempt:
-    """One attempt to append the batch behind so many others, ended at one operation on files."""
+    """One attempt to append the batch after `before` others, which may crash at a filesystem operation."""
 
     def __init__(self, flush_mode, *, before):
         self.settings = {"config": CONFIG, "flush_mode": flush_mode, "checkpoint_interval": 4}
@@ -35,7 +35,7 @@ class Attempt:
         self.before = state_of(self.partition)
 
     def run(self):
-        """Sends the batch; returns its offset, if its producer was told one."""
+        """Send the batch. Return its offset if it was acknowledged."""
         ask = self.disk.append(self.partition, self.batch())
         try:
             self.disk.run_round()
@@ -48,7 +48,7 @@ class Attempt:
         return sequenced(7, self.sequence, BATCH)
 
     def check(self, left, *, told):
-        """What is left has the batch or has it not, from every start alike; sent again, it is there once."""
+        """Check that recovery with and without checkpoints agrees, and that the batch exists once after a retry."""
         rebuilt = copy_of(left)
         remove_checkpoints(rebuilt)
         with DataDirectory(left, **self.settings) as disk, DataDirectory(rebuilt, **self.settings) as other:
@@ -74,8 +74,8 @@ def steps(flush_mode, *, before):
 
 @pytest.mark.parametrize("before", [0, 2, 3, 4, 6, 7])
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_a_producer_is_known_from_the_log_alone_as_from_what_was_saved(flush_mode, before):
-    """Behind a checkpoint, at one, at the beginning of a segment and within it."""
+def test_producer_state_is_the_same_from_a_checkpoint_and_from_the_log(flush_mode, before):
+    """The batch comes at or after a checkpoint, and at the start or in the middle of a segment."""
     crashes = 0
     for step in range(steps(flush_mode, before=before)):
         attempt = Attempt(flush_mode, before=before)

@@ -1,7 +1,7 @@
-"""`interval` and `none` over a power cut: the last records may be missing, and the partition opens all the same.
+"""In flush modes `interval` and `none`, a power cut may lose the last records, but the partition still opens.
 
-What only a checkpoint can replace goes behind two of them (removed segments, expired versions): so these must not stand
-on bytes that a power cut can take.
+Removed segments and expired versions are deleted once two checkpoints cover them. Those checkpoints therefore must not
+depend on bytes that a power cut can lose.
 """
 
 from random import Random
@@ -18,7 +18,7 @@ ARGUMENTS_MAX = {"append": 4, "terms": 4, "remove": 100}
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("part", range(4))
-def test_whatever_was_done_before_the_partition_opens_and_can_be_read(flush_mode, part):
+def test_partition_is_readable_after_a_power_cut_in_any_history(flush_mode, part):
     for seed in range(part, 120, 4):
         chance = Random(seed)
         steps = chance.choices(STEPS, k=chance.randrange(5, 40))

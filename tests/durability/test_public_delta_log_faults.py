@@ -1,6 +1,6 @@
-"""Public faults of other delta logs, as inputs to ours: each with its source, and what comes of it here.
+"""Publicly reported faults of other delta logs, replayed against this one. Each test names its source.
 
-Those of recovery, packing and vacuum stand with the tests of these; those of retries and conflicts with seed 000.
+Faults in recovery, packing, vacuum, retries and conflicts are covered by the tests of those features.
 """
 
 import json
@@ -20,7 +20,7 @@ IN_MEMORY = "/data/topic=orders-part=0"
 
 
 class StoppedError(Exception):
-    """Stands for the end of the process."""
+    """Simulates the death of the process."""
 
 
 def stop():
@@ -43,8 +43,8 @@ def values(partition, **options):
 
 
 @pytest.mark.parametrize("point", ["storage.publish.after_write", "storage.publish.before_link"])
-def test_a_crash_while_a_commit_is_written_leaves_no_half_commit_under_its_name(path, point):
-    """delta-rs #94: a commit written in place is left empty or cut, and blocks its version for ever."""
+def test_crash_while_writing_a_commit_publishes_no_partial_file(path, point):
+    """delta-rs #94: a commit file written in place was left empty or truncated, and blocked its version forever."""
     with open_partition(path) as orders:
         orders.append([b"a"])
         fault_points.arm(point, stop)
@@ -56,8 +56,8 @@ def test_a_crash_while_a_commit_is_written_leaves_no_half_commit_under_its_name(
         assert again.append([b"c"]) == Committed(2, 1, 1)
 
 
-def test_a_crash_between_link_and_unlink_leaves_a_file_that_is_ignored_and_swept(path):
-    """delta-rs PR #621, in review: link and unlink are two steps."""
+def test_crash_between_link_and_unlink_leaves_a_file_that_is_ignored_and_removed(path):
+    """delta-rs PR #621 (review comment): link and unlink are two separate steps."""
     with open_partition(path) as orders:
         fault_points.arm("storage.publish.after_link", stop)
         with pytest.raises(StoppedError):
@@ -72,9 +72,9 @@ def test_a_crash_between_link_and_unlink_leaves_a_file_that_is_ignored_and_swept
         assert not [entry for entry in (path / "_delta_log").iterdir() if entry.name.startswith(".")]
 
 
-def test_twenty_writers_that_retry_on_conflict_all_come_through(path):
-    """delta-rs #3066: a blind retry with the next number gives up after fifteen tries."""
-    with open_partition(path):  # held open, so that the data directory is not closed in between
+def test_twenty_writers_that_retry_on_conflict_all_succeed(path):
+    """delta-rs #3066: a writer that retried blindly with the next version gave up after fifteen attempts."""
+    with open_partition(path):  # keeps the data directory open between the writers
 
         def write(number):
             with open_partition(path) as mine:
@@ -92,8 +92,8 @@ def test_twenty_writers_that_retry_on_conflict_all_come_through(path):
             assert reader.current_version() == 20
 
 
-def test_two_removals_of_the_same_records_take_them_once(path):
-    """delta PR #7163: two transactions that removed the same file both passed."""
+def test_deleting_the_same_records_twice_creates_one_version(path):
+    """delta PR #7163: two transactions that removed the same file both succeeded."""
     with open_partition(path) as orders:
         orders.append([b"a", b"b"])
         first, second = orders.delete_records_before(1), orders.delete_records_before(1)
@@ -101,7 +101,7 @@ def test_two_removals_of_the_same_records_take_them_once(path):
         assert values(orders) == [b"b"]
 
 
-def test_a_segment_of_a_name_that_was_removed_before_is_a_new_one():
+def test_segment_added_after_all_were_removed_survives_a_restart():
     """delta-rs #2507: a path that was removed and added again stayed invisible."""
     with DataDirectory(config=TopicConfig(segment_bytes=250, file_delete_delay_ms=0)) as disk:
         partition = disk.make()
@@ -115,8 +115,8 @@ def test_a_segment_of_a_name_that_was_removed_before_is_a_new_one():
         assert state_of(disk.open()) == before
 
 
-def test_a_copied_directory_keeps_its_times(path, tmp_path):
-    """delta #2532, #1293: times were those of the files, and a copy changed the past."""
+def test_copied_directory_keeps_its_version_timestamps(path, tmp_path):
+    """delta #2532, #1293: version timestamps came from file times, so copying a table changed its history."""
     with open_partition(path) as orders:
         orders.append([b"a"])
         orders.append([b"b"])
@@ -130,7 +130,7 @@ def test_a_copied_directory_keeps_its_times(path, tmp_path):
         assert values(reader, as_of_version=1) == [b"a"]
 
 
-def test_a_table_of_few_versions_opens_without_any_checkpoint_or_hint(path):
+def test_table_with_few_versions_opens_without_a_checkpoint(path):
     """DeltaLakeReader #41: a table of fewer than ten commits could not be opened without `_last_checkpoint`."""
     with open_partition(path) as orders:
         for number in range(3):
@@ -141,8 +141,8 @@ def test_a_table_of_few_versions_opens_without_any_checkpoint_or_hint(path):
         assert values(reader) == [b"0", b"1", b"2"]
 
 
-def test_what_was_acknowledged_keeps_its_name_over_a_power_cut():
-    """ClickHouse #111348: renamed, not synced, acknowledged, gone."""
+def test_acknowledged_commit_file_survives_a_power_cut():
+    """ClickHouse #111348: a file was renamed and acknowledged without a directory sync, and was then lost."""
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as orders:
         orders.append([b"a"], txn_id="t")
@@ -154,8 +154,7 @@ def test_what_was_acknowledged_keeps_its_name_over_a_power_cut():
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-def test_every_commit_that_is_due_gets_its_checkpoint(flush_mode):
-    """Seed 000's own test: at an interval of 1 there is a checkpoint after the first commit, of next offset 1."""
+def test_checkpoint_interval_of_one_checkpoints_the_first_commit(flush_mode):
     with DataDirectory(flush_mode=flush_mode, checkpoint_interval=1) as disk:
         partition = disk.make()
         disk.commit(partition, *batches_of(1))

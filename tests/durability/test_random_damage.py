@@ -1,4 +1,4 @@
-"""Any damage to any file of a partition is met with what was committed, or with an error that says so."""
+"""After random corruption of a partition's files, a reader gets committed records or an error."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -40,7 +40,7 @@ LOGS = {flush_mode: written(flush_mode) for flush_mode in (FlushMode.COMMIT, Flu
 
 @st.composite
 def damage(draw, content):
-    """What becomes of a file: gone, cut, longer, some bytes changed, or others altogether. None: gone."""
+    """Draw a file's corrupted content: truncated, extended, partly changed or replaced. None deletes the file."""
     kind = draw(st.sampled_from(["gone", "cut", "longer", "bytes", "others"]))
     match kind:
         case "gone":
@@ -70,7 +70,7 @@ def damaged_copy(data, flush_mode, wanted):
 
 
 def read_everything(partition):
-    """Every batch that a reader would believe, by its offset; reads from every offset, to every limit."""
+    """Read from every offset with two size limits. Map each value in a batch with a valid CRC to its offsets."""
     found = {}
     end = partition.high_watermark
     for offset in range(partition.log_start_offset, end):
@@ -95,7 +95,7 @@ def look_up_every_time(partition):
 
 
 @given(data=st.data())
-def test_damaged_indexes_and_checkpoints_change_nothing(data):
+def test_corrupt_indexes_and_checkpoints_change_no_result(data):
     flush_mode = data.draw(st.sampled_from(sorted(LOGS)))
     filesystem = damaged_copy(data, flush_mode, lambda path: path.endswith((".index", ".timeindex", "checkpoint.json")))
     with DataDirectory(filesystem, config=CONFIG, flush_mode=flush_mode) as disk:
@@ -109,7 +109,7 @@ def test_damaged_indexes_and_checkpoints_change_nothing(data):
 
 
 @given(data=st.data())
-def test_damaged_commits_are_met_with_an_error_or_with_an_earlier_version(data):
+def test_corrupt_commit_files_yield_an_error_or_an_earlier_version(data):
     filesystem = damaged_copy(data, FlushMode.COMMIT, lambda path: path.startswith(DELTA_LOG))
     with DataDirectory(filesystem, config=CONFIG) as disk:
         try:
@@ -123,8 +123,8 @@ def test_damaged_commits_are_met_with_an_error_or_with_an_earlier_version(data):
 
 @settings(max_examples=3 * settings.default.max_examples)
 @given(data=st.data())
-def test_whatever_is_damaged_no_record_is_served_that_was_not_committed(data):
-    """Offsets of batches are not covered by their checksums: no more than that may be wrong."""
+def test_corruption_never_yields_a_record_that_was_not_committed(data):
+    """Only values are compared, because a batch's checksum does not cover its base offset."""
     flush_mode = data.draw(st.sampled_from(sorted(LOGS)))
     filesystem = damaged_copy(data, flush_mode, lambda path: path.startswith(DIRECTORY))
     committed = {b"%06d" % number for number in range(BATCHES)}

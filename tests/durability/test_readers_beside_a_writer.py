@@ -1,4 +1,4 @@
-"""Two processes on one directory: one owns it, the other is turned away or reads what is published, nothing else."""
+"""One process owns a data directory. A second process can read published versions, but cannot write."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def serve(data_dir):
 
 
 @pytest.mark.parametrize("flush_mode", ["commit", "none"])
-def test_a_reader_beside_a_broker_under_load_sees_whole_versions_that_only_grow(tmp_path, flush_mode):
+def test_concurrent_reader_sees_whole_versions_that_only_grow(tmp_path, flush_mode):
     data = tmp_path / "data"
     options = ["--flush-mode", flush_mode, "--set", "num.partitions=1", "--set", "segment.bytes=50000"]
     with ServedBroker(data, log=tmp_path / "broker.log", options=options) as broker:
@@ -33,7 +33,7 @@ def test_a_reader_beside_a_broker_under_load_sees_whole_versions_that_only_grow(
         directory = data / f"topic={TOPIC}-part=0"
         before, seen, looks = -1, [], 0
         with open_partition(directory, read_only=True) as reader:
-            while looks < LOOKS or len(seen) < RECORDS:  # in `none`, versions follow a moment later
+            while looks < LOOKS or len(seen) < RECORDS:  # in flush mode `none`, versions are published with a delay
                 looks += 1
                 load.go_on(until=len(load.acknowledged) + 100)
                 state = reader.load_state()
@@ -48,7 +48,7 @@ def test_a_reader_beside_a_broker_under_load_sees_whole_versions_that_only_grow(
         load.finish()
 
 
-def test_who_comes_second_is_turned_away_and_told_by_whom(tmp_path):
+def test_second_writer_is_rejected_with_the_pid_of_the_owner(tmp_path):
     data = tmp_path / "data"
     with ServedBroker(data, log=tmp_path / "broker.log", options=[]) as broker:
         second = serve(data)

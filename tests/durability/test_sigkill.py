@@ -1,4 +1,4 @@
-"""A broker that is killed again and again under load, as a process of its own, with clients as people have them."""
+"""A broker process is killed repeatedly under load from real Kafka clients."""
 
 import random
 
@@ -11,7 +11,7 @@ TOPIC = "killed"
 PARTITIONS = 5
 PRODUCERS = 4
 SEGMENT_BYTES = 20_000
-"""What six kills wait for is 70 kB a partition. How much more the producers get through depends on the machine."""
+"""Small enough to roll segments on any machine: six kills wait for at least 70 kB per partition."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.both_engines]
 
@@ -42,10 +42,10 @@ def kill_again_and_again(tmp_path, *, times, flush_mode):
     assert len(segments) > 2
 
 
-def test_twenty_kills_in_a_row_lose_nothing_double_nothing_and_mix_nothing_up(tmp_path):
+def test_twenty_kills_lose_duplicate_and_reorder_no_record(tmp_path):
     kill_again_and_again(tmp_path, times=20, flush_mode="commit")
 
 
 @pytest.mark.parametrize("flush_mode", ["none", "interval"])
-def test_what_the_operating_system_has_outlives_the_process(tmp_path, flush_mode):
+def test_unsynced_records_survive_a_kill(tmp_path, flush_mode):
     kill_again_and_again(tmp_path, times=6, flush_mode=flush_mode)

@@ -1,7 +1,8 @@
-"""A broker dies by SIGKILL between the steps of transactions. After a restart each of them counts whole or not at all.
+"""A broker is killed with SIGKILL between the steps of transactions. After a restart, each transaction is atomic.
 
-A producer writes one value into two partitions and commits one offset of a group, in transactions that it commits and
-aborts by turns. What it was told stands; what it was not told about may have happened or not, but never in part.
+In each transaction, a producer writes one value to two partitions and commits one offset of a group. It aborts every
+third transaction and commits the others. An acknowledged outcome is final. An unacknowledged transaction may have
+committed or not, but never in part.
 """
 
 import pytest
@@ -20,11 +21,11 @@ pytestmark = pytest.mark.both_engines
 GROUP = "readers"
 PARTITIONS = 2
 TRANSACTIONS_MAX = 2_000
-"""Versions of a journal follow by time: many transactions go by before there are twenty of them."""
+"""The commit journal publishes versions on a timer, so twenty versions take many transactions."""
 NONE = ErrorCode.NONE
 
 FILES, JOURNAL, ANY = "files", "journal", "any"
-"""Some steps are those of one engine."""
+"""Some fault points exist in only one engine."""
 
 STEPS = [point.name for point in points() if point.name.startswith("txn.")]
 STORAGE_STEPS = [
@@ -44,11 +45,11 @@ DEATHS = [(name, at, ANY) for name in STEPS for at in (1, 4)] + STORAGE_STEPS
 
 
 class Life:
-    """What a producer did and was told, over one life of the broker.
+    """A producer's transactions during one run of the broker.
 
     Attributes:
-        told: by transaction, the outcome it was told.
-        begun: how many transactions there were, the last one perhaps in part.
+        told: the acknowledged outcome of each transaction, by number.
+        begun: the number of transactions that were started. The last one may be incomplete.
     """
 
     def __init__(self):
@@ -56,7 +57,7 @@ class Life:
         self.begun = 0
 
     def go_on(self, raw, topic, transaction_version):
-        """Transactions until the broker is gone."""
+        """Run transactions until the broker dies."""
         try:
             producer = TransactionalProducer(raw, "mover")
             while producer.init() is ErrorCode.CONCURRENT_TRANSACTIONS:
@@ -86,7 +87,7 @@ class Life:
 
 
 def seen(raw, topic, partition):
-    """What a reader of committed records sees of a partition, which has no transaction open."""
+    """Return the values that a read_committed consumer sees in a partition, which must have no open transaction."""
     found, offset, end = [], 0, 1
     while offset < end:
         data = raw.fetch(topic, offset, partition=partition, isolation_level=COMMITTED)
@@ -110,7 +111,7 @@ def committed_offset(raw, topic):
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction_version", [1, 2])
 @pytest.mark.parametrize(("step", "at", "engine"), DEATHS)
-def test_after_a_death_every_transaction_counts_whole_or_not_at_all(tmp_path, step, at, engine, transaction_version):
+def test_transactions_are_atomic_after_a_sigkill(tmp_path, step, at, engine, transaction_version):
     broker = ServedBroker(
         tmp_path / "data",
         log=tmp_path / "broker.log",
@@ -121,7 +122,7 @@ def test_after_a_death_every_transaction_counts_whole_or_not_at_all(tmp_path, st
         broker.start(kill_at=f"{step}:{at}" if step.startswith("txn.") else None)
         with RawClient(broker.port) as raw:
             topic = raw.create_topic("moved", partitions=PARTITIONS)
-            if not step.startswith("txn."):  # it is the second life that dies: the first makes the topics
+            if not step.startswith("txn."):  # the first run creates the topics, and the second is killed
                 broker.kill()
         if not step.startswith("txn."):
             broker.start(kill_at=f"{step}:{at}")
@@ -137,14 +138,14 @@ def test_after_a_death_every_transaction_counts_whole_or_not_at_all(tmp_path, st
 
 
 def check(raw, topic, life):
-    """The next producer finishes what was under way; then all is decided, the same way in all places."""
+    """Let a new producer end the open transaction, then check that all partitions and the group agree on outcomes."""
     producer = TransactionalProducer(raw, "mover")
     while (error := producer.init()) is not NONE:
         assert error in {ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
     last = life.begun + 1_000
     assert producer.produce(*[(topic, index, b"%d" % last) for index in range(PARTITIONS)]) == [NONE] * PARTITIONS
     assert producer.end(COMMIT) is NONE
-    assert sent_until_taken(raw, producer.request((topic, 0, b"0"))) == [NONE]  # comes in behind the markers
+    assert sent_until_taken(raw, producer.request((topic, 0, b"0"))) == [NONE]  # is appended after the markers
     assert producer.end(ABORT) is NONE
     while producer.init() is not NONE:
         pass

@@ -1,4 +1,4 @@
-"""A thousand connections, a thousand partitions, readers that do not read: what they cost is bounded."""
+"""Resource use stays bounded with a thousand connections, a thousand partitions, or clients that do not read."""
 
 import asyncio
 import os
@@ -19,7 +19,7 @@ from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.raw_client import RawClient, batch_of, encode_request, fetch_request, frame
 
 MANY = 1_000
-DESCRIPTORS_OF_A_BROKER = 40  # its own: sockets, catalog, loop, executable
+DESCRIPTORS_OF_A_BROKER = 40  # the broker's own: sockets, catalog, event loop, executable
 CONNECTION_BYTES_MAX = 32 * 1024
 PARTITION_BYTES_MAX = 64 * 1024
 MIB = 1024 * 1024
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 @pytest.fixture
 def serve(tmp_path):
-    """Serves brokers, each a process of its own."""
+    """Return a function that starts a broker process."""
     with ExitStack() as stack:
 
         def start(*options):
@@ -61,8 +61,8 @@ class Served:
         return self.descriptors
 
 
-def test_a_thousand_connections_take_a_thousand_descriptors_and_little_memory(serve):
-    """B057 nisshi PR#730: a thousand connections with one request each hung on a pool without bound."""
+def test_thousand_connections_use_one_descriptor_each_and_little_memory(serve):
+    """nisshi PR #730: a thousand connections with one request each hung on an unbounded pool."""
     broker = serve("--flush-mode", "none")
     process = Served(broker)
     with RawClient(broker.port) as raw:
@@ -81,7 +81,7 @@ def test_a_thousand_connections_take_a_thousand_descriptors_and_little_memory(se
         assert raw.ask(MetadataRequest(topics=()), 12).cluster_id
 
 
-def test_a_thousand_partitions_in_use_keep_few_files_open_and_take_little_memory(serve):
+def test_thousand_active_partitions_use_few_open_files_and_little_memory(serve):
     files_max = 100
     broker = serve("--flush-mode", "none", "--set", f"open.files.max={files_max}")
     process = Served(broker)
@@ -118,7 +118,7 @@ def _make(partitions):
     return work
 
 
-async def test_a_start_looks_at_no_partition_however_many_there_are(tmp_path):
+async def test_startup_file_operations_do_not_depend_on_the_partition_count(tmp_path):
     counts = {}
     for partitions in (1, MANY):
         directory = tmp_path / str(partitions)
@@ -128,7 +128,7 @@ async def test_a_start_looks_at_no_partition_however_many_there_are(tmp_path):
     assert sum(counts[1].values()) < 50
 
 
-def test_readers_that_do_not_read_hold_nobody_up_and_stay_within_their_bytes(serve):
+def test_stalled_readers_block_no_other_client_and_use_bounded_memory(serve):
     in_flight_max = 16 * MIB
     broker = serve("--flush-mode", "none", "--set", f"fetch.bytes.in.flight.max={in_flight_max}")
     process = Served(broker)
@@ -142,8 +142,8 @@ def test_readers_that_do_not_read_hold_nobody_up_and_stay_within_their_bytes(ser
             slow = stack.enter_context(socket.create_connection(("127.0.0.1", broker.port)))
             slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             slow.sendall(wanted)
-        for _ in range(20):  # the one that reads goes on
+        for _ in range(20):  # a client that reads its responses is still served
             assert raw.fetch(topic, 0, max_bytes=MIB).records
             assert raw.produce(topic, batch_of(b"more")).error_code == 0
-        # Each of them gets its first batch whatever the budget says (KIP-74).
+        # Each stalled reader gets its first batch regardless of the budget (KIP-74).
         assert process.resident_bytes - resident < in_flight_max + 100 * MIB

@@ -1,4 +1,4 @@
-"""Mutants of what readers are given: the last stable offset, lists of aborted transactions, records, a restart."""
+"""Mutants of the read path: the last stable offset, aborted transaction lists, fetched batches and recovery."""
 
 import json
 from pathlib import Path
@@ -17,7 +17,7 @@ from tests.conformance.mutants.mutant_registry import OURS, every, mutant, wrap
 
 
 def on_stable_end(patch, change):
-    """`change(log, offset)` gives the last stable offset that is told."""
+    """Replace the reported last stable offset with `change(log, offset)`."""
 
     def make(real):
         def move(self):
@@ -93,7 +93,7 @@ def ignore_isolation(patch, hit):
 
 
 def on_aborted(patch, change):
-    """`change(real, segments, start, end)` in place of the look into the indexes."""
+    """Replace the lookup in the aborted-transaction indexes with `change(real, segments, start, end)`."""
     wrap(patch, committed_log, "find_aborted", lambda real: lambda *asked: change(real, *asked))
 
 
@@ -146,7 +146,7 @@ def name_what_was_over(patch, hit):
 
 
 def on_read(patch, change):
-    """`change(batches)` of what is read: their bytes, in order."""
+    """Pass the batches of each read, as a list of bytes, through `change(batches)`."""
 
     def make(real):
         def read(self, offset, **how):
@@ -185,11 +185,11 @@ def swap_batches(patch, hit):
     on_read(patch, change)
 
 
-# --- starting again -------------------------------------------------------------------------------------------------
+# --- recovery -------------------------------------------------------------------------------------------------------
 
 
 def on_recovery(patch, change):
-    """`change(recovered)` of every partition of the workload that is opened with something in it."""
+    """Call `change(recovered)` for each non-empty workload partition after its recovery."""
 
     def make(real):
         def recover(filesystem, files, directory, *, name, **how):
@@ -240,7 +240,7 @@ def lose_the_last_version(patch, hit):
 
 
 def remove_last_version(delta_log, hit):
-    """The newest version that added records goes, and all behind it."""
+    """Delete the newest version that added records, and all later versions."""
     versions = sorted(path for path in delta_log.glob("*.json") if path.stem.isdigit())
     added = [
         path for path in versions if any(one["type"] == "add" for one in json.loads(path.read_text())["operations"])

@@ -1,4 +1,4 @@
-"""Mutants of what ends transactions: markers, offsets, producers."""
+"""Mutants of transaction handling: markers, group offsets and producer state."""
 
 from msgspec.structs import replace
 
@@ -24,7 +24,10 @@ NOT_OURS = TopicPartition("", 0)
 
 
 def on_markers(patch, change):
-    """`change(append, topic_partition, marker, identity, refused)` in place of the append: where is it on its way?"""
+    """Replace the append of a marker with `change(append, topic_partition, marker, identity, refused)`.
+
+    `change` returns the log that the marker was appended to, or None.
+    """
 
     def make(real):
         def append_to(self, target, marker, identity, *, transaction_version, refused):
@@ -109,7 +112,7 @@ def commit_aborts(patch, hit):
     "missing-marker",
     "wrong-marker",
     dies_at="txn.end.after_prepare",
-    engine="files",  # with a journal nothing is ever prepared and not complete in the log
+    engine="files",  # the commit journal stores the prepare and complete records atomically
 )
 def forget_prepared(patch, hit):
     def make(real):
@@ -122,7 +125,7 @@ def forget_prepared(patch, hit):
     wrap(patch, TransactionShard, "_write_missing_markers", make)
 
     def make_init(real):
-        def initialise(request, draft):  # which would wait for the markers for ever
+        def initialise(request, draft):  # the real function would wait forever for the markers
             entry = draft.entry(request.transactional_id)
             if entry is not None and entry.state.is_prepared:
                 forgotten = replace(entry, state=TransactionState.COMPLETE_ABORT, partitions=())
@@ -136,7 +139,7 @@ def forget_prepared(patch, hit):
     wrap(patch, shard, "initialise_producer", make_init)
 
 
-# --- offsets of groups ----------------------------------------------------------------------------------------------
+# --- group offsets --------------------------------------------------------------------------------------------------
 
 
 @mutant("offsets of an aborted transaction hold", "aborted-offset")

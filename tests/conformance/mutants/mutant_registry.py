@@ -1,17 +1,18 @@
-"""Ways to break the broker: each breaks one function of it, and says what of that a history must show."""
+"""The registry of mutants. Each breaks the broker in one way and lists the findings that the checker may report."""
 
 import itertools
 from collections.abc import Callable
 from typing import NamedTuple
 
 OURS = "written"
-"""How the topics of the workload begin: the broker's own are left alone."""
+"""The prefix of the workload's topics. Mutants leave internal topics alone."""
 
 
 class Mutant(NamedTuple):
-    """A way to break the broker.
+    """One way to break the broker.
 
-    `breaks(patch, hit)` does it; `hit` is called whenever something goes wrong. It shows as one of `kinds` at least.
+    `breaks(patch, hit)` installs the fault, and calls `hit` each time the fault has an effect. The checker must then
+    report at least one of `kinds`.
     """
 
     name: str
@@ -34,12 +35,12 @@ def mutant(name, *kinds, crashes=0, dies_at=None, engine=None):
 
 
 def wrap(patch, owner, name, make):
-    """Puts `make(real)` in the place of a function."""
+    """Replace a function with `make(real)`."""
     patch.setattr(owner, name, make(getattr(owner, name)))
 
 
 def every(count):
-    """A function that is true every so many times."""
+    """Return a function that is true once in every `count` calls."""
     numbers = itertools.count(1)
     return lambda: next(numbers) % count == 0
 

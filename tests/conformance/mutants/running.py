@@ -1,4 +1,4 @@
-"""A workload on an embedded broker that may die, and what the checker says of its history."""
+"""Runs a workload on an embedded broker that may crash, and checks the recorded history."""
 
 from contextlib import ExitStack
 
@@ -9,11 +9,11 @@ from exactlog.testing.workload_wire import WireSystem
 
 
 class Dead(BaseException):
-    """Nothing of the step that dies is carried on."""
+    """Aborts the step in which the broker dies."""
 
 
 class Embedded(WireSystem):
-    """A broker in this process; where it has died at a fault point it is started again before it is next used."""
+    """An in-process broker. After it dies at a fault point, it is restarted on its next use."""
 
     def __init__(self, broker, *, transaction_version, order=None):
         super().__init__(self._find, crash=self._kill, transaction_version=transaction_version)
@@ -32,14 +32,14 @@ class Embedded(WireSystem):
 
 
 def check_workload(path, *, version=2, crashes=0, dies_at=None, at=3, engine=None, **workload):
-    """Runs it and returns the report; the broker keeps everything in memory where it need not start again."""
+    """Run a workload and return the checker's report. A broker that never restarts runs in memory."""
     with ExitStack() as stack:
         needs_disk = crashes or dies_at is not None
         on_disk = {} if engine is None else {"commit.engine": engine}
         broker = stack.enter_context(Broker(config=on_disk if needs_disk else {"in.memory": True}))
 
         def die():
-            broker._kill_node()  # from within its own loop: sockets and files go, as with the process
+            broker._kill_node()  # runs in the broker's own loop; closes sockets and files as a kill would
             raise Dead
 
         order = None if dies_at is None else stack.enter_context(armed(dies_at, die, at=at))

@@ -1,4 +1,4 @@
-"""The checker is silent about Apache Kafka: what it takes for right is right."""
+"""The checker reports nothing for Apache Kafka, which shows that its rules are not too strict."""
 
 import pytest
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.xdist_group("kafka")
 
 @pytest.mark.peer
 @pytest.mark.parametrize("version", [1, 2])
-def test_apache_kafka_is_right(version, apache_kafka, tmp_path):
+def test_checker_accepts_the_history_of_apache_kafka(version, apache_kafka, tmp_path):
     system = WireSystem(
         lambda: ("127.0.0.1", apache_kafka.port),
         crash=lambda: pytest.fail("others use it"),

@@ -1,4 +1,4 @@
-"""The checker finds out every way in which the broker is broken, and is silent about the broker as it is."""
+"""The checker detects every mutant, and reports nothing for the unmodified broker."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.conformance.mutants.mutant_registry import MUTANTS
 from tests.conformance.mutants.running import check_workload
 
 BROKEN = (broken_partitions, broken_transactions)
-"""Where the mutants are: with the module they are registered."""
+"""Importing these modules registers their mutants."""
 
 SEEDS = 6
 TRANSACTION_POINTS = [point.name for point in points() if point.name.startswith("txn.")]
@@ -22,12 +22,12 @@ def path(tmp_path):
 
 
 def misfits(caplog):
-    """What was logged of a broken function that is not called, or does not answer, as the real one is and does."""
+    """Return the logged TypeErrors, which show that a mutant's signature no longer matches the real function."""
     return [record for record in caplog.records if record.exc_info and isinstance(record.exc_info[1], TypeError)]
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_broken_broker_is_found_out(name, path, monkeypatch, caplog):
+def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
     mutant = MUTANTS[name]
     hits = []
     mutant.breaks(monkeypatch, lambda: hits.append(name))
@@ -58,14 +58,14 @@ def test_a_broken_broker_is_found_out(name, path, monkeypatch, caplog):
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("crashes", [0, 2])
-def test_the_broker_is_right(version, crashes, path):
+def test_unmodified_broker_passes_the_checker(version, crashes, path):
     report = check_workload(path, version=version, crashes=crashes, seed=1, rounds=10, copiers=2, lost_answers=0.08)
 
     assert report.is_clean, report
 
 
 @pytest.mark.parametrize(("version", "point"), [(1 + n % 2, point) for n, point in enumerate(TRANSACTION_POINTS)])
-def test_the_broker_is_right_when_it_has_died_in_the_middle(version, point, path):
+def test_unmodified_broker_passes_the_checker_after_a_crash_in_a_transaction(version, point, path):
     report = check_workload(path, version=version, dies_at=point, seed=2, rounds=6, patience=1)
 
     assert report.is_clean, report
@@ -75,7 +75,7 @@ def test_the_broker_is_right_when_it_has_died_in_the_middle(version, point, path
 @pytest.mark.parametrize("at", [1, 2, 5, 9])
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("point", TRANSACTION_POINTS)
-def test_the_broker_is_right_wherever_it_has_died(version, point, at, path):
+def test_unmodified_broker_passes_the_checker_after_a_crash_at_any_point(version, point, at, path):
     report = check_workload(path, version=version, dies_at=point, at=at, seed=at, patience=1)
 
     assert report.is_clean, report
@@ -83,7 +83,7 @@ def test_the_broker_is_right_wherever_it_has_died(version, point, at, path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(100))
-def test_the_broker_is_right_for_many_seeds(seed, path):
+def test_unmodified_broker_passes_the_checker_for_many_seeds(seed, path):
     report = check_workload(path, version=1 + seed % 2, crashes=seed % 4, seed=seed, copiers=2, lost_answers=0.1)
 
     assert report.is_clean, report
