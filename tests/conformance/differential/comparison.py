@@ -1,4 +1,4 @@
-"""Runs scenarios on two brokers and finds where their answers differ."""
+"""Runs scenarios on two brokers and finds the fields in which their responses differ."""
 
 from typing import NamedTuple
 
@@ -9,15 +9,15 @@ MISSING = "missing"
 
 
 class Difference(NamedTuple):
-    """One field in which the answers differ.
+    """One field in which the responses differ.
 
     Attributes:
-        api: the name of the API the scenario is about.
-        version: of that API.
-        scenario: its name.
-        path: the number and the API of the question, and the field in its answer.
+        api: the name of the API that the scenario tests.
+        version: the version of that API.
+        scenario: the name of the scenario, or of its part.
+        path: the number and API of the request, and the field of its response.
         theirs: Apache Kafka's value.
-        ours: exactlog's.
+        ours: exactlog's value.
     """
 
     api: str
@@ -29,12 +29,12 @@ class Difference(NamedTuple):
 
 
 class Comparison:
-    """Two brokers, and the versions both serve.
+    """Two brokers, and the API versions that both serve.
 
     Args:
         ours: exactlog.
         theirs: Apache Kafka.
-        run: what tells the names of this run from those of another on the same brokers.
+        run: an id that keeps this run's names distinct from those of other runs on the same brokers.
     """
 
     def __init__(self, *, ours, theirs, run):
@@ -49,14 +49,14 @@ class Comparison:
         }
 
     def versions_of(self, scenario):
-        """The versions in which a scenario runs."""
+        """Return the versions in which a scenario runs."""
         return [version for version in self.common_versions[scenario.api_key] if version in scenario.versions]
 
     def differences(self, scenario, version):
-        """Runs a scenario in one version on both brokers.
+        """Run one version of a scenario on both brokers and return the differences.
 
         Raises:
-            NotServedError: exactlog does not serve an API that the scenario asks.
+            NotServedError: exactlog does not serve an API that the scenario uses.
         """
         self._scenarios += 1
         prefix = f"d{self._run}-{self._scenarios}-"

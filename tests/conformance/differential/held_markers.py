@@ -1,16 +1,16 @@
-"""How a transaction is made to stay prepared: in each of the two brokers by its own means."""
+"""Keeps a transaction in a prepared state. Each broker needs its own method."""
 
 from exactlog.testing import faults
 from tests.conformance.differential.transaction import ABORT, markers_request
 
 AHEAD = 1_000
-"""So many epochs, which no scenario comes to."""
+"""An epoch increase that no scenario reaches."""
 
 
 def overtake_markers(peer, transaction):
-    """Apache Kafka: a marker of a far newer epoch in a partition, after which it takes none of the transaction.
+    """For Apache Kafka, write a marker with a much newer epoch, so that the partition rejects the real markers.
 
-    The coordinator takes that for a sign that somebody else has taken over, and leaves it at that.
+    The coordinator concludes that it has been superseded, and stops trying.
     """
     newer = transaction.identity.at(transaction.identity.producer_epoch + AHEAD)
     answer = peer.quietly(markers_request(transaction.marker(ABORT, 0, identity=newer)), 1)
@@ -19,7 +19,7 @@ def overtake_markers(peer, transaction):
 
 
 def stop_markers(_peer, _transaction):
-    """exactlog in this process: nothing is appended, however often it is tried."""
+    """For in-process exactlog, make every attempt to write the markers fail."""
     point = next(point for point in faults.points() if point.name == "txn.end.after_prepare")
 
     def refuse():

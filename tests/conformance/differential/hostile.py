@@ -1,8 +1,8 @@
-"""Requests with one value each that is not as it should be, made from the declarations of the messages.
+"""Generates requests with one invalid or extreme value each, from the message declarations.
 
-`HOSTILE_VALUES` has the values by the kind of a field; `mutations` puts each of them into each field of a valid
-request, one at a time, at any depth. In an array the first element is changed, and the array itself is emptied, made
-null where that can be, and given its first element twice.
+`HOSTILE_VALUES` lists the values by field type. `mutations` puts each value into each field of a valid request, one at
+a time and at any depth. For an array it mutates the first element, and also makes the array empty, null if allowed, or
+repeats its first element.
 """
 
 import uuid
@@ -28,28 +28,28 @@ HOSTILE_VALUES = {
         "highest": 2**63 - 1,
     },
 }
-"""By kind of field: what to call a value, and the value. (Those of texts are made for each request.)"""
+"""Labelled values by field type. String values are built for each request."""
 
 
 def mutations(request, version, *, unknown):
-    """Yields what was changed and the changed request; `unknown` is a text that names nothing."""
+    """Yield a label and a mutated request for each mutation. `unknown` is a name that does not exist."""
     return Mutator(version, unknown).of_structure(request, "")
 
 
 def sampled(name, version, *, share):
-    """Whether a scenario is among one of `share` that are chosen, always the same ones."""
+    """Return whether a scenario is in a deterministic sample of one in `share`."""
     return zlib.crc32(f"{name} {version}".encode()) % share == 0
 
 
 class Mutator:
-    """Changes requests of one version."""
+    """Mutates requests of one version."""
 
     def __init__(self, version, unknown):
         self._version = version
         self._unknown = unknown
 
     def of_structure(self, structure, path):
-        """Yields each changed structure, and what was changed."""
+        """Yield a label and a mutated structure for each mutation."""
         for field in fields_of(type(structure)):
             if self._version not in field.versions:
                 continue
@@ -75,7 +75,7 @@ class Mutator:
 
     def _hostile_values(self, name, where):
         if name == "string":
-            # Each scenario has its own: what one leaves behind under such a name is nothing to the next.
+            # Each scenario uses its own names, so that the resources it creates do not affect the next one.
             return {
                 "empty": "",
                 "unknown": self._unknown,
@@ -83,9 +83,9 @@ class Mutator:
                 "forbidden": self._unknown + "/",
                 "not ascii": self._unknown + "å",
             } | ({"dots": ".."} if "name" in where or "topic" in where else {})
-        if where.endswith(("timeout_ms", "duration_filter")):  # whether a few milliseconds are enough is chance
+        if where.endswith(("timeout_ms", "duration_filter")):  # a timeout of a few milliseconds has a random result
             return {label: number for label, number in HOSTILE_VALUES[name].items() if number <= 0 or number > 7}
-        if where.endswith("producer_id"):  # small ones are those of other scenarios, or the very one
+        if where.endswith("producer_id"):  # small ids belong to this or another scenario
             return {label: number for label, number in HOSTILE_VALUES[name].items() if number < 0 or number > 7}
         return HOSTILE_VALUES[name]
 

@@ -1,21 +1,19 @@
-"""Answers as trees of plain values, in which what must differ between two brokers is masked.
+"""Converts responses to trees of plain values, and masks the values that must differ between two brokers.
 
-Each mask is narrow: it takes the broker's own value of a field, or a value of the kind that brokers make up, and leaves
-every other value as it is. What is masked, and why:
+Each mask is narrow: it matches only the broker's own value of a field, or a value of the kind that brokers generate.
 
-    topic ids, producer ids, member ids,    made up by a broker: numbered by first appearance in a scenario, so that
-    fetch session ids                       the same id in two places stays the same id
-    host, port, cluster id                  the broker's own: another one would be seen
-    leader epochs                           counted from the one a new topic has
-    epochs of transaction coordinators      counted from the one of this coordinator, in markers too
-    append times, commit times              that of the answer, within an hour
-    log directories, bytes of a disk        of the machine
-    epoch of the finalized features         counts the records of a metadata log
-    texts of errors, documentation          only whether there is one: the words are each broker's own
-    topics and groups of other scenarios,   left out where nobody asked about them by name
-    and internal ones
-    order of elements that have a name,     the protocol promises none; what promises one is asked about by a scenario
-    of partitions of a transaction
+- Topic, producer, member and fetch session ids are numbered by first appearance in a scenario, so that equal ids stay
+  equal.
+- The host, port and cluster id are masked if they are the broker's own. Any other value stays visible.
+- Leader epochs are relative to the epoch of a new topic.
+- Transaction coordinator epochs, including those in markers, are relative to the current coordinator's epoch.
+- Append and commit times are masked if they are within an hour of now.
+- Log directories and disk sizes are masked, because they depend on the machine.
+- The finalized features epoch is masked, because it counts the records of a metadata log.
+- Error messages and documentation are reduced to whether they exist, because each broker has its own wording.
+- Internal topics, and the topics and groups of other scenarios, are omitted unless the request names them.
+- The order of named elements and of a transaction's partitions is ignored, because the protocol does not promise it.
+  Where an order is promised, a scenario checks it.
 """
 
 import re
@@ -54,7 +52,7 @@ MARKER = struct.Struct(">hi")
 NAME_FIELDS = ("name", "topic", "group_id", "resource_name", "transactional_id")
 FOREIGN = re.compile(r"d[0-9a-f]{6}-|first-|__")
 
-# The first of these that a structure has names it among its siblings.
+# The first of these fields that a structure has identifies it among its siblings.
 KEY_FIELDS = (
     "transactional_id",
     "resource_name",
@@ -78,13 +76,13 @@ KEY_FIELDS = (
 
 
 class Normaliser:
-    """Brings the answers of one broker, within one scenario, into their normal form.
+    """Converts one broker's responses in one scenario to their normal form.
 
     Args:
-        own: values of the broker itself by field name: `host`, `port`, `cluster_id`.
-        epoch: the leader epoch that a new topic has.
-        coordinator_epoch: what markers of transactions carry.
-        prefix: what the names of the scenario begin with; with the number behind it, it becomes `~`.
+        own: the broker's own values by field name: `host`, `port`, `cluster_id`.
+        epoch: the leader epoch of a new topic.
+        coordinator_epoch: the epoch in transaction markers.
+        prefix: the prefix of the scenario's names. It and the part number that follows are replaced by `~`.
     """
 
     def __init__(self, *, own, epoch, prefix, coordinator_epoch=0):
@@ -98,19 +96,19 @@ class Normaliser:
         self._asked_about = set()
 
     def begin(self, part):
-        """Begins a part: what brokers make up is numbered from 1 again, what other parts have made is foreign.
+        """Start a part of the scenario: restart the numbering of ids, and ignore the resources of other parts.
 
-        The first part makes what all of them are about.
+        The resources of the first part are shared by all parts.
         """
         self._symbols = {value: symbol for value, symbol in self._symbols.items() if "~" in symbol}
         self._own_name = re.compile(f"{re.escape(self._prefix_text)}(1|{part})-")
 
     def name_id(self, value, symbol):
-        """Gives an id its symbol before it appears."""
+        """Assign a symbol to an id before the id appears in a response."""
         self._symbols[value] = symbol
 
     def tree(self, message, *, of=None):
-        """The normal form of a message that answers the request `of`."""
+        """Return the normal form of a response to the request `of`."""
         self._asked_about = set(_texts(of))
         return self._tree(message)
 
@@ -118,7 +116,7 @@ class Normaliser:
         match value:
             case msgspec.Struct():
                 self._name_topic(value)
-                if isinstance(value, TransactionTopic):  # a set
+                if isinstance(value, TransactionTopic):  # the partitions are a set
                     value = replace(value, partitions=tuple(sorted(value.partitions)))
                 return {name: self._tree(getattr(value, name), name) for name in value.__struct_fields__}
             case tuple() | list():
@@ -136,7 +134,7 @@ class Normaliser:
         raise TypeError(type(value))
 
     def _name_topic(self, value):
-        """An id that stands beside a name is that of the name."""
+        """Name a topic id after the topic name in the same structure."""
         name, topic_id = getattr(value, "name", ""), getattr(value, "topic_id", ZERO_UUID)
         if name and topic_id != ZERO_UUID:
             self._symbols.setdefault(topic_id, f"id of {self._prefix.sub('~', name)}")
@@ -148,7 +146,7 @@ class Normaliser:
         return bool(name and FOREIGN.match(name)) and name not in self._asked_about and not self._own_name.match(name)
 
     def _array(self, items):
-        """Elements with a name, by name; a second one of a name by its number."""
+        """Key the elements by name, or by index if they have no name field. A repeated key gets a `'` appended."""
         keyed = {}
         for index, item in enumerate(items):
             key = str(index)
@@ -183,7 +181,7 @@ class Normaliser:
             return f"<{field}>"
         if field in ID_FIELDS and value > 0:
             return self._symbol((field, value), ID_FIELDS[field])
-        if field == "producer_id" and value == 0:  # Kafka's first producer is 0
+        if field == "producer_id" and value == 0:  # Kafka's first producer id is 0
             return self._symbol((field, value), "producer")
         if field in EPOCH_FIELDS and value >= 0:
             return f"epoch {value - self._epoch}"
@@ -198,7 +196,7 @@ class Normaliser:
         return value
 
     def _records(self, content):
-        """Batches as a reader finds them, without their CRC: it covers the producer id, which is masked."""
+        """Return the decoded batches without their CRCs, because a CRC covers the masked producer id."""
         batches = []
         end = 0
         for position, header in iter_headers(content, may_be_cut=True):
@@ -213,13 +211,13 @@ class Normaliser:
         return self._array(batches) | ({"cut": True} if end != len(content) else {})
 
     def _marker(self, record):
-        """A marker whose bytes have the coordinator's epoch as counted from this coordinator's."""
+        """Return a marker whose coordinator epoch is relative to the current coordinator's."""
         version, epoch = MARKER.unpack(record.value)
         return replace(record, value=MARKER.pack(version, epoch - self._coordinator_epoch))
 
 
 def _texts(value):
-    """Every text in a request."""
+    """Yield every string in a request."""
     match value:
         case str():
             yield value

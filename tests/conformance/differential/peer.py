@@ -1,4 +1,4 @@
-"""One of the two brokers, as a scenario sees it."""
+"""The interface through which a scenario uses one of the two brokers."""
 
 import time
 import uuid
@@ -47,37 +47,35 @@ COORDINATOR_LOAD_IN_PROGRESS = 14
 MEMBER_ID_REQUIRED = 79
 REBALANCE_IN_PROGRESS = 27
 LEADER_WAIT_SECONDS = 30
-POLL_SECONDS = 0.005  # to ask without a pause takes the cores from the broker that is waited for
+POLL_SECONDS = 0.005  # polling without a pause would starve the broker of CPU time
 ANSWER_SECONDS = 5
-"""What takes longer is taken for no answer; no scenario lets a broker wait that long."""
+"""A slower response counts as missing. No scenario makes a broker wait this long."""
 
 
 class Member(NamedTuple):
-    """A member of a group."""
-
     group: str
     member_id: str
     generation: int
 
 
 class NotServedError(Exception):
-    """The broker does not serve an API that a scenario asks."""
+    """The broker does not serve an API that a scenario uses."""
 
 
 class Broker:
-    """A running broker, and what is its own about it.
+    """A running broker and its broker-specific values.
 
     Attributes:
-        name: what it is called in differences.
-        versions: the lowest and highest version it serves, by API.
-        epoch: the leader epoch that a new topic has.
-        coordinator_epoch: what the markers of transactions carry.
-        own: values that belong to it, by field name.
+        name: the broker's name in error reports.
+        versions: the lowest and highest served version, by API.
+        epoch: the leader epoch of a new topic.
+        coordinator_epoch: the epoch in transaction markers.
+        own: the host, port and cluster id, by field name.
 
     Args:
-        hold_markers: `(peer, transaction)`: sees to it that the transaction that is open stays prepared once it is
-            ended; returns what lets it go.
-        kill_and_restart: brings it back after a crash.
+        hold_markers: called with `(peer, transaction)`. It makes the open transaction stay prepared once it is
+            ended, and returns a function that releases it.
+        kill_and_restart: kills the broker and starts it again.
     """
 
     def __init__(self, name, port, *, hold_markers=None, kill_and_restart=None):
@@ -88,7 +86,7 @@ class Broker:
         self.look()
 
     def look(self):
-        """Finds out what is the broker's own; waits until all of it is there."""
+        """Wait until the broker is fully ready, and read its broker-specific values."""
         with RawClient(self.port) as client:
             self.versions = {
                 api.api_key: (max(api.min_version, APIS[api.api_key].versions.lowest), api.max_version)
@@ -107,11 +105,10 @@ class Broker:
 
 
 class Peer:
-    """A broker within one scenario: its names, its connection, the normal forms of its answers.
+    """One broker during one scenario: its resource names, its connection and its normalised responses.
 
     Attributes:
-        broker: the broker.
-        answers: the part of the scenario, a label and a normal form for each request that was asked, in order.
+        answers: the scenario part, a label and the normal form for each compared request, in order.
     """
 
     def __init__(self, broker, *, prefix, api_key, version, common_versions):
@@ -132,7 +129,7 @@ class Peer:
         )
 
     def close(self):
-        """Lets go what is held, and ends the connections."""
+        """Release held markers and close the connections."""
         for let_go in self._held:
             let_go()
         self._held.clear()
@@ -141,10 +138,10 @@ class Peer:
                 client.close()
         self._client = None
 
-    # --- what is compared -----------------------------------------------------------------------------------------
+    # --- requests that are compared ---------------------------------------------------------------------------------
 
     def ask(self, request, version=None):
-        """Asks, takes down the answer, and returns it; None when the connection ends or nothing comes."""
+        """Send a request, and record and return its response. Return None on a disconnect or a timeout."""
         if isinstance(request, ProduceRequest) and request.acks == 0:
             return self.ask_without_answer(request, version)
         version = self.version_of(request, version)
@@ -158,7 +155,7 @@ class Peer:
         return answer
 
     def ask_without_answer(self, request, version=None):
-        """Sends a request that is not answered; takes down whether the connection lives on."""
+        """Send a request that has no response, and record whether the connection stays open."""
         version = self.version_of(request, version)
         client = self._connected()
         try:
@@ -171,7 +168,7 @@ class Peer:
         self.take_down(APIS[request.api_key].name, form)
 
     def ask_bytes(self, content, response, version, body):
-        """Sends a frame of these bytes; the answer is of that type, and its message begins at `body`."""
+        """Send a raw frame and record the response, which is decoded as type `response` from position `body`."""
         client = self._connected()
         try:
             client.send_bytes(frame(content))
@@ -182,30 +179,30 @@ class Peer:
         self.take_down("bytes", form)
 
     def begin(self, part):
-        """Begins a part of the scenario, with names of its own."""
+        """Start a part of the scenario that has its own resource names."""
         self.part = part
         self._parts += 1
         self._one_topic = None
         self._normaliser.begin(self._parts)
 
     def about(self, part):
-        """What is asked from now on is a part of its own; names and ids go on."""
+        """Label the following requests as a new part, but keep the resource names and ids."""
         self.part = part
 
     def take_down(self, label, form):
-        """Adds to what is compared."""
+        """Record a value for comparison."""
         number = 1 + sum(part == self.part for part, _, _ in self.answers)
         self.answers.append((self.part, f"{number}.{label}", form))
 
-    # --- what is not ----------------------------------------------------------------------------------------------
+    # --- setup, which is not compared -------------------------------------------------------------------------------
 
     def quietly(self, request, version=None):
-        """Asks; the answer is not compared."""
+        """Send a request without recording its response."""
         version = self.version_of(request, version)
         return self._connected().ask(fitting(request, version), version)
 
     def version_of(self, request, version=None):
-        """The version a request goes out in: that of the scenario, for another API the highest both brokers serve.
+        """Return the version for a request: the scenario's for its own API, and otherwise the highest common one.
 
         Raises:
             NotServedError: exactlog does not serve the API.
@@ -219,15 +216,15 @@ class Peer:
 
     @property
     def version(self):
-        """The version of the scenario."""
+        """The API version that the scenario is running in."""
         return self._about[1]
 
     def name(self, suffix):
-        """A name that no other scenario uses, and both brokers do."""
+        """Return a name that is unique to this scenario and the same on both brokers."""
         return f"{self._prefix}{self._parts}-{suffix}"
 
     def topic(self, suffix="topic", *, partitions=1, **config):
-        """A new topic. A key of `config` is spelled with underscores."""
+        """Create a topic. The keys of `config` use underscores instead of dots."""
         configs = tuple(
             CreatableTopicConfig(name=key.replace("_", "."), value=str(value)) for key, value in config.items()
         )
@@ -238,36 +235,36 @@ class Peer:
         return topic
 
     def one_topic(self):
-        """The same topic of three partitions each time."""
+        """Return the part's shared topic of three partitions, and create it on first use."""
         if self._one_topic is None:
             self._one_topic = self.topic("one", partitions=3)
         return self._one_topic
 
     def produce(self, topic, records, *, partition=0):
-        """Stores records, which must work."""
+        """Produce records and assert success."""
         (of_topic,) = self.quietly(produce_request(topic, records, partition=partition), 12).responses
         (of_partition,) = of_topic.partition_responses
         assert of_partition.error_code == NO_ERROR, of_partition
         return of_partition
 
     def wait_for_partitions(self, topic, count):
-        """Waits until a topic that grows shows so many partitions, and all of them answer for themselves.
+        """Wait until a topic has `count` partitions and all of them serve requests.
 
-        Kafka answers CreatePartitions before its brokers' metadata shows them.
+        Kafka responds to CreatePartitions before its metadata shows the new partitions.
         """
         asked = MetadataRequest(topics=(MetadataRequestTopic(name=topic.name),), allow_auto_topic_creation=False)
         self.until(lambda: len(self.quietly(asked, 9).topics[0].partitions) == count)
         wait_for_leaders(self._connected(), [topic.name])
 
     def until(self, is_so):
-        """Asks until something is so: what a broker does in the background is not compared in the middle of it."""
+        """Poll until `is_so()` is true, so that background work is not compared while it is in progress."""
         deadline = time.monotonic() + LEADER_WAIT_SECONDS
         while not is_so():
             assert time.monotonic() < deadline, "it never comes to that"
             time.sleep(POLL_SECONDS)
 
     def wait_for_config(self, topic, name, value):
-        """Waits until a setting of a topic is described with that value."""
+        """Wait until DescribeConfigs returns `value` for a topic's setting."""
         resource = DescribeConfigsResource(resource_type=2, resource_name=topic.name, configuration_keys=(name,))
 
         def is_described():
@@ -277,7 +274,7 @@ class Peer:
         self.until(is_described)
 
     def delete_topic(self, topic):
-        """Deletes a topic, and waits until its name is gone."""
+        """Delete a topic and wait until its name is unknown."""
         request = DeleteTopicsRequest(topics=(DeleteTopicState(name=topic.name),), timeout_ms=10_000)
         (deleted,) = self.quietly(request, 6).responses
         assert deleted.error_code == NO_ERROR, deleted
@@ -285,11 +282,11 @@ class Peer:
         self.until(lambda: self.quietly(asked, 9).topics[0].error_code != NO_ERROR)
 
     def read(self, topic, offset=0, *, partition=0):
-        """Takes down what is in a partition."""
+        """Fetch a partition and record the response."""
         return self.ask(fetch_request(topic, offset, partition=partition), 12)
 
     def producer(self):
-        """The id of a new producer."""
+        """Allocate a producer id."""
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=60_000)
         answer = self.quietly(request, 4)
         assert answer.error_code == NO_ERROR, answer
@@ -297,15 +294,15 @@ class Peer:
         return answer.producer_id
 
     def name_producer(self, producer_id):
-        """Numbers a producer id that a broker has made up, as if it had appeared."""
+        """Number a producer id as if it had appeared in a response."""
         self._normaliser.tree(InitProducerIdResponse(producer_id=producer_id))
 
     def hold_markers(self, transaction):
-        """Sees to it that a transaction, once it is ended, stays prepared until the end of the scenario."""
+        """Make a transaction stay prepared after it is ended, until the end of the scenario."""
         self._held.append(self.broker.hold_markers(self, transaction))
 
     def kill_and_restart(self, topic):
-        """Crashes the broker; waits until a topic and the coordinators are there again."""
+        """Kill and restart the broker, and wait until the topic and the coordinators are available."""
         self._reconnect()
         self.broker.kill_and_restart()
         wait_for_leaders(self._connected(), [topic.name])
@@ -313,11 +310,11 @@ class Peer:
 
     @property
     def holds_markers(self):
-        """Whether transactions stay prepared."""
+        """Whether markers are being held back."""
         return bool(self._held)
 
     def joined(self, group, *, instance=None, protocols=("range",)):
-        """Joins an empty group, as its leader; the answer."""
+        """Join an empty group as its leader and return the response."""
         join = JoinGroupRequest(
             group_id=group,
             session_timeout_ms=30_000,
@@ -334,7 +331,7 @@ class Peer:
         return joined
 
     def member(self, group, *, instance=None, protocols=("range",), assignment=b"assigned"):
-        """Joins an empty group, as its leader, and gives itself an assignment."""
+        """Join an empty group as its leader and complete the assignment."""
         joined = self.joined(group, instance=instance, protocols=protocols)
         sync = SyncGroupRequest(
             group_id=group,
@@ -350,16 +347,16 @@ class Peer:
         return Member(group, joined.member_id, joined.generation_id)
 
     def until_rebalance(self, member):
-        """Waits until a member is told to rejoin."""
+        """Wait until a member's heartbeat returns REBALANCE_IN_PROGRESS."""
         beat = HeartbeatRequest(group_id=member.group, generation_id=member.generation, member_id=member.member_id)
         self.until(lambda: self.quietly(beat, 4).error_code == REBALANCE_IN_PROGRESS)
 
     def fitting(self, request, version=None):
-        """A request without what the version of the scenario, or another one, lacks."""
+        """Reset the fields of a request that `version` lacks. The default is the scenario's version."""
         return fitting(request, self.version if version is None else version)
 
     def commit(self, group, topic, offset, *, partition=0, metadata="so far"):
-        """Commits an offset as somebody who is no member."""
+        """Commit an offset without being a member of the group."""
         part = OffsetCommitRequestPartition(
             partition_index=partition, committed_offset=offset, committed_metadata=metadata
         )
@@ -370,16 +367,16 @@ class Peer:
         assert of_topic.partitions[0].error_code == NO_ERROR, of_topic
 
     def epoch(self, above=0):
-        """The leader epoch that a new topic has, or one above or below it."""
+        """Return the leader epoch of a new topic, plus `above`."""
         return self.broker.epoch + above
 
     def another_connection(self):
-        """A connection of its own; answers on it are not compared unless `compare` is called with them."""
+        """Open an extra connection. Its responses are compared only if they are passed to `compare`."""
         self._others.append(RawClient(self.broker.port))
         return self._others[-1]
 
     def compare(self, label, message):
-        """Takes down a message that came on another connection."""
+        """Record a response that arrived on another connection."""
         self.take_down(label, self._normaliser.tree(message))
 
     def _connected(self):
@@ -395,7 +392,7 @@ class Peer:
 
 
 def fitting(structure, version):
-    """A request without what its version lacks."""
+    """Return a request in which the fields that `version` lacks have their defaults."""
     changed = {}
     for field in fields_of(type(structure)):
         value = getattr(structure, field.name)
@@ -409,7 +406,7 @@ def fitting(structure, version):
 
 
 def create_topics(client, topics):
-    """Makes topics; one replica each."""
+    """Create topics with one replica each."""
     topics = tuple(
         CreatableTopic(name=t.name, num_partitions=t.num_partitions, replication_factor=1, configs=t.configs)
         for t in topics
@@ -420,10 +417,10 @@ def create_topics(client, topics):
 
 
 def wait_for_leaders(client, names):
-    """Waits until all partitions of topics answer for themselves: that is a little later than the topics are made.
+    """Wait until all partitions of the topics serve requests, which is slightly after their creation.
 
     Returns:
-        the leader epoch of each topic's first partition.
+        The leader epoch of each topic's first partition.
     """
     topics = tuple(MetadataRequestTopic(name=name) for name in names)
     metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
@@ -452,7 +449,7 @@ def _can_be_read(client, topics):
 
 
 def wait_for_coordinator(client, key_type):
-    """Waits until keys of that type have a coordinator: Kafka makes its topic when it is first asked."""
+    """Wait until a key type has a coordinator. Kafka creates the coordinator's topic on the first request."""
     deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while time.monotonic() < deadline:
         if client.ask(FindCoordinatorRequest(key="first", key_type=key_type), 1).error_code == NO_ERROR:
@@ -461,7 +458,7 @@ def wait_for_coordinator(client, key_type):
 
 
 def wait_for_producer_ids(client):
-    """Waits until there are producer ids: Kafka gets its first block of them when it is first asked."""
+    """Wait until producer ids are available. Kafka allocates its first block on the first request."""
     request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=60_000)
     deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while client.ask(request, 4).error_code == COORDINATOR_LOAD_IN_PROGRESS:
@@ -469,10 +466,10 @@ def wait_for_producer_ids(client):
 
 
 def wait_for_marker(client, topic):
-    """Ends a first transaction, and waits until its marker is in the topic.
+    """Commit a first transaction and wait until its marker is in the topic.
 
     Returns:
-        the epoch of the coordinator.
+        The coordinator epoch.
     """
     init = InitProducerIdRequest(transactional_id=topic.name, transaction_timeout_ms=60_000)
     deadline = time.monotonic() + LEADER_WAIT_SECONDS

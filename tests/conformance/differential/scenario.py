@@ -1,8 +1,8 @@
-"""What both brokers are asked: scenarios, registered by the API they are about.
+"""The registry of scenarios, by the API that they test.
 
-A scenario is a function `(peer, version)` that asks one broker. It runs on both, in every version of its API that both
-serve; each answer to `peer.ask` is compared. Names come from `peer.name`: they are the same on both brokers and in no
-other scenario.
+A scenario is a function of `peer` that sends requests to one broker. It runs on both brokers, in every version of its
+API that both serve, and each response to `peer.ask` is compared. Names from `peer.name` are the same on both brokers
+and unique to the scenario.
 """
 
 from collections import defaultdict
@@ -17,11 +17,11 @@ class Scenario(NamedTuple):
     """One script.
 
     Attributes:
-        api_key: the API whose versions it goes through.
-        name: what it is about.
-        versions: those it makes sense in.
-        script: asks a broker.
-        is_one_of_many: whether only a share of its kind is in a usual run in the lowest version too.
+        api_key: the API whose versions the script runs in.
+        name: the name that reports and `known_differences.py` use.
+        versions: the versions that the script applies to.
+        script: sends the requests to one broker.
+        is_one_of_many: whether a normal run only samples it in the lowest version too.
     """
 
     api_key: ApiKey
@@ -32,11 +32,11 @@ class Scenario(NamedTuple):
 
 
 HANDWRITTEN: dict[ApiKey, list[Scenario]] = defaultdict(list)
-"""By API, in the order they are written."""
+"""The scenarios of each API, in source order."""
 
 
 def scenario(api_key, versions="0+"):
-    """Registers a script under its own name."""
+    """Register a script under its function name."""
 
     def register(script):
         name = script.__name__.removeprefix("_").replace("_", " ")

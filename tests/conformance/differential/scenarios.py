@@ -1,4 +1,4 @@
-"""Everything that is asked: the scenarios written by hand, and those made from the declarations."""
+"""Plans the scenarios to run: the explicit ones, and those generated from the message declarations."""
 
 from exactlog.core.codec.wire_types import parse_versions
 from exactlog.core.protocol.api_keys import APIS, ApiKey
@@ -28,21 +28,21 @@ MODULES = (
     scenarios_of_transactional_reading,
     scenarios_of_transactions,
 )
-"""Where scenarios are written: to import them is to register them."""
+"""Importing these modules registers their scenarios."""
 
 SHARE = 4
-"""Of what is asked in versions between the first and the last, one in so many is in a usual run."""
+"""In versions between the lowest and the highest, a normal run samples one in this many scenarios."""
 
 LEFT_UNANSWERED = {
     (ApiKey.PRODUCE, "topic_data[0].partition_data[0].records null"): "3+",
     (ApiKey.JOIN_GROUP, "protocols twice"): "0-3",
     (ApiKey.ALTER_CONFIGS, "resources twice"): "0+",
 }
-"""What Apache Kafka never answers in those versions: to wait for it in the first of them is enough."""
+"""Requests that Apache Kafka never responds to in these versions. To save time, only the lowest version sends them."""
 
 
 def planned(comparison, api_key, *, is_long):
-    """Yields each scenario about an API with each version to run it in; the valid request is in all of them."""
+    """Yield each scenario of an API with each version to run it in. The valid request runs in every version."""
     versions = comparison.common_versions[api_key]
     shares = {version: 1 if is_long or version in {versions[0], versions[-1]} else SHARE for version in versions}
     for version in versions:
@@ -55,7 +55,7 @@ def planned(comparison, api_key, *, is_long):
 
 
 def _generated(api_key, *, share, lowest):
-    """The valid request, and then each chosen hostile one as a part of its own."""
+    """Return a scenario that sends the valid request, and then each sampled mutation as a separate part."""
 
     def script(peer):
         peer.begin("valid")

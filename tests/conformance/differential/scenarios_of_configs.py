@@ -1,4 +1,4 @@
-"""Settings: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources."""
+"""Scenarios for DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
@@ -61,11 +61,11 @@ CONFIGS = (
     (("", "1"),),
     (("flush.mode", "none"),),
 )
-"""Settings of a topic, a few good and many bad."""
+"""Valid and invalid topic configurations."""
 
 
 def _described(peer, topic, *, synonyms=True):
-    """Takes down all that is set on a topic itself."""
+    """Record all of a topic's configuration overrides."""
     resource = DescribeConfigsResource(resource_type=TOPIC, resource_name=topic.name, configuration_keys=None)
     answer = peer.quietly(DescribeConfigsRequest(resources=(resource,)), 4)
     own = {config.name: config.value for config in answer.results[0].configs if config.config_source == 1}

@@ -1,4 +1,4 @@
-"""Groups: membership and administration. Steps that wait for others are sent on connections of their own."""
+"""Scenarios for group membership and administration. Requests that block are sent on separate connections."""
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -44,7 +44,7 @@ def _beat(group, generation, member_id, *, instance=None):
 
 
 def _leave(peer, group, *members):
-    """`members` are pairs of a member id and an instance id."""
+    """Build a LeaveGroup request. `members` are pairs of a member id and an instance id."""
     if peer.version_of(LeaveGroupRequest()) < 3:
         return LeaveGroupRequest(group_id=group, member_id=members[0][0])
     return LeaveGroupRequest(
@@ -56,7 +56,7 @@ def _leave(peer, group, *members):
 
 
 def _join_alone(peer, group, **fields):
-    """Joins an empty group in the scenario's version, as it asks it to be done, and takes the steps down."""
+    """Join an empty group in the scenario's version, retrying on MEMBER_ID_REQUIRED, and record each response."""
     joined = peer.ask(_join(group, **fields))
     if joined.error_code == MEMBER_ID_REQUIRED:
         joined = peer.ask(_join(group, joined.member_id, **fields))

@@ -1,4 +1,4 @@
-"""Offsets of groups: OffsetCommit, OffsetFetch, OffsetDelete."""
+"""Scenarios for OffsetCommit, OffsetFetch and OffsetDelete."""
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -23,7 +23,7 @@ from tests.conformance.differential.scenario import scenario
 
 
 def _commit(group, topic, *partitions, generation=-1, member_id="", instance=None, **fields):
-    """`partitions` are pairs of a partition and its offset."""
+    """Build an OffsetCommit request. `partitions` are pairs of a partition and an offset."""
     parts = tuple(
         OffsetCommitRequestPartition(partition_index=index, committed_offset=offset, **fields)
         for index, offset in partitions
@@ -39,7 +39,7 @@ def _commit(group, topic, *partitions, generation=-1, member_id="", instance=Non
 
 
 def _offsets(peer, group, topic, *partitions, **fields):
-    """The question for offsets in the version it goes out in; `topic` None is all of them."""
+    """Build an OffsetFetch request for the version that will be sent. A `topic` of None means all topics."""
     version = peer.version_of(OffsetFetchRequest())
     if version < 8:
         topics = None if topic is None else (OffsetFetchRequestTopic(name=topic.name, partition_indexes=partitions),)

@@ -1,4 +1,4 @@
-"""What is written: Produce, plain and idempotent."""
+"""Scenarios for plain and idempotent Produce."""
 
 import struct
 
@@ -258,7 +258,7 @@ def a_control_batch_from_a_client(peer):
 
 
 def _with_header(batch, **fields):
-    """A batch with other values in its header and a CRC that is right for them."""
+    """Return a batch with changed header fields and a recomputed CRC."""
     values = dict(zip(BatchHeader.__struct_fields__, HEADER.unpack_from(batch), strict=True)) | fields
     rest = bytes(batch[HEADER.size :])
     covered = HEADER.pack(*values.values())[21:]

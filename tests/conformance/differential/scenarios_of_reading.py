@@ -1,4 +1,4 @@
-"""What is read and deleted: Fetch, ListOffsets, DeleteRecords, OffsetForLeaderEpoch, DescribeProducers."""
+"""Scenarios for Fetch, ListOffsets, DeleteRecords, OffsetForLeaderEpoch and DescribeProducers."""
 
 from itertools import product
 
@@ -115,7 +115,7 @@ def records_of_an_old_topic_of_the_name(peer):
 
 
 def _in_session(topics, *, session_id=0, epoch=0, offsets=None, forgotten=()):
-    """A request of a session for the first partition of some topics."""
+    """Build a session fetch for partition 0 of each topic."""
     offsets = offsets or {}
     return FetchRequest(
         min_bytes=1,
@@ -218,7 +218,7 @@ def what_is_forgotten_was_never_known(peer):
 
 
 def _offsets_of(topic, *timestamps, **fields):
-    """The same partition for one timestamp each, in requests of their own."""
+    """Yield one ListOffsets request for partition 0 for each timestamp."""
     for timestamp in timestamps:
         part = ListOffsetsPartition(partition_index=0, timestamp=timestamp)
         yield ListOffsetsRequest(

@@ -1,4 +1,4 @@
-"""Topics and the cluster: Metadata, CreateTopics and their like, and what a client asks first."""
+"""Scenarios for Metadata, topic administration, and the requests that a client sends first."""
 
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.api_keys import APIS, ApiKey
@@ -48,7 +48,7 @@ def no_topics(peer):
 @scenario(ApiKey.METADATA)
 def topics_good_and_bad(peer):
     names = (peer.topic("one").name, peer.topic("other").name, "bad/name", "", ".", "..", "x" * 250)
-    if peer.version < 4:  # it may not be asked not to make topics
+    if peer.version < 4:  # these versions cannot disable automatic topic creation
         names = names[:2]
     topics = tuple(MetadataRequestTopic(name=name) for name in names)
     peer.ask(MetadataRequest(topics=topics, allow_auto_topic_creation=False))
@@ -373,7 +373,7 @@ def an_empty_transactional_id(peer):
 
 @scenario(ApiKey.API_VERSIONS)
 def versions_that_nobody_has(peer):
-    """Answered in version 0, so that any client can read it (KIP-511)."""
+    """The response is in version 0, so that any client can read it (KIP-511)."""
     if peer.version == 0:
         for version in (APIS[ApiKey.API_VERSIONS].versions.highest + 1, 100, 32_767):
             request = bytearray(encode_request(ApiVersionsRequest(), 4))
@@ -383,7 +383,7 @@ def versions_that_nobody_has(peer):
 
 @scenario(ApiKey.API_VERSIONS, "5+")
 def the_cluster_and_the_node_that_are_meant(peer):
-    """KIP-1242."""
+    """The client names the cluster and node that it expects (KIP-1242)."""
     cluster_id = peer.broker.own["cluster_id"]
     for cluster, node in (
         (cluster_id, 1),

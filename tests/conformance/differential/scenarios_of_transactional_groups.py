@@ -1,4 +1,4 @@
-"""Offsets of groups that wait for transactions: who may commit them, what they keep alive, which of them wins."""
+"""Scenarios for pending transactional offsets: permitted committers, group deletion, and which offset wins."""
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -16,11 +16,11 @@ from tests.conformance.differential.scenarios_of_transactions import (
 from tests.conformance.differential.transaction import ABORT, COMMIT, Transaction
 
 LONG_MS = 600_000
-"""A timeout that no restart takes."""
+"""A transaction timeout that is longer than any restart."""
 
 
 def pending(peer, *, plain=None):
-    """A group with an offset that waits for a transaction, and maybe one that does not."""
+    """Create a group with a pending transactional offset and, if `plain` is given, a committed one."""
     transaction, group = Transaction(peer, timeout_ms=LONG_MS).init(), peer.name("group")
     if plain is not None:
         peer.commit(group, transaction.topic, plain, partition=1)

@@ -1,4 +1,4 @@
-"""What readers and groups see of transactions that overlap, are deleted from under, or are waited for."""
+"""Scenarios for reading transactions that overlap, lose records to DeleteRecords, or block a fetch."""
 
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ BY_ID = 13
 
 
 def _interleaved(peer):
-    """Plain records and three transactions in one partition: one committed, one aborted, one open; the last one.
+    """Interleave plain records with committed, aborted and open transactions, and return the open one.
 
     0 plain, 1-2 aborted, 3 committed, 4 plain, 5 aborted, 6 abort, 7 commit, 8 open, 9 plain, 10 aborted, 11 abort
     """
@@ -232,7 +232,7 @@ def a_transaction_without_an_answer(peer):
     peer.ask(transaction.describe_request())
 
 
-# --- what ends transactions from outside -----------------------------------------------------------------------------
+# --- transactions that are ended from outside -----------------------------------------------------------------------
 
 
 @scenario(ApiKey.DELETE_TOPICS)
@@ -276,7 +276,7 @@ def a_late_end_of_the_transaction_before(peer):
 
 @scenario(ApiKey.END_TXN, "0-4")
 def an_end_of_one_transaction_in_the_next(peer):
-    """Up to version 4 one cannot be told from the other."""
+    """Up to version 4, a late EndTxn is indistinguishable from one for the current transaction."""
     transaction = Transaction(peer).init().add(0).write(b"a", version=ADDED_BEFORE).end(COMMIT, version=4)
     transaction.add(0).write(b"b", version=ADDED_BEFORE)
     peer.ask(transaction.end_request(COMMIT))
@@ -286,7 +286,7 @@ def an_end_of_one_transaction_in_the_next(peer):
 
 @scenario(ApiKey.PRODUCE, "12+")
 def who_is_taken_over_goes_on_writing(peer):
-    """Its record is in no transaction that commits."""
+    """The fenced producer's record must not become part of any committed transaction."""
     transaction = Transaction(peer).init().write(b"ghost")
     old = transaction.identity
     peer.ask(transaction.init_request())

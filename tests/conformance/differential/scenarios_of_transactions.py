@@ -1,4 +1,4 @@
-"""Every transactional API in every state of a transaction, asked by its producer and by others."""
+"""Scenarios for every transactional API in every transaction state, sent by the owning producer and by others."""
 
 from exactlog.core.codec.wire_types import parse_versions
 from exactlog.core.protocol.api_keys import ApiKey
@@ -31,14 +31,15 @@ EPOCH_MAX = 2**15 - 1
 
 
 def _may_begin_again(peer):
-    """Whether a next transaction would not time out in the middle of the questions."""
+    """Return whether a new transaction could run without timing out during the scenario."""
     return not peer.state.startswith("timed out")
 
 
 def asked_in_every_state(api_key, versions="0+", *, of_partitions=False):
-    """Registers a script `(peer, make)` for each state; `make` brings one more transaction into it.
+    """Register a script `(peer, make)` for each state. `make` returns a new transaction in that state.
 
-    What is asked `of_partitions` is not asked while a transaction is prepared: what holds it there shows in them.
+    A script with `of_partitions` skips the prepared states, because the method that holds markers back changes the
+    partitions.
     """
 
     def register(script):
@@ -64,7 +65,7 @@ def _script_in(name, make, script):
 
 
 def _others(transaction):
-    """What to call somebody else, and who that says to be."""
+    """Return labelled identities that differ from that of the transaction's producer."""
     producer_id, epoch = transaction.identity
     stranger = Identity(transaction.peer.producer(), 0)
     named = {
@@ -84,7 +85,7 @@ def _others(transaction):
 
 
 def _ask_and_look(transaction, *requests):
-    """Asks; takes down after each what has become of the transaction."""
+    """Send each request, and record the transaction's state after it."""
     peer = transaction.peer
     for request in requests:
         peer.ask(request)
@@ -93,7 +94,7 @@ def _ask_and_look(transaction, *requests):
 
 
 def _is_on_its_way(transaction):
-    """Whether markers are being written that nobody holds."""
+    """Return whether markers are being written and are not held back."""
     return not transaction.peer.holds_markers and transaction.described().transaction_state.startswith("Prepare")
 
 
@@ -339,7 +340,7 @@ def producers_request(transaction):
     return DescribeProducersRequest(topics=(asked,))
 
 
-# --- what can be seen ----------------------------------------------------------------------------------------------
+# --- describing and reading -----------------------------------------------------------------------------------------
 
 
 @asked_in_every_state(ApiKey.DESCRIBE_TRANSACTIONS)
@@ -389,7 +390,7 @@ def _list_offsets(peer, make):
 
 
 def ask_times(transaction, *timestamps):
-    """Takes down, for readers of both kinds, what is found at times."""
+    """Record ListOffsets responses for the timestamps at both isolation levels."""
     state_of = transaction.peer.part
     for timestamp in timestamps:
         kind = {-1: "the end", -2: "the start", -3: "of the greatest time"}.get(timestamp, "by time")
@@ -401,7 +402,7 @@ def ask_times(transaction, *timestamps):
 
 
 def read(transaction):
-    """Takes down what is in the first two partitions."""
+    """Record the contents of the first two partitions."""
     for partition in (0, 1):
         for isolation in (UNCOMMITTED, COMMITTED):
             transaction.peer.ask(

@@ -1,21 +1,22 @@
-"""Every state of a transaction, and what brings a new transactional id there.
+"""Functions that bring a new transactional id into each transaction state.
 
-The states are those of `exactlog.core.transaction.states`, more than once where what came before makes a difference.
+The states are those of `exactlog.core.transaction.states`. A state appears several times if its history matters. The
+suffix `_1` means transaction version 1.
 """
 
 from tests.conformance.differential.transaction import ABORT, ADDED_BEFORE, COMMIT, Identity, Transaction
 
 SHORT_MS = 50
-"""A timeout that is over at once."""
+"""A timeout that expires almost immediately."""
 ONE_WRITE_MS = 1_000
-"""For a transaction that a write begins: the time runs before its records are appended."""
+"""The timeout for a transaction that a write begins, because the timer starts before the records are appended."""
 
 STATES = {}
-"""By name: what brings a new transactional id into the state."""
+"""By state name: the function that brings a new transactional id into that state."""
 
 
 def state(make):
-    """Registers a state under its own name."""
+    """Register a state under its function name."""
     STATES[make.__name__.removeprefix("_").replace("_", " ")] = make
     return make
 

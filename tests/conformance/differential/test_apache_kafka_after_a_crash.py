@@ -1,6 +1,6 @@
-"""What both brokers have of transactions after they were killed.
+"""Compares the transaction state of both brokers after a kill.
 
-They are brokers of this test's own: all leader epochs change.
+The test starts its own brokers, because a restart changes all leader epochs.
 """
 
 import pytest
@@ -29,11 +29,11 @@ pytestmark = pytest.mark.xdist_group("differential")
 
 LATEST = -1
 VERSION = 5
-"""Of EndTxn, with an epoch for each transaction."""
+"""The EndTxn version, in which each transaction has its own epoch."""
 
 
 @pytest.mark.peer
-def test_after_a_crash_both_go_on_in_the_same_way(tmp_path):
+def test_both_brokers_continue_identically_after_a_crash(tmp_path):
     crash = Scenario(ApiKey.END_TXN, "after a crash", parse_versions("5+"), _after_a_crash)
 
     with two_brokers(tmp_path) as comparison:
@@ -41,7 +41,7 @@ def test_after_a_crash_both_go_on_in_the_same_way(tmp_path):
 
 
 def _after_a_crash(peer):
-    """What was open goes on; leader epochs are higher."""
+    """Check that open transactions continue and that leader epochs have increased."""
     ongoing, old = (
         Transaction(peer, "open", timeout_ms=LONG_MS).init().write(b"a", b"b"),
         Transaction(peer, "old", timeout_ms=LONG_MS).init(),
@@ -87,7 +87,7 @@ def _after_a_crash(peer):
 
 
 def _without_coordinator_epochs(answer):
-    """What is known of producers after a crash; a coordinator may have an epoch of its own for each start."""
+    """Return the producer state without the coordinator epoch, which may change on each restart."""
     return [
         (producer.producer_epoch, producer.last_sequence, producer.current_txn_start_offset)
         for part in answer.topics[0].partitions

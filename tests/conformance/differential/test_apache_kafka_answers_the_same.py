@@ -1,6 +1,6 @@
-"""Every API and version that both serve, with valid and invalid arguments: Apache Kafka answers the same.
+"""exactlog responds like Apache Kafka to valid and invalid requests, in every API version that both serve.
 
-Where it does not, the difference is known: `known_differences.py` names the fields, `docs/differences.md` the reason.
+`known_differences.py` lists the exceptions, and `docs/compatibility.md` explains them.
 """
 
 import pytest
@@ -24,20 +24,20 @@ SHOWN_MAX = 60
 
 @pytest.fixture(scope="module")
 def comparison(tmp_path_factory):
-    """Two brokers that nobody else has ever asked: what is in the one is in the other."""
+    """Two fresh brokers, so that both have the same contents."""
     with two_brokers(tmp_path_factory.mktemp("differential")) as comparison:
         yield comparison
 
 
 @pytest.mark.peer
 @pytest.mark.parametrize("api_key", [key for key in API_TABLE if key in VALID], ids=lambda key: API_TABLE[key].name)
-def test_answers_are_the_same_or_known_to_differ(comparison, api_key, request):
+def test_responses_are_equal_except_for_known_differences(comparison, api_key, request):
     differences = []
     for scenario, version in planned(comparison, api_key, is_long=request.config.getoption("--long")):
         try:
             differences += comparison.differences(scenario, version)
         except NotServedError:
-            continue  # it is run as soon as the API is in the table
+            continue  # the scenario needs an API that is not served
 
     unknown = [found for found in differences if not any(known.covers(found) for known in KNOWN_DIFFERENCES)]
     assert not unknown, _told(unknown)
@@ -45,7 +45,7 @@ def test_answers_are_the_same_or_known_to_differ(comparison, api_key, request):
 
 
 @pytest.mark.peer
-def test_every_state_of_a_transaction_is_brought_about_in_both(comparison):
+def test_both_brokers_reach_every_transaction_state(comparison):
     seen = []
 
     def look(peer):
@@ -61,17 +61,17 @@ def test_every_state_of_a_transaction_is_brought_about_in_both(comparison):
     assert seen[::2] == seen[1::2]
 
 
-def test_every_api_that_is_served_is_asked():
+def test_every_served_api_has_a_valid_request():
     assert set(API_TABLE) <= set(VALID)
 
 
 def _stale(api, differences):
-    """Known differences of an API that are none any more."""
+    """Return the known differences of an API that were not observed."""
     return [known for known in KNOWN_DIFFERENCES if known.api == api and not any(map(known.covers, differences))]
 
 
 def _told(differences):
-    """The differences, those that are the same in many versions together."""
+    """Format the differences, merging those that are the same in several versions."""
     versions = {}
     for found in differences:
         versions.setdefault(found._replace(version=None, theirs=str(found.theirs), ours=str(found.ours)), []).append(

@@ -1,4 +1,4 @@
-"""What compares two brokers sees what differs, and masks no more than it says."""
+"""The comparison finds every difference, and masks only the documented values."""
 
 import time
 import uuid
@@ -37,7 +37,7 @@ def normaliser(**own):
 
 
 class FakeBroker:
-    """Stands for a broker that a scenario's script asks."""
+    """A stand-in for the broker that a scenario uses."""
 
     own = MappingProxyType({})
     epoch = coordinator_epoch = 0
@@ -57,7 +57,7 @@ def compare(theirs, ours):
 # --- differences --------------------------------------------------------------------------------------------------
 
 
-def test_equal_answers_do_not_differ():
+def test_equal_responses_have_no_differences():
     assert compare({"a": {"b": 1}}, {"a": {"b": 1}}) == []
 
 
@@ -73,11 +73,11 @@ def test_equal_answers_do_not_differ():
         ("the connection is closed", {"a": 0}, ("1.Metadata", "the connection is closed", {"a": 0})),
     ],
 )
-def test_a_field_that_differs_is_found(theirs, ours, found):
+def test_differing_field_is_found(theirs, ours, found):
     assert compare(theirs, ours) == [found]
 
 
-def test_a_question_that_only_one_was_asked_is_found():
+def test_request_sent_to_only_one_broker_is_found():
     asked_twice = Scenario(
         ApiKey.METADATA, "one", None, lambda peer: [peer.take_down("Metadata", {}) for _ in range(peer.broker.form)]
     )
@@ -89,7 +89,7 @@ def test_a_question_that_only_one_was_asked_is_found():
 # --- the normal form ----------------------------------------------------------------------------------------------
 
 
-def test_a_brokers_own_address_is_masked_and_no_other():
+def test_only_the_brokers_own_address_is_masked():
     brokers = tuple(MetadataResponseBroker(node_id=port, host="h", port=port) for port in (9, 10))
 
     form = normaliser(host="h", port=9).tree(MetadataResponse(brokers=brokers))
@@ -97,7 +97,7 @@ def test_a_brokers_own_address_is_masked_and_no_other():
     assert [(of["host"], of["port"]) for of in form["brokers"].values()] == [("<host>", "<port>"), ("<host>", 10)]
 
 
-def test_ids_are_told_apart_and_known_again():
+def test_ids_are_numbered_by_first_appearance():
     normal = normaliser()
 
     assert [normal.tree((topic_id,)) for topic_id in (ONE, OTHER, ONE)] == [
@@ -107,13 +107,13 @@ def test_ids_are_told_apart_and_known_again():
     ]
 
 
-def test_an_id_beside_a_name_is_that_of_the_name():
+def test_topic_id_is_named_after_its_topic():
     form = normaliser().tree(MetadataResponseTopic(name="dabcdef-1-0-topic", topic_id=ONE))
 
     assert (form["name"], form["topic_id"]) == ("~topic", "id of ~topic")
 
 
-def test_leader_epochs_are_counted_from_that_of_a_new_topic():
+def test_leader_epochs_are_relative_to_that_of_a_new_topic():
     batches = batch_of(b"x", leader_epoch=4)
     data = PartitionData(records=batches, high_watermark=4)
     (topic,) = (
@@ -124,20 +124,20 @@ def test_leader_epochs_are_counted_from_that_of_a_new_topic():
     assert topic["partitions"]["0"]["high_watermark"] == 4
 
 
-def test_only_times_of_now_are_masked():
+def test_only_recent_timestamps_are_masked():
     now_ms = round(time.time() * 1000)
     times = [normaliser().tree(PartitionProduceResponse(log_append_time_ms=at)) for at in (now_ms, -1, 1_700_000_000)]
 
     assert [form["log_append_time_ms"] for form in times] == ["<now>", -1, 1_700_000_000]
 
 
-def test_error_messages_are_there_or_not():
+def test_error_messages_are_reduced_to_present_empty_or_null():
     forms = [normaliser().tree(PartitionProduceResponse(error_message=text)) for text in ("oops", "", None)]
 
     assert [form["error_message"] for form in forms] == ["<text>", "", None]
 
 
-def test_topics_of_other_scenarios_are_left_out_unless_somebody_asked_for_them():
+def test_topics_of_other_scenarios_are_omitted_unless_requested():
     topics = tuple(MetadataResponseTopic(name=name) for name in ("dabcdef-1-0-mine", "dabcdef-2-0-other", "__internal"))
     asked = MetadataRequest(topics=(MetadataRequestTopic(name="dabcdef-2-0-other"),))
 
@@ -149,7 +149,7 @@ def test_topics_of_other_scenarios_are_left_out_unless_somebody_asked_for_them()
 
 
 @pytest.mark.parametrize(("epoch", "told"), [(5, 0), (7, 2)])
-def test_markers_carry_the_epoch_of_their_coordinator_as_counted_from_the_present_one(epoch, told):
+def test_coordinator_epoch_in_a_marker_is_relative_to_the_current_one(epoch, told):
     marker = TransactionMarker(is_commit=True, coordinator_epoch=epoch)
     batch = build_marker_batch(marker, producer_id=9, producer_epoch=1, timestamp_ms=1)
     answer = FetchResponse(responses=(FetchableTopicResponse(partitions=(PartitionData(records=batch),)),))
@@ -160,24 +160,24 @@ def test_markers_carry_the_epoch_of_their_coordinator_as_counted_from_the_presen
     assert (record["key"], record["value"]) == (b"\0\0\0\1", b"\0\0\0\0\0%c" % told)
 
 
-def test_the_partitions_of_a_transaction_are_a_set_and_internal_topics_are_among_them():
+def test_partitions_of_a_transaction_are_sorted_and_include_internal_topics():
     topics = (TransactionTopic(topic="__consumer_offsets", partitions=(2, 0)),)
     form = normaliser().tree(DescribedTransaction(transactional_id="one", topics=topics))
 
     assert form["topics"] == {"__consumer_offsets": {"topic": "__consumer_offsets", "partitions": {"0": 0, "1": 2}}}
 
 
-def test_two_of_a_name_are_two():
+def test_elements_with_the_same_name_are_both_kept():
     topics = (MetadataResponseTopic(name="a"), MetadataResponseTopic(name="a", error_code=3))
 
     assert list(normaliser().tree(MetadataResponse(topics=topics))["topics"]) == ["a", "a'"]
 
 
-# --- hostile requests ---------------------------------------------------------------------------------------------
+# --- mutated requests -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", range(8))
-def test_every_hostile_request_differs_and_can_be_sent(version):
+def test_every_mutated_request_differs_and_can_be_encoded(version):
     valid = fitting(REQUEST, version)
     changed = list(mutations(valid, version, unknown="nobody"))
 
@@ -185,7 +185,7 @@ def test_every_hostile_request_differs_and_can_be_sent(version):
     assert all(encode_bytes(request, version) != encode_bytes(valid, version) for _, request in changed)
 
 
-def test_hostile_values_go_into_every_field_that_the_version_has():
+def test_mutations_cover_every_field_of_the_version():
     def fields(version):
         return {name.rsplit(" ", 1)[0] for name, _ in mutations(fitting(REQUEST, version), version, unknown="nobody")}
 
@@ -193,10 +193,10 @@ def test_hostile_values_go_into_every_field_that_the_version_has():
     assert fields(1) - fields(0) == {"validate_only"}
 
 
-# --- what is known ------------------------------------------------------------------------------------------------
+# --- known differences ----------------------------------------------------------------------------------------------
 
 
-def test_a_known_difference_covers_its_own_fields_and_values_only():
+def test_known_difference_covers_only_its_own_fields_and_values():
     known = KnownDifference("Fetch", "all *", "*/topics[0]/x", "1", "*", "a row", "4-6")
     found = Difference("Fetch", 5, "all of it", "1.Fetch/topics[0]/x", 1, 2)
 

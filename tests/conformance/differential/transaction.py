@@ -1,4 +1,4 @@
-"""One transactional producer within a scenario: brings its transaction into a state, and words questions about it."""
+"""A transactional producer for scenarios. It brings its transaction into a state and builds requests about it."""
 
 import time
 from typing import NamedTuple
@@ -29,28 +29,28 @@ NO_ERROR = 0
 CONCURRENT_TRANSACTIONS = 51
 COMMIT, ABORT = True, False
 SEVERAL_SINCE = 4
-"""From this version of AddPartitionsToTxn on one request may be about many transactions."""
+"""From this version, one AddPartitionsToTxn request can cover several transactions."""
 ADD_BY_ITSELF, ADDED_BEFORE = 12, 11
-"""Versions of Produce: with transaction version 2, and the one before."""
+"""The first Produce version that uses transaction version 2, and the version before it."""
 
 
 class Identity(NamedTuple):
-    """Who a producer says it is."""
+    """A producer id and epoch."""
 
     producer_id: int
     producer_epoch: int
 
     def at(self, epoch):
-        """The same producer with another epoch."""
+        """Return the same producer id with another epoch."""
         return self._replace(producer_epoch=epoch)
 
 
 class Transaction:
-    """A transactional id, its producer, and the topic it writes to.
+    """A transactional id, its producer, and the topic that it writes to.
 
     Attributes:
-        identity: who the coordinator takes its producer to be.
-        was: who it was before that, oldest first.
+        identity: the producer id and epoch that the coordinator has.
+        was: the earlier identities, oldest first.
     """
 
     def __init__(self, peer, suffix="id", *, topic=None, timeout_ms=60_000):
@@ -62,50 +62,50 @@ class Transaction:
         self._timeout_ms = timeout_ms
         self._sequences = {}
 
-    # --- what brings it somewhere; nothing of it is compared ------------------------------------------------------
+    # --- setup, which is not compared -------------------------------------------------------------------------------
 
     def init(self, *, keeps=False):
-        """Gets an id and an epoch, as often as it is told to come again."""
+        """Initialise the producer, retrying on CONCURRENT_TRANSACTIONS."""
         while (answer := self.peer.quietly(self.init_request(keeps=keeps), 5)).error_code == CONCURRENT_TRANSACTIONS:
             pass
         assert answer.error_code == NO_ERROR, answer
         return self.become(answer)
 
     def take_over_once(self):
-        """Somebody else begins with the transactional id: what is open is aborted; waits for that."""
+        """Send one InitProducerId as another producer, and wait until it has aborted the open transaction."""
         answer = self.peer.quietly(self.init_request(), 5)
         assert answer.error_code == CONCURRENT_TRANSACTIONS, answer
         return self.wait_for("CompleteAbort")
 
     def add(self, *partitions):
-        """Makes partitions part of the transaction, as before transaction version 2."""
+        """Add partitions explicitly, as in transaction version 1."""
         answer = self.peer.quietly(self.add_request(*partitions, version=3), 3)
         results = [part for topic in answer.results_by_topic_v3_and_below for part in topic.results_by_partition]
         assert all(part.partition_error_code == NO_ERROR for part in results), answer
         return self
 
     def add_offsets(self, group):
-        """Makes a group part of the transaction."""
+        """Add a group to the transaction."""
         answer = self.peer.quietly(self.add_offsets_request(group), 3)
         assert answer.error_code == NO_ERROR, answer
         return self
 
     def write(self, *values, partition=0, version=ADD_BY_ITSELF):
-        """Writes one batch."""
+        """Write one batch."""
         answer = self.peer.quietly(self.produce_request(*values, partition=partition), version)
         assert answer.responses[0].partition_responses[0].error_code == NO_ERROR, answer
         self._sequences[partition] = self._sequences.get(partition, 0) + len(values)
         return self
 
     def commit_offset(self, group, offset, *, partition=0, version=5):
-        """Commits an offset with the transaction."""
+        """Commit an offset in the transaction."""
         request = self.offsets_request(group, (partition, offset))
         answer = self.peer.quietly(request, version)
         assert answer.topics[0].partitions[0].error_code == NO_ERROR, answer
         return self
 
     def end(self, outcome=COMMIT, *, version=5, is_waited_for=True):
-        """Commits or aborts, and waits until the markers are written."""
+        """Commit or abort, and by default wait until the markers are written."""
         answer = self.peer.quietly(self.end_request(outcome), version)
         assert answer.error_code == NO_ERROR, answer
         if version >= 5:
@@ -113,29 +113,29 @@ class Transaction:
         return self.settle() if is_waited_for else self
 
     def settle(self):
-        """Waits until the transaction has no markers to write, and becomes who the coordinator says it is."""
+        """Wait until no markers are pending, then adopt the identity that the coordinator reports."""
         self.peer.until(lambda: not self.described().transaction_state.startswith("Prepare"))
         found = self.described()
         return self if found.error_code else self.become(found)
 
     def wait_for(self, state):
-        """Waits until the transaction is in a state, and becomes who the coordinator says it is."""
+        """Wait until the transaction is in `state`, then adopt the identity that the coordinator reports."""
         self.peer.until(lambda: self.described().transaction_state == state)
         return self.become(self.described())
 
     def grow_old(self):
-        """Waits until the millisecond of its start is over: until then it has not run for "longer than 0 ms"."""
+        """Wait until the transaction is at least 1 ms old, so that a duration filter of 0 matches it."""
         started_ms = self.described().transaction_start_time_ms
         self.peer.until(lambda: time.time_ns() // 1_000_000 > started_ms)
         return self
 
     def described(self):
-        """What the coordinator says of it."""
+        """Return the transaction's DescribeTransactions entry."""
         (found,) = self.peer.quietly(self.describe_request(), 0).transaction_states
         return found
 
     def become(self, identity):
-        """Goes on as somebody else, with sequences from 0."""
+        """Adopt an identity. If it is new, reset the sequences to 0."""
         identity = Identity(identity.producer_id, identity.producer_epoch)
         if identity != self.identity:
             self.was.append(self.identity)
@@ -144,7 +144,7 @@ class Transaction:
             self.peer.name_producer(identity.producer_id)
         return self
 
-    # --- questions ------------------------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------------------------
 
     def init_request(self, *, keeps=False, identity=None, timeout_ms=None):
         given = identity or (self.identity if keeps else Identity(-1, -1))
@@ -153,7 +153,7 @@ class Transaction:
         )
 
     def add_request(self, *partitions, version, identity=None, topic=None, verify_only=False):
-        """`partitions` are indexes in its topic, or in another one."""
+        """Build an AddPartitionsToTxn request. `partitions` are indexes in `topic`, by default its own."""
         topics = (AddPartitionsToTxnTopic(name=(topic or self.topic).name, partitions=partitions),)
         producer_id, producer_epoch = identity or self.identity
         if version >= SEVERAL_SINCE:
@@ -190,7 +190,7 @@ class Transaction:
         )
 
     def offsets_request(self, group, *offsets, identity=None, topic=None, metadata="so far", **fields):
-        """`offsets` are pairs of a partition and its offset."""
+        """Build a TxnOffsetCommit request. `offsets` are pairs of a partition and an offset."""
         parts = tuple(
             TxnOffsetCommitRequestPartition(partition_index=index, committed_offset=offset, committed_metadata=metadata)
             for index, offset in offsets
@@ -211,7 +211,7 @@ class Transaction:
         return DescribeTransactionsRequest(transactional_ids=(self.id,))
 
     def marker(self, outcome, *partitions, identity=None, topic=None, coordinator_epoch=None, transaction_version=0):
-        """One marker for WriteTxnMarkers; by itself of the present coordinator."""
+        """Build a marker for WriteTxnMarkers, by default with the current coordinator epoch."""
         given = identity or self.identity
         if coordinator_epoch is None:
             coordinator_epoch = self.peer.broker.coordinator_epoch
@@ -225,5 +225,5 @@ class Transaction:
 
 
 def markers_request(*markers):
-    """Markers past the coordinator."""
+    """Build a WriteTxnMarkers request, which bypasses the coordinator."""
     return WriteTxnMarkersRequest(markers=markers)

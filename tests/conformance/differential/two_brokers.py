@@ -1,4 +1,4 @@
-"""The two brokers of a comparison, started for it."""
+"""Starts the two brokers of a comparison."""
 
 import uuid
 from contextlib import contextmanager
@@ -16,12 +16,12 @@ THEIR_SETTINGS = {
     "offsets.topic.num.partitions": "3",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
 }
-"""Groups are in the same partitions; a transaction that takes too long is aborted soon."""
+"""Both brokers map groups to the same partitions, and abort timed-out transactions quickly."""
 
 
 @contextmanager
 def two_brokers(directory):
-    """A comparison of two brokers that nobody else has ever asked: what is in the one is in the other."""
+    """Yield a comparison of two fresh brokers, which therefore have the same contents."""
     with skip_without_peer():
         kafka_jars()
     with (

@@ -1,4 +1,4 @@
-"""A valid request of each API, about things that exist on the broker: what hostile values are put into."""
+"""A valid request for each API, on resources that exist. The mutated requests are derived from these."""
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
@@ -61,14 +61,14 @@ from tests.conformance.differential.transaction import ABORT, Transaction, marke
 from tests.support.raw_client import batch_of, fetch_request, produce_request, sequenced
 
 VALID = {}
-"""By API: what makes a valid request in the version of the scenario."""
+"""By API: the function that builds a valid request in the scenario's version."""
 
 FRESH = set()
-"""APIs that need things of their own for each hostile request, since a request takes away what it is about."""
+"""APIs that need new resources for each mutated request, because a request consumes or changes its resource."""
 
 
 def valid(api_key, *, fresh=False):
-    """Registers what makes the valid request of an API."""
+    """Register the function that builds an API's valid request."""
 
     def register(make):
         VALID[api_key] = make
@@ -80,7 +80,7 @@ def valid(api_key, *, fresh=False):
 
 
 def topic_with_records(peer):
-    """A topic of one partition and three records in two batches."""
+    """Create a topic with one partition and three records in two batches."""
     topic = peer.topic()
     peer.produce(topic, batch_of(b"a", b"b", timestamp_ms=1_700_000_000_000))
     peer.produce(topic, batch_of(b"c", timestamp_ms=1_700_000_100_000))

@@ -1,4 +1,4 @@
-"""A broker, connections and topics for cases in raw protocol."""
+"""Broker, connection and topic fixtures for tests that use the raw Kafka protocol."""
 
 from tests.support.broker_fixtures import broker, connect, raw, topic
 from tests.support.patience import patient_parking

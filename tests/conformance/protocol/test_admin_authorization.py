@@ -1,4 +1,4 @@
-"""What an authorizer does not allow is refused by the admin APIs with the code Kafka has for it."""
+"""The admin APIs reject unauthorized operations with Kafka's error codes."""
 
 import pytest
 
@@ -14,7 +14,7 @@ CLUSTER = (ResourceType.CLUSTER, CLUSTER_NAME)
 
 
 class Forbidding:
-    """Allows everything but what is named."""
+    """An authorizer that allows everything except the operations in `forbidden`."""
 
     def __init__(self):
         self.forbidden = set()
@@ -25,7 +25,7 @@ class Forbidding:
 
 @pytest.fixture
 def forbid(broker, monkeypatch):
-    """Forbids an operation on a resource for the rest of the test."""
+    """Return a function that forbids an operation on a resource for the rest of the test."""
     authorizer = Forbidding()
     monkeypatch.setattr(
         "exactlog.broker.request_context.RequestContext.allows",
@@ -47,7 +47,7 @@ def described(raw, kind, name):
     return result
 
 
-def test_a_topic_is_created_by_who_may_create_it_or_anything_in_the_cluster(raw, forbid):
+def test_create_topics_needs_create_on_the_topic_or_the_cluster(raw, forbid):
     forbid(Operation.CREATE, ResourceType.TOPIC, "mine-1")
     assert created(raw, "mine-1").error_code == ErrorCode.NONE
 
@@ -57,7 +57,7 @@ def test_a_topic_is_created_by_who_may_create_it_or_anything_in_the_cluster(raw,
     assert created(raw, "mine-3").error_code == ErrorCode.NONE
 
 
-def test_a_new_topic_is_not_described_to_who_may_not_see_its_settings(raw, forbid):
+def test_create_topics_omits_configs_without_describe_configs(raw, forbid):
     forbid(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, "unseen")
 
     result = created(raw, "unseen")
@@ -66,7 +66,7 @@ def test_a_new_topic_is_not_described_to_who_may_not_see_its_settings(raw, forbi
     assert (result.configs, result.num_partitions, result.replication_factor) == ((), -1, -1)
 
 
-def test_a_topic_grows_for_who_may_alter_it(raw, topic, forbid):
+def test_create_partitions_needs_alter_on_the_topic(raw, topic, forbid):
     forbid(Operation.ALTER, ResourceType.TOPIC, topic.name)
 
     (result,) = create_partitions(raw, growth(topic.name, 2)).values()
@@ -74,7 +74,7 @@ def test_a_topic_grows_for_who_may_alter_it(raw, topic, forbid):
     assert result.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_a_topic_is_deleted_by_who_may_delete_it(raw, topic, forbid):
+def test_delete_topics_needs_delete_on_the_topic_or_the_cluster(raw, topic, forbid):
     forbid(Operation.DELETE, *CLUSTER)
     forbid(Operation.DELETE, ResourceType.TOPIC, topic.name)
     states = DeleteTopicState(name=topic.name), DeleteTopicState(topic_id=topic.topic_id)
@@ -85,7 +85,7 @@ def test_a_topic_is_deleted_by_who_may_delete_it(raw, topic, forbid):
 
 
 @pytest.mark.parametrize("kind", [TOPIC, BROKER])
-def test_settings_are_seen_and_changed_by_who_may(raw, topic, forbid, kind):
+def test_config_apis_need_describe_configs_or_alter_configs(raw, topic, forbid, kind):
     name = topic.name if kind == TOPIC else "1"
     resource = (ResourceType.TOPIC, name) if kind == TOPIC else CLUSTER
     refused = ErrorCode.TOPIC_AUTHORIZATION_FAILED if kind == TOPIC else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
@@ -99,7 +99,7 @@ def test_settings_are_seen_and_changed_by_who_may(raw, topic, forbid, kind):
     ]
 
 
-def test_resources_are_listed_to_who_may_see_settings_of_the_cluster(raw, forbid):
+def test_list_config_resources_needs_describe_configs_on_the_cluster(raw, forbid):
     forbid(Operation.DESCRIBE_CONFIGS, *CLUSTER)
 
     response = raw.ask(ListConfigResourcesRequest(), 1)

@@ -1,4 +1,7 @@
-"""AlterConfigs: what a request names is set, what it does not name falls back, what cannot be changes nothing."""
+"""AlterConfigs sets the listed keys and resets all others. An invalid request changes nothing.
+
+Error messages that copy Apache Kafka's text are compared in full.
+"""
 
 import pytest
 
@@ -22,20 +25,20 @@ TOPIC_CONFIG, DYNAMIC_BROKER, DYNAMIC_DEFAULT_BROKER = 1, 2, 3
 
 
 def set_by_client(raw, kind, name, *, source=TOPIC_CONFIG):
-    """The settings of a resource that somebody set, by name."""
+    """Return a resource's dynamic configuration values from one source, by key."""
     entries = described(raw, kind, name).values()
     return {entry.name: entry.value for entry in entries if entry.config_source == source}
 
 
 @pytest.fixture
 def broker_as_started(raw):
-    """Whatever a test sets on the broker is dropped afterwards: others use it, too."""
+    """Reset the broker's dynamic configuration after the test, because the broker is shared."""
     yield
     assert alter(raw, (BROKER, "1", {}), (BROKER, "", {})) == [DONE, DONE]
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_what_is_named_is_set_and_all_else_falls_back(raw, version):
+def test_listed_keys_are_set_and_all_others_are_reset(raw, version):
     topic = raw.create_topic(retention_ms=1234, segment_bytes=2000)
 
     assert alter(raw, (TOPIC, topic.name, {"retention.bytes": "99", "segment.bytes": "3000"}), version=version) == [
@@ -45,7 +48,7 @@ def test_what_is_named_is_set_and_all_else_falls_back(raw, version):
     assert set_by_client(raw, TOPIC, topic.name) == {"retention.bytes": "99", "segment.bytes": "3000"}
 
 
-def test_nothing_named_drops_everything(raw):
+def test_empty_config_resets_all_keys(raw):
     topic = raw.create_topic(retention_ms=1234)
 
     assert alter(raw, (TOPIC, topic.name, {})) == [DONE]
@@ -53,7 +56,7 @@ def test_nothing_named_drops_everything(raw):
     assert set_by_client(raw, TOPIC, topic.name) == {}
 
 
-def test_a_change_acts_at_once(raw, topic):
+def test_change_takes_effect_immediately(raw, topic):
     assert raw.produce(topic, batch_of(b"x" * 1_000)).error_code == 0
 
     alter(raw, (TOPIC, topic.name, {"max.message.bytes": "100"}))
@@ -96,9 +99,7 @@ def test_a_change_acts_at_once(raw, topic):
     ],
 )
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_a_configuration_that_cannot_be_is_refused_in_kafkas_words_and_changes_nothing(
-    raw, configs, refusal, validate_only
-):
+def test_invalid_config_is_rejected_with_kafkas_message_and_changes_nothing(raw, configs, refusal, validate_only):
     topic = raw.create_topic(retention_ms=1234)
 
     assert alter(raw, (TOPIC, topic.name, configs), validate_only=validate_only) == [refusal]
@@ -107,7 +108,7 @@ def test_a_configuration_that_cannot_be_is_refused_in_kafkas_words_and_changes_n
 
 
 @pytest.mark.parametrize("resource", [(TOPIC, "retention.bytes"), (BROKER, "retention.ms")], ids=["topic", "broker"])
-def test_what_is_only_validated_changes_nothing(raw, topic, resource):
+def test_validate_only_changes_nothing(raw, topic, resource):
     kind, key = resource
     name = topic.name if kind == TOPIC else "1"
 
@@ -117,7 +118,7 @@ def test_what_is_only_validated_changes_nothing(raw, topic, resource):
     assert set_by_client(raw, BROKER, "1", source=DYNAMIC_BROKER) == {}
 
 
-def test_each_resource_is_answered_for_itself(raw, topic):
+def test_each_resource_gets_its_own_result(raw, topic):
     twice = raw.create_topic()
     valid = {"retention.ms": "7"}
 
@@ -159,7 +160,7 @@ def test_each_resource_is_answered_for_itself(raw, topic):
 
 
 @pytest.mark.usefixtures("broker_as_started")
-def test_what_is_set_on_the_broker_is_replaced_too(raw):
+def test_broker_config_is_replaced_and_the_cluster_default_is_kept(raw):
     set_on(raw, BROKER, "1", retention_ms=5, segment_bytes=2000)
     set_on(raw, BROKER, "", retention_ms=6)
 

@@ -1,4 +1,4 @@
-"""Nothing is told before what it promises is durable, also what was decided long ago and is only asked again."""
+"""No response is sent before the state that it depends on is durable. This includes responses to retries."""
 
 import itertools
 
@@ -37,7 +37,7 @@ def shared():
 
 
 def topic_in_use(client):
-    """A topic whose partition is open already: opening one waits for a sync of its own."""
+    """Create a topic and open its partition, because opening would otherwise wait for a sync during the test."""
     topic = client.create_topic()
     assert client.list_offset(topic, -1).offset == 0
     return topic
@@ -48,7 +48,7 @@ def produced(client):
     return ErrorCode(answer.error_code), answer.base_offset
 
 
-def test_a_batch_is_not_told_and_not_shown_before_it_is_synced(shared):
+def test_batch_is_neither_acknowledged_nor_visible_before_its_sync(shared):
     writer, reader = shared.connect(), shared.connect()
     topic = topic_in_use(writer)
     produce_count = RequestCount(shared.broker, "Produce")
@@ -67,7 +67,7 @@ def test_a_batch_is_not_told_and_not_shown_before_it_is_synced(shared):
     assert offsets_and_values(reader.fetch(topic, 0).records) == [(0, b"v")]
 
 
-def test_a_resend_of_what_is_decided_and_not_yet_durable_is_not_acknowledged_early(shared):
+def test_duplicate_of_an_unsynced_batch_waits_for_the_sync(shared):
     first, again = shared.connect(), shared.connect()
     topic = topic_in_use(first)
     request = (produce_request(topic, sequenced(next(_producer_ids), 0, b"v")), BY_NAME)
@@ -86,7 +86,7 @@ def test_a_resend_of_what_is_decided_and_not_yet_durable_is_not_acknowledged_ear
     assert base_offsets(first.fetch(topic, 0).records) == [0]
 
 
-def test_a_refusal_that_rests_on_what_is_not_yet_durable_waits_for_it(shared):
+def test_rejection_based_on_unsynced_state_waits_for_the_sync(shared):
     first, gap = shared.connect(), shared.connect()
     topic = topic_in_use(first)
     producer_id = next(_producer_ids)
@@ -103,7 +103,7 @@ def test_a_refusal_that_rests_on_what_is_not_yet_durable_waits_for_it(shared):
     assert produced(gap) == (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
 
 
-def test_five_batches_that_come_while_a_sync_runs_are_answered_in_order_after_their_own(shared):
+def test_batches_sent_during_a_sync_are_acknowledged_in_order_after_it(shared):
     client = shared.connect()
     topic = topic_in_use(client)
     producer_id = next(_producer_ids)
@@ -121,7 +121,7 @@ def test_five_batches_that_come_while_a_sync_runs_are_answered_in_order_after_th
     assert offsets_and_values(client.fetch(topic, 0).records) == [(n, b"%d" % n) for n in range(5)]
 
 
-def test_a_waiting_fetch_is_woken_by_the_sync_not_by_the_append(shared):
+def test_waiting_fetch_is_woken_by_the_sync_not_by_the_append(shared):
     writer, reader = shared.connect(), shared.connect()
     topic = topic_in_use(writer)
     produce_count, fetch_count = RequestCount(shared.broker, "Produce"), RequestCount(shared.broker, "Fetch")
@@ -145,7 +145,7 @@ def commit_request(topic, group_id):
     return OffsetCommitRequest(group_id=group_id, topics=(asked,)), 9
 
 
-def test_a_group_is_not_shown_before_it_is_synced(shared):
+def test_group_is_not_visible_before_its_sync(shared):
     writer, lister, describer = shared.connect(), shared.connect(), shared.connect()
     topic = topic_in_use(writer)
     assert commit(writer, "before", topic, 1) is ErrorCode.NONE
@@ -167,7 +167,7 @@ def test_a_group_is_not_shown_before_it_is_synced(shared):
     writer.receive()
 
 
-def test_who_asks_for_a_group_is_not_told_what_was_decided_after_that_and_is_not_durable_yet(shared):
+def test_describe_groups_does_not_show_a_later_unsynced_change(shared):
     first, later, describer = shared.connect(), shared.connect(), shared.connect()
     topic = topic_in_use(first)
     assert commit(first, "before", topic, 1) is ErrorCode.NONE

@@ -1,4 +1,4 @@
-"""ApiVersions: what a client finds out first, whatever it asks in (KIP-511)."""
+"""ApiVersions: the first request of a client, in every version, including unknown ones (KIP-511)."""
 
 import struct
 
@@ -25,20 +25,20 @@ def ranges_of(response):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_every_version_names_every_api_that_is_served(raw, version):
+def test_every_version_lists_all_served_apis(raw, version):
     response = raw.ask(ApiVersionsRequest(**NAMED), version)
 
     assert response.error_code == 0
     assert ranges_of(response) == {api.key: (api.min_version, api.max_version) for api in API_TABLE.values()}
 
 
-def test_produce_is_named_from_version_0_so_that_old_clients_compress(raw):
-    """B089 (librdkafka #4956, KAFKA-18659): without Produce 0 old clients did not compress."""
+def test_produce_is_advertised_from_version_0_so_that_old_clients_compress(raw):
+    """librdkafka #4956, KAFKA-18659: old clients did not compress unless Produce version 0 was advertised."""
     assert ranges_of(raw.ask(ApiVersionsRequest(), 0))[ApiKey.PRODUCE] == (0, 13)
 
 
 @pytest.mark.parametrize("version", [6, 7, 100, 32767, -1])
-def test_an_unknown_version_is_answered_in_version_0_and_the_connection_goes_on(raw, version):
+def test_unknown_version_gets_a_version_0_error_and_keeps_the_connection(raw, version):
     flexible_header_and_anything = struct.pack(">hhih", ApiKey.API_VERSIONS, version, 99, -1) + b"\x00\x01\x02\x03"
 
     raw.send_bytes(frame(flexible_header_and_anything))
@@ -54,20 +54,20 @@ def test_an_unknown_version_is_answered_in_version_0_and_the_connection_goes_on(
 
 @pytest.mark.parametrize("text", ["", "-", "-x", "x-", "a b", "ä", "x" * 10 + "\n", "librdkafka/2"])
 @pytest.mark.parametrize("field", ["client_software_name", "client_software_version"])
-def test_a_client_that_gives_no_proper_name_is_told_so(raw, field, text):
+def test_invalid_client_software_name_or_version_is_rejected(raw, field, text):
     response = raw.ask(ApiVersionsRequest(**NAMED | {field: text}), 3)
 
     assert (response.error_code, response.api_keys) == (ErrorCode.INVALID_REQUEST, ())
 
 
 @pytest.mark.parametrize("text", ["x", "apache-kafka-java", "4.4.0", "A.b-9"])
-def test_proper_names_are_taken(raw, text):
+def test_valid_client_software_name_and_version_are_accepted(raw, text):
     response = raw.ask(ApiVersionsRequest(client_software_name=text, client_software_version=text), 3)
 
     assert response.error_code == 0
 
 
-def test_a_client_that_means_another_cluster_or_node_must_look_for_it_anew(raw):
+def test_wrong_cluster_or_node_id_returns_rebootstrap_required(raw):
     cluster_id = raw.ask(MetadataRequest(topics=()), 12).cluster_id
 
     errors = [
@@ -79,14 +79,14 @@ def test_a_client_that_means_another_cluster_or_node_must_look_for_it_anew(raw):
 
 
 @pytest.mark.parametrize(("cluster_id", "node_id"), [("another", -1), (None, 1), (None, 7)])
-def test_a_client_means_a_cluster_and_a_node_or_neither(raw, cluster_id, node_id):
+def test_cluster_id_and_node_id_must_be_given_together(raw, cluster_id, node_id):
     response = raw.ask(ApiVersionsRequest(**NAMED, cluster_id=cluster_id, node_id=node_id), 5)
 
     assert (response.error_code, response.api_keys) == (ErrorCode.INVALID_REQUEST, ())
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_features_are_named_and_one_whose_lowest_level_is_0_only_to_who_understands_it(raw, version):
+def test_feature_with_minimum_level_0_is_listed_only_from_version_4(raw, version):
     response = raw.ask(ApiVersionsRequest(**NAMED), version)
 
     appends = SupportedFeatureKey(name="exactlog.append", min_version=1, max_version=1)
@@ -95,7 +95,7 @@ def test_features_are_named_and_one_whose_lowest_level_is_0_only_to_who_understa
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_the_transaction_version_in_force_is_named(raw, version):
+def test_finalized_features_list_the_transaction_version(raw, version):
     response = raw.ask(ApiVersionsRequest(**NAMED), version)
 
     in_force = FinalizedFeatureKey(name="transaction.version", max_version_level=2, min_version_level=2)

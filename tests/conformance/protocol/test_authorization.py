@@ -1,4 +1,4 @@
-"""Each API asks the authorizer for what Kafka asks, and refuses with Kafka's code (KIP-11)."""
+"""Each API requires the same permissions as in Kafka, and rejects with Kafka's error code (KIP-11)."""
 
 import uuid
 
@@ -35,7 +35,7 @@ TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = (
     ResourceType.TRANSACTIONAL_ID,
 )
 NOT_ASKED = -(2**31)
-EVERY_TOPIC_OPERATION = 3_576  # as Kafka 4.4 tells where it has no authorizer
+EVERY_TOPIC_OPERATION = 3_576  # the values that Kafka 4.4 returns without an authorizer
 EVERY_CLUSTER_OPERATION = 8_096
 REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 BATCH = batch_of(b"v")
@@ -60,7 +60,7 @@ def deny(authorizer):
 
 @pytest.fixture
 def other(raw):
-    """A topic that everything is allowed with."""
+    """A topic on which every operation is allowed."""
     return raw.create_topic()
 
 
@@ -68,10 +68,10 @@ def unknown():
     return Topic(f"unknown-{uuid.uuid4().hex}", uuid.uuid4())
 
 
-# --- who asks -----------------------------------------------------------------------------------------------------
+# --- the requester --------------------------------------------------------------------------------------------------
 
 
-def test_the_authorizer_is_told_who_asks(raw, topic, authorizer, deny):
+def test_authorizer_receives_the_requester_operation_and_resource(raw, topic, authorizer, deny):
     raw.fetch(topic, 0)
 
     requester, operation, resource_type, name = authorizer.asked[-1]
@@ -83,7 +83,7 @@ def test_the_authorizer_is_told_who_asks(raw, topic, authorizer, deny):
 
 
 @pytest.mark.parametrize("version", [3, BY_NAME, BY_ID])
-def test_produce_needs_to_write_to_each_topic(raw, topic, other, deny, version):
+def test_produce_needs_write_on_each_topic(raw, topic, other, deny, version):
     deny(Operation.WRITE, TOPIC, topic.name)
 
     assert raw.produce(topic, BATCH, version=version).error_code == REFUSED
@@ -91,14 +91,14 @@ def test_produce_needs_to_write_to_each_topic(raw, topic, other, deny, version):
     assert base_offsets(raw.fetch(topic, 0).records) == []
 
 
-def test_produce_does_not_tell_whether_a_topic_exists(raw, deny):
+def test_produce_does_not_reveal_whether_a_topic_exists(raw, deny):
     deny(Operation.WRITE, TOPIC)
 
     assert raw.produce(unknown(), BATCH, version=BY_NAME).error_code == REFUSED
     assert raw.produce(unknown(), BATCH, version=BY_ID).error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
-def test_produce_without_an_answer_is_refused_by_the_end_of_the_connection(raw, topic, deny):
+def test_unauthorized_produce_with_acks_0_closes_the_connection(raw, topic, deny):
     deny(Operation.WRITE, TOPIC, topic.name)
 
     raw.send(produce_request(topic, BATCH, acks=0), BY_NAME, is_answered=False)
@@ -115,7 +115,7 @@ def produce_both(raw, topic, other, batch, **fields):
     return [part.error_code for of_topic in answer.responses for part in of_topic.partition_responses]
 
 
-def test_transactional_batches_need_a_transactional_id_that_may_be_written_to(raw, topic, other, deny):
+def test_transactional_batch_needs_write_on_the_transactional_id(raw, topic, other, deny):
     transactional = sequenced(7, 0, b"v", is_transactional=True)
     refused = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     deny(Operation.WRITE, TRANSACTIONAL_ID, "theirs")
@@ -130,7 +130,7 @@ def test_transactional_batches_need_a_transactional_id_that_may_be_written_to(ra
 
 
 @pytest.mark.parametrize("version", [4, BY_NAME, BY_ID, 18])
-def test_fetch_needs_to_read_each_topic(raw, topic, other, deny, version):
+def test_fetch_needs_read_on_each_topic(raw, topic, other, deny, version):
     raw.produce(topic, BATCH)
     deny(Operation.READ, TOPIC, topic.name)
     part = FetchPartition(partition=0, partition_max_bytes=1_000)
@@ -142,14 +142,14 @@ def test_fetch_needs_to_read_each_topic(raw, topic, other, deny, version):
     assert found == [(ErrorCode.NONE, b""), (REFUSED, b"")]
 
 
-def test_fetch_does_not_tell_whether_a_topic_exists_but_an_id_is_no_secret(raw, deny):
+def test_fetch_hides_unknown_topic_names_but_not_unknown_ids(raw, deny):
     deny(Operation.READ, TOPIC)
 
     assert raw.fetch(unknown(), 0, version=BY_NAME).error_code == REFUSED
     assert raw.fetch(unknown(), 0, version=BY_ID).error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
-def test_each_fetch_of_a_session_is_asked_for(raw, topic, deny):
+def test_every_fetch_of_a_session_is_authorized(raw, topic, deny):
     part = FetchPartition(partition=0, partition_max_bytes=1_000)
     topics = (FetchTopic(topic_id=topic.topic_id, partitions=(part,)),)
     session_id = raw.ask(FetchRequest(session_epoch=0, topics=topics), BY_ID).session_id
@@ -160,7 +160,7 @@ def test_each_fetch_of_a_session_is_asked_for(raw, topic, deny):
     assert answer.responses[0].partitions[0].error_code == REFUSED
 
 
-def test_a_replica_needs_to_act_on_the_cluster(raw, topic, deny):
+def test_replica_fetch_needs_cluster_action(raw, topic, deny):
     deny(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
     topics = (FetchTopic(topic_id=topic.topic_id, partitions=(FetchPartition(),)),)
 
@@ -169,7 +169,7 @@ def test_a_replica_needs_to_act_on_the_cluster(raw, topic, deny):
     assert answer.responses[0].partitions[0].error_code == REFUSED
 
 
-def test_list_offsets_needs_to_describe_each_topic(raw, topic, other, deny):
+def test_list_offsets_needs_describe_on_each_topic(raw, topic, other, deny):
     hidden = unknown()
     for each in (topic, hidden):
         deny(Operation.DESCRIBE, TOPIC, each.name)
@@ -185,7 +185,7 @@ def end_of_epoch(raw, topic):
     return raw.ask(request, 4).topics[0].partitions[0].error_code
 
 
-def test_the_end_of_an_epoch_needs_to_describe_the_topic_or_to_act_on_the_cluster(raw, topic, deny):
+def test_offset_for_leader_epoch_needs_describe_or_cluster_action(raw, topic, deny):
     deny(Operation.DESCRIBE, TOPIC, topic.name)
     by_cluster = end_of_epoch(raw, topic)
     deny(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
@@ -201,7 +201,7 @@ def metadata(raw, *topics, version=12, **fields):
     return raw.ask(MetadataRequest(topics=asked, **fields), version)
 
 
-def test_metadata_names_a_hidden_topic_only_to_refuse_it(raw, topic, other, deny):
+def test_metadata_rejects_a_hidden_topic_and_omits_it_from_the_full_list(raw, topic, other, deny):
     hidden = unknown()
     for each in (topic, hidden):
         deny(Operation.DESCRIBE, TOPIC, each.name)
@@ -218,7 +218,7 @@ def test_metadata_names_a_hidden_topic_only_to_refuse_it(raw, topic, other, deny
     assert topic.name not in of_all
 
 
-def test_metadata_by_id_keeps_the_name_of_a_hidden_topic(raw, topic, deny):
+def test_metadata_by_id_does_not_reveal_the_name_of_a_hidden_topic(raw, topic, deny):
     deny(Operation.DESCRIBE, TOPIC, topic.name)
 
     asked = (MetadataRequestTopic(name=None, topic_id=topic.topic_id),)
@@ -227,7 +227,7 @@ def test_metadata_by_id_keeps_the_name_of_a_hidden_topic(raw, topic, deny):
     assert (found.error_code, found.name, found.topic_id) == (REFUSED, None, topic.topic_id)
 
 
-def test_metadata_creates_a_topic_for_who_may_create_in_the_cluster_or_by_that_name(raw, deny):
+def test_metadata_auto_creation_needs_create_on_the_cluster_or_the_topic(raw, deny):
     deny(Operation.CREATE, CLUSTER, CLUSTER_NAME)
     by_name = unknown()
     (created,) = metadata(raw, by_name).topics
@@ -243,7 +243,7 @@ def test_metadata_creates_a_topic_for_who_may_create_in_the_cluster_or_by_that_n
 
 
 @pytest.mark.parametrize("version", [8, 10, 12])
-def test_metadata_tells_what_may_be_done_where_it_is_asked(raw, topic, deny, version):
+def test_metadata_returns_authorized_operations_on_request(raw, topic, deny, version):
     fields = {"include_topic_authorized_operations": True}
     if version <= 10:
         fields["include_cluster_authorized_operations"] = True
@@ -263,7 +263,7 @@ def test_metadata_tells_what_may_be_done_where_it_is_asked(raw, topic, deny, ver
         assert of_cluster == [NOT_ASKED] * 3
 
 
-def test_describe_cluster_refuses_nobody_and_tells_what_may_be_done_where_it_is_asked(raw, deny):
+def test_describe_cluster_never_rejects_and_returns_authorized_operations(raw, deny):
     def told(**fields):
         answer = raw.ask(DescribeClusterRequest(**fields), 2)
         assert answer.error_code == 0
@@ -276,7 +276,7 @@ def test_describe_cluster_refuses_nobody_and_tells_what_may_be_done_where_it_is_
     assert (first, told(**asked), told()) == (EVERY_CLUSTER_OPERATION, 0, NOT_ASKED)
 
 
-def test_describe_topic_partitions_names_a_hidden_topic_only_to_refuse_it(raw, topic, other, deny):
+def test_describe_topic_partitions_rejects_a_hidden_topic_and_does_not_list_it(raw, topic, other, deny):
     hidden = unknown()
     for each in (topic, hidden):
         deny(Operation.DESCRIBE, TOPIC, each.name)
@@ -294,7 +294,7 @@ def test_describe_topic_partitions_names_a_hidden_topic_only_to_refuse_it(raw, t
     assert not {topic.name, hidden.name} & set(told())
 
 
-def test_describe_producers_needs_to_read_each_topic(raw, topic, other, deny):
+def test_describe_producers_needs_read_on_each_topic(raw, topic, other, deny):
     hidden = unknown()
     for each in (topic, hidden):
         deny(Operation.READ, TOPIC, each.name)
@@ -305,7 +305,7 @@ def test_describe_producers_needs_to_read_each_topic(raw, topic, other, deny):
     assert [found.partitions[0].error_code for found in answer.topics] == [REFUSED, REFUSED, ErrorCode.NONE]
 
 
-def test_describe_log_dirs_needs_to_describe_the_cluster(raw, topic, deny):
+def test_describe_log_dirs_needs_describe_on_the_cluster(raw, topic, deny):
     deny(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME)
 
     answers = [raw.ask(DescribeLogDirsRequest(topics=None), version) for version in (2, 3)]
@@ -322,7 +322,7 @@ def delete(raw, **state):
     return result.error_code, result.name
 
 
-def test_delete_topics_needs_to_delete_from_the_cluster_or_the_topic(raw, deny):
+def test_delete_topics_needs_delete_on_the_cluster_or_the_topic(raw, deny):
     by_cluster, by_topic, refused = (raw.create_topic() for _ in range(3))
     deny(Operation.DELETE, TOPIC, by_cluster.name)
     found = [delete(raw, name=by_cluster.name)]
@@ -334,7 +334,7 @@ def test_delete_topics_needs_to_delete_from_the_cluster_or_the_topic(raw, deny):
     assert raw.fetch(refused, 0).error_code == ErrorCode.NONE
 
 
-def test_delete_topics_hides_what_may_not_be_described(raw, topic, deny):
+def test_delete_topics_reveals_nothing_without_describe(raw, topic, deny):
     hidden = unknown()
     deny(Operation.DELETE, CLUSTER, CLUSTER_NAME)
     deny(Operation.DELETE, TOPIC)
@@ -347,7 +347,7 @@ def test_delete_topics_hides_what_may_not_be_described(raw, topic, deny):
     assert delete(raw, topic_id=hidden.topic_id) == (ErrorCode.UNKNOWN_TOPIC_ID, None)
 
 
-def test_delete_records_needs_to_delete_from_the_topic(raw, topic, other, deny):
+def test_delete_records_needs_delete_on_the_topic(raw, topic, other, deny):
     raw.produce(topic, BATCH)
     hidden = unknown()
     for each in (topic, hidden):
@@ -369,7 +369,7 @@ def test_delete_records_needs_to_delete_from_the_topic(raw, topic, other, deny):
         (1, TRANSACTIONAL_ID, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
     ],
 )
-def test_find_coordinator_needs_to_describe_what_is_coordinated(raw, deny, key_type, resource_type, error):
+def test_find_coordinator_needs_describe_on_the_group_or_transactional_id(raw, deny, key_type, resource_type, error):
     deny(Operation.DESCRIBE, resource_type, "theirs")
 
     several = raw.ask(FindCoordinatorRequest(key_type=key_type, coordinator_keys=("theirs", "mine")), 4).coordinators
@@ -385,7 +385,7 @@ def producer_id_error(raw, transactional_id=None):
     return answer.error_code
 
 
-def test_a_producer_id_needs_an_idempotent_write_or_a_topic_to_write_to(raw, topic, deny):
+def test_init_producer_id_needs_idempotent_write_or_a_writable_topic(raw, topic, deny):
     deny(Operation.WRITE, TOPIC)
     by_cluster = producer_id_error(raw)
     deny(Operation.IDEMPOTENT_WRITE, CLUSTER, CLUSTER_NAME)
@@ -394,13 +394,13 @@ def test_a_producer_id_needs_an_idempotent_write_or_a_topic_to_write_to(raw, top
     assert (by_cluster, refused) == (ErrorCode.NONE, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
 
-def test_a_producer_id_is_given_to_who_may_write_to_some_topic(raw, topic, deny):
+def test_init_producer_id_succeeds_with_write_on_any_topic(raw, topic, deny):
     deny(Operation.IDEMPOTENT_WRITE, CLUSTER, CLUSTER_NAME)
 
     assert producer_id_error(raw) == ErrorCode.NONE
 
 
-def test_a_transactional_producer_needs_to_write_to_its_id(raw, deny):
+def test_init_producer_id_needs_write_on_the_transactional_id(raw, deny):
     deny(Operation.WRITE, TRANSACTIONAL_ID, "theirs")
 
     refused = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED

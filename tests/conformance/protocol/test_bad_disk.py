@@ -1,4 +1,4 @@
-"""A disk that is full, cannot be read or cannot be synced: what clients are told, and who is not concerned."""
+"""The errors that clients get when the disk is full or a read or sync fails, and which clients are unaffected."""
 
 import errno
 
@@ -20,7 +20,7 @@ def faulty():
         yield faulty
 
 
-def test_a_full_disk_refuses_the_batch_and_the_resend_is_taken_when_there_is_room(faulty):
+def test_full_disk_rejects_a_batch_and_accepts_the_retry_later(faulty):
     client = faulty.connect()
     topic = client.create_topic()
     client.produce(topic, sequenced(1, 0, b"before"))
@@ -36,7 +36,7 @@ def test_a_full_disk_refuses_the_batch_and_the_resend_is_taken_when_there_is_roo
     assert offsets_and_values(client.fetch(topic, 0).records) == [(0, b"before"), (1, b"v")]
 
 
-def test_a_full_disk_refuses_a_topic_and_its_name_is_free_when_there_is_room(faulty):
+def test_full_disk_rejects_a_new_topic_and_leaves_its_name_free(faulty):
     client = faulty.connect()
     request = CreateTopicsRequest(topics=(CreatableTopic(name="t", num_partitions=1, replication_factor=1),))
 
@@ -48,7 +48,7 @@ def test_a_full_disk_refuses_a_topic_and_its_name_is_free_when_there_is_room(fau
     assert client.ask(request, 7).topics[0].error_code == ErrorCode.NONE
 
 
-def test_a_topic_that_cannot_be_created_by_being_named_is_refused_as_such(faulty):
+def test_auto_creation_on_a_full_disk_returns_a_storage_error(faulty):
     client = faulty.connect()
 
     faulty.files.capacity_bytes = faulty.files.used_bytes
@@ -57,7 +57,7 @@ def test_a_topic_that_cannot_be_created_by_being_named_is_refused_as_such(faulty
     assert described.error_code == ErrorCode.KAFKA_STORAGE_ERROR
 
 
-def test_what_cannot_be_read_is_refused_and_can_be_read_when_the_disk_can(faulty):
+def test_read_error_returns_a_storage_error_until_the_disk_recovers(faulty):
     client = faulty.connect()
     topic = client.create_topic()
     client.produce(topic, batch_of(b"v"))
@@ -71,7 +71,7 @@ def test_what_cannot_be_read_is_refused_and_can_be_read_when_the_disk_can(faulty
 
 
 @pytest.mark.parametrize("fault", [DamageError("version 3 is missing"), OSError(errno.EIO, "Input/output error")])
-def test_a_partition_that_cannot_be_opened_is_refused_and_the_others_are_served(faulty, monkeypatch, fault):
+def test_partition_that_cannot_be_opened_fails_and_others_are_served(faulty, monkeypatch, fault):
     client = faulty.connect()
     topic = client.create_topic(partitions=2)
     store = faulty.broker._node._parts.topics._store
@@ -94,7 +94,7 @@ def test_a_partition_that_cannot_be_opened_is_refused_and_the_others_are_served(
     assert client.fetch(topic, 0, partition=1).high_watermark == 1
 
 
-def test_after_a_failed_sync_nobody_gets_an_answer_and_the_broker_stops(faulty):
+def test_failed_sync_closes_all_connections_and_stops_the_broker(faulty):
     writer, reader = faulty.connect(), faulty.connect()
     topic = writer.create_topic()
     faulty.files.fail("sync", "sync_data", times=None)

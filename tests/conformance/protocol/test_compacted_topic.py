@@ -1,4 +1,4 @@
-"""What a broker serves of a topic that was compacted while it was stopped."""
+"""A broker serves a topic that was compacted while it was stopped."""
 
 import time
 
@@ -28,7 +28,7 @@ def sequence_of(number, producer_id=7):
 
 @pytest.fixture
 def data_dir(tmp_path):
-    """Thirty records of four keys by one idempotent producer, in small segments; compacted."""
+    """A compacted partition that held thirty records of four keys from one idempotent producer, in small segments."""
     root = tmp_path / "data"
     with Broker(root) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic("orders", cleanup_policy="compact,delete", segment_bytes=400, retention_ms=-1)
@@ -50,7 +50,7 @@ def topics_of(raw):
     return [Topic(topic.name, topic.topic_id) for topic in raw.ask(MetadataRequest(topics=None), 12).topics]
 
 
-def test_an_idempotent_producer_goes_on_with_its_next_sequence(served):
+def test_idempotent_producer_continues_with_its_next_sequence(served):
     _, raw, topic = served
     again = raw.produce(topic, record_of(RECORDS - 1, **sequence_of(RECORDS - 1)))
     assert (again.error_code, again.base_offset) == (0, RECORDS - 1), "a resend is recognised"
@@ -60,7 +60,7 @@ def test_an_idempotent_producer_goes_on_with_its_next_sequence(served):
     assert (following.error_code, following.base_offset) == (0, RECORDS)
 
 
-def test_every_offset_can_be_fetched_from_and_finds_the_same_records(served, data_dir):
+def test_fetch_from_every_offset_returns_the_remaining_records(served, data_dir):
     _, raw, topic = served
     left = [(record.offset, record.value) for record in committed(data_dir, NAME)]
     for start in range(RECORDS):
@@ -69,7 +69,7 @@ def test_every_offset_can_be_fetched_from_and_finds_the_same_records(served, dat
         assert read_on(raw, topic, start, isolation=UNCOMMITTED, max_bytes=1) == expected
 
 
-def test_times_lead_to_the_records_that_are_left(served, data_dir):
+def test_timestamp_lookup_finds_the_remaining_records(served, data_dir):
     _, raw, topic = served
     left = [record.offset for record in committed(data_dir, NAME)]
     for number in range(RECORDS):
@@ -79,7 +79,7 @@ def test_times_lead_to_the_records_that_are_left(served, data_dir):
     assert (youngest.offset, youngest.timestamp) == (RECORDS - 1, FIRST_MS + RECORDS - 1)
 
 
-def test_a_batch_without_records_is_never_the_youngest(tmp_path):
+def test_timestamp_lookup_ignores_a_batch_without_records(tmp_path):
     with Broker(tmp_path) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic("orders", cleanup_policy="compact", segment_bytes=400)
 
@@ -99,7 +99,7 @@ def test_a_batch_without_records_is_never_the_youngest(tmp_path):
     assert findings_of(tmp_path, NAME) == []
 
 
-def test_files_of_replaced_segments_go_after_their_delay_and_nobody_misses_them(data_dir):
+def test_replaced_segment_files_are_deleted_after_their_delay(data_dir):
     before = sorted(path.name for path in (data_dir / NAME).glob("*.log"))
     with Broker(data_dir, config={"delta.checkpoint.min.interval.ms": "0"}) as broker, RawClient(broker.port) as raw:
         (topic,) = [topic for topic in topics_of(raw) if topic.name == "orders"]
@@ -116,7 +116,7 @@ def test_files_of_replaced_segments_go_after_their_delay_and_nobody_misses_them(
 
 
 def wait_for_files(data_dir, broker, count):
-    """The segments that are there once the broker has let those of before go."""
+    """Wait until the broker has deleted the replaced first segment, and return the remaining segment names."""
     for _ in range(200):
         names = sorted(path.name for path in (data_dir / NAME).glob("*.log"))
         if f"{0:020d}.log" not in names:
@@ -126,7 +126,7 @@ def wait_for_files(data_dir, broker, count):
     pytest.fail(f"{count} segments were there, and these still are: {names}")
 
 
-def test_records_are_removed_from_the_front_and_compacted_again(data_dir):
+def test_compaction_works_again_after_delete_records(data_dir):
     with Broker(data_dir) as broker, RawClient(broker.port) as raw:
         (topic,) = [topic for topic in topics_of(raw) if topic.name == "orders"]
         for number in range(RECORDS, RECORDS + 20):

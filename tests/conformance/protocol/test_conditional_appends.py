@@ -1,4 +1,4 @@
-"""Appends on terms: expected delta versions and transaction ids in tagged fields of Produce (`exactlog.append`)."""
+"""Conditional appends: an expected delta version and a txn_id in tagged fields of Produce (`exactlog.append`)."""
 
 import re
 import zlib
@@ -26,16 +26,16 @@ from tests.support.watching import RequestCount
 pytestmark = pytest.mark.both_engines
 
 CREATION = 0
-"""The delta version of a partition that nothing was appended to."""
+"""The delta version of a new, empty partition."""
 
 
 def terms_of(*values, expected_version=-1, txn_id=None):
-    """Terms for these values: the checksum is the client's affair, a broker only compares it."""
+    """Build the conditions for appending `values`. The client chooses the checksum, and the broker only compares it."""
     return ProduceTerms(expected_version=expected_version, txn_id=txn_id, payload_crc=zlib.crc32(repr(values).encode()))
 
 
 def append(client, topic, *values, **terms):
-    """What a client is told: the error, the offset, the delta version."""
+    """Append conditionally. Return the error code, the offset and the delta version."""
     return told(client.produce(topic, batch_of(*values), terms=terms_of(*values, **terms)))
 
 
@@ -56,7 +56,7 @@ def values_of(client, topic):
 
 
 @pytest.mark.parametrize("version", range(9, 14))
-def test_each_append_that_expects_the_newest_version_becomes_the_next_one(raw, topic, version):
+def test_append_that_expects_the_newest_version_creates_the_next(raw, topic, version):
     answers = [
         raw.produce(topic, batch_of(value), terms=terms_of(value, expected_version=expected), version=version)
         for expected, value in enumerate([b"a", b"b", b"c"])
@@ -67,7 +67,7 @@ def test_each_append_that_expects_the_newest_version_becomes_the_next_one(raw, t
     assert values_of(raw, topic) == [b"a", b"b", b"c"]
 
 
-def test_another_version_than_the_expected_one_is_a_conflict_that_names_both(raw, topic):
+def test_wrong_expected_version_is_a_conflict_that_names_both_versions(raw, topic):
     append(raw, topic, b"a", expected_version=CREATION)
 
     answers = [
@@ -80,7 +80,7 @@ def test_another_version_than_the_expected_one_is_a_conflict_that_names_both(raw
     assert append(raw, topic, b"b", expected_version=1) == (ErrorCode.NONE, 1, 2)
 
 
-def test_of_two_with_the_same_expectation_one_wins_and_the_other_may_expect_what_it_is_told(raw, topic):
+def test_one_of_two_appends_with_the_same_expectation_wins_and_one_can_retry(raw, topic):
     raw.send_all(*(request_of(topic, value, expected_version=CREATION) for value in (b"first", b"second")))
 
     assert [receive(raw), receive(raw)] == [(ErrorCode.NONE, 0, 1), (ErrorCode.INVALID_UPDATE_VERSION, -1, 1)]
@@ -88,7 +88,7 @@ def test_of_two_with_the_same_expectation_one_wins_and_the_other_may_expect_what
     assert values_of(raw, topic) == [b"first", b"second"]
 
 
-def test_an_expectation_beside_appends_without_terms_conflicts_with_the_version_they_form(raw, topic):
+def test_expected_version_conflicts_with_a_pipelined_unconditional_append(raw, topic):
     blind = (produce_request(topic, batch_of(b"blind")), BY_NAME)
 
     raw.send_all(blind, request_of(topic, b"late", expected_version=CREATION), blind)
@@ -101,20 +101,20 @@ def test_an_expectation_beside_appends_without_terms_conflicts_with_the_version_
     assert append(raw, topic, b"next", expected_version=2) == (ErrorCode.NONE, 2, 3)
 
 
-def test_an_append_without_terms_is_answered_without_a_version(raw, topic):
+def test_unconditional_append_gets_no_version_tag(raw, topic):
     raw.send(produce_request(topic, batch_of(b"a")), BY_NAME)
 
     answer = raw.receive_frame()
 
-    assert b"\x90\x4e" not in answer  # our tag as it travels
-    assert answer[-7:] == bytes(7)  # no tags of the partition, none of the topic, no throttling, none of the answer
+    assert b"\x90\x4e" not in answer  # the tag number as a varint
+    assert answer[-7:] == bytes(7)  # no partition tags, topic tags, throttle time or response tags
 
 
-def test_terms_that_ask_for_nothing_still_ask_for_the_version(raw, topic):
+def test_empty_conditions_still_return_the_version(raw, topic):
     assert [append(raw, topic, b"a") for _ in range(2)] == [(ErrorCode.NONE, 0, 1), (ErrorCode.NONE, 1, 2)]
 
 
-def test_a_transaction_id_that_comes_again_gets_the_first_result(raw, topic):
+def test_repeated_txn_id_returns_the_first_result(raw, topic):
     first = append(raw, topic, b"a", b"b", txn_id="t", expected_version=CREATION)
     append(raw, topic, b"c", txn_id="u")
 
@@ -123,7 +123,7 @@ def test_a_transaction_id_that_comes_again_gets_the_first_result(raw, topic):
     assert values_of(raw, topic) == [b"a", b"b", b"c"]
 
 
-def test_a_transaction_id_that_comes_again_with_another_payload_is_refused_with_the_first_version(raw, topic):
+def test_repeated_txn_id_with_another_payload_is_rejected_with_the_first_version(raw, topic):
     append(raw, topic, b"a", txn_id="t")
     append(raw, topic, b"b")
 
@@ -134,14 +134,14 @@ def test_a_transaction_id_that_comes_again_with_another_payload_is_refused_with_
     assert values_of(raw, topic) == [b"a", b"b"]
 
 
-def test_a_transaction_id_that_is_sent_twice_in_one_piece_is_appended_once(raw, topic):
+def test_pipelined_duplicates_of_a_txn_id_are_appended_once(raw, topic):
     raw.send_all(*[request_of(topic, b"a", txn_id="t")] * 3)
 
     assert [receive(raw) for _ in range(3)] == [(ErrorCode.NONE, 0, 1)] * 3
     assert values_of(raw, topic) == [b"a"]
 
 
-def test_the_same_id_in_two_partitions_is_two_ids(raw):
+def test_txn_id_is_scoped_to_its_partition(raw):
     topic = raw.create_topic(partitions=2)
 
     answers = [
@@ -152,21 +152,21 @@ def test_the_same_id_in_two_partitions_is_two_ids(raw):
 
 
 @pytest.mark.parametrize("txn_id", ["", "x" * 257])
-def test_an_id_that_cannot_be_remembered_is_refused(raw, topic, txn_id):
+def test_empty_or_overlong_txn_id_is_rejected(raw, topic, txn_id):
     answer = raw.produce(topic, batch_of(b"a"), terms=terms_of(b"a", txn_id=txn_id))
 
     assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, -1)
     assert "256" in answer.error_message
 
 
-def test_a_batch_of_an_idempotent_producer_takes_no_terms(raw, topic):
+def test_idempotent_batch_with_conditions_is_rejected(raw, topic):
     answer = raw.produce(topic, sequenced(1, 0, b"a"), terms=terms_of(b"a", txn_id="t"))
 
     assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, -1)
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
-def test_a_batch_that_is_refused_anyhow_is_refused_first_and_its_id_is_free(raw, topic):
+def test_corrupt_batch_does_not_use_up_its_txn_id(raw, topic):
     corrupt = batch_of(b"a")
     corrupt[-1] ^= 1
 
@@ -174,13 +174,13 @@ def test_a_batch_that_is_refused_anyhow_is_refused_first_and_its_id_is_free(raw,
     assert append(raw, topic, b"other", txn_id="t") == (ErrorCode.NONE, 0, 1)
 
 
-def test_acks_1_is_answered_alike(raw, topic):
+def test_acks_1_gets_the_same_response(raw, topic):
     answer = raw.produce(topic, batch_of(b"a"), acks=1, terms=terms_of(b"a", expected_version=CREATION))
 
     assert told(answer) == (ErrorCode.NONE, 0, 1)
 
 
-def test_acks_0_closes_the_connection_since_nobody_would_be_told(connect, raw, topic):
+def test_acks_0_with_conditions_closes_the_connection(connect, raw, topic):
     lost = connect()
     request = produce_request(topic, batch_of(b"a"), acks=0, terms=terms_of(b"a", expected_version=CREATION))
     lost.send(request, BY_NAME, is_answered=False)
@@ -194,7 +194,7 @@ def test_acks_0_closes_the_connection_since_nobody_would_be_told(connect, raw, t
     [b"", b"\x01", b"\x02" + bytes(14), b"\x01" + bytes(8) + b"\x09t" + bytes(5), b"\x01" + bytes(15)],
     ids=["empty", "cut short", "neither there nor null", "a length that lies", "too long"],
 )
-def test_terms_that_are_none_close_the_connection(connect, raw, topic, damaged):
+def test_malformed_conditions_close_the_connection(connect, raw, topic, damaged):
     whole = encode_request(produce_request(topic, batch_of(b"a"), terms=ProduceTerms()), BY_ID)
     value = b"\x01" + b"\xff" * 8 + b"\x00" + bytes(4) + b"\x00"
     tagged = b"\x90\x4e" + bytes([len(value)]) + value
@@ -209,7 +209,7 @@ def test_terms_that_are_none_close_the_connection(connect, raw, topic, damaged):
 
 @pytest.mark.parametrize("mode", ["commit", "interval", "none"])
 @pytest.mark.parametrize("ending", ["stop", "kill"])
-def test_what_was_told_is_published_and_known_after_a_restart(mode, ending):
+def test_acknowledged_version_and_txn_id_survive_a_restart(mode, ending):
     with Broker(config={"flush.mode": mode}) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()
@@ -238,7 +238,7 @@ def faulty():
         yield faulty
 
 
-def test_neither_a_version_nor_a_conflict_is_told_before_it_is_durable(faulty):
+def test_version_and_conflict_responses_wait_for_the_sync(faulty):
     winner, loser, again = faulty.connect(), faulty.connect(), faulty.connect()
     topic = winner.create_topic()
     count = RequestCount(faulty.broker, "Produce")
@@ -255,7 +255,7 @@ def test_neither_a_version_nor_a_conflict_is_told_before_it_is_durable(faulty):
     assert receive(loser) == (ErrorCode.INVALID_UPDATE_VERSION, -1, 1)
 
 
-def test_a_full_disk_refuses_the_append_and_its_terms_hold_again_when_there_is_room(faulty):
+def test_full_disk_rejects_the_append_and_leaves_its_version_and_txn_id_free(faulty):
     client = faulty.connect()
     topic = client.create_topic()
 

@@ -1,4 +1,4 @@
-"""FindCoordinator and InitProducerId: what a producer asks before its first batch."""
+"""FindCoordinator and InitProducerId: the requests that a producer sends before its first batch."""
 
 import pytest
 
@@ -11,7 +11,7 @@ GROUP, TRANSACTION, SHARE = 0, 1, 2
 
 
 def find(raw, *keys, key_type, version):
-    """(key, error, node id, port) for each key; in versions that take one key it is not told again."""
+    """Return (key, error, node id, port) for each key. Before version 4, each key needs its own request."""
     if version >= 4:
         response = raw.ask(FindCoordinatorRequest(key_type=key_type, coordinator_keys=keys), version)
         return [(found.key, ErrorCode(found.error_code), found.node_id, found.port) for found in response.coordinators]
@@ -25,20 +25,20 @@ def find(raw, *keys, key_type, version):
     ("key_type", "version"),
     [(GROUP, version) for version in range(7)] + [(TRANSACTION, version) for version in range(1, 7)],
 )
-def test_this_broker_coordinates_everything(broker, raw, key_type, version):
+def test_broker_is_the_coordinator_of_every_key(broker, raw, key_type, version):
     found = find(raw, "one", "two", key_type=key_type, version=version)
 
     assert found == [(key, ErrorCode.NONE, 1, broker.port) for key in ("one", "two")]
 
 
 @pytest.mark.parametrize("version", range(1, 7))
-def test_keys_of_an_unknown_type_are_refused(raw, version):
+def test_unknown_key_type_is_rejected(raw, version):
     for key_type in (SHARE, 3, -1):
         assert find(raw, "k", key_type=key_type, version=version) == [("k", ErrorCode.INVALID_REQUEST, -1, -1)]
 
 
 @pytest.mark.parametrize("version", range(1, 7))
-def test_an_empty_transactional_id_has_no_coordinator_in_old_versions_and_an_empty_group_has(broker, raw, version):
+def test_empty_key_is_rejected_only_for_transactions_before_version_4(broker, raw, version):
     here, nowhere = ("", ErrorCode.NONE, 1, broker.port), ("", ErrorCode.INVALID_REQUEST, -1, -1)
     assert find(raw, "", key_type=TRANSACTION, version=version) == [here if version >= 4 else nowhere]
     assert find(raw, "", key_type=GROUP, version=version) == [("", ErrorCode.NONE, 1, broker.port)]
@@ -51,14 +51,14 @@ def init(raw, transactional_id=None, *, version=5, **fields):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_every_producer_gets_an_id_of_its_own_with_epoch_0(raw, version):
+def test_every_producer_gets_a_unique_id_with_epoch_0(raw, version):
     results = [init(raw, version=version) for _ in range(3)]
 
     assert {(error, epoch) for error, _, epoch in results} == {(ErrorCode.NONE, 0)}
     assert len({producer_id for _, producer_id, _ in results}) == 3
 
 
-def test_ids_are_never_given_twice_over_the_blocks_they_are_taken_from(raw):
+def test_producer_ids_are_unique_across_allocation_blocks(raw):
     raw.send_all(*[(InitProducerIdRequest(transactional_id=None), 0)] * 1_100)
 
     ids = [raw.receive().producer_id for _ in range(1_100)]
@@ -69,7 +69,7 @@ def test_ids_are_never_given_twice_over_the_blocks_they_are_taken_from(raw):
 
 @pytest.mark.parametrize("version", [3, 4, 5])
 @pytest.mark.parametrize("epoch", [0, 7, 32767])
-def test_an_idempotent_producer_that_names_its_id_gets_a_new_one(raw, version, epoch):
+def test_idempotent_producer_that_sends_its_id_gets_a_new_one(raw, version, epoch):
     _, producer_id, _ = init(raw)
 
     error, new_id, new_epoch = init(raw, version=version, producer_id=producer_id, producer_epoch=epoch)
@@ -81,20 +81,18 @@ def test_an_idempotent_producer_that_names_its_id_gets_a_new_one(raw, version, e
 @pytest.mark.parametrize("version", [3, 4, 5])
 @pytest.mark.parametrize(("producer_id", "epoch"), [(5, -1), (-1, 0), (-1, 7)])
 @pytest.mark.parametrize("transactional_id", [None, "t"])
-def test_an_id_without_an_epoch_or_an_epoch_without_an_id_is_refused(
-    raw, version, producer_id, epoch, transactional_id
-):
+def test_id_without_an_epoch_or_epoch_without_an_id_is_rejected(raw, version, producer_id, epoch, transactional_id):
     refused = init(raw, transactional_id, version=version, producer_id=producer_id, producer_epoch=epoch)
 
     assert refused == (ErrorCode.INVALID_REQUEST, -1, -1)
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_an_empty_transactional_id_is_refused(raw, version):
+def test_empty_transactional_id_is_rejected(raw, version):
     assert init(raw, "", version=version) == (ErrorCode.INVALID_REQUEST, -1, -1)
 
 
-def test_a_new_id_can_be_used_at_once(raw, topic):
+def test_new_producer_id_can_be_used_immediately(raw, topic):
     _, producer_id, epoch = init(raw)
 
     answers = [raw.produce(topic, sequenced(producer_id, sequence, b"v", epoch=epoch)) for sequence in range(3)]

@@ -1,4 +1,4 @@
-"""CreatePartitions: topics grow, never shrink, and a refusal leaves them as they were."""
+"""CreatePartitions: a topic can grow but never shrink, and a rejected request changes nothing."""
 
 import pytest
 
@@ -12,7 +12,7 @@ EVERY_VERSION = range(4)
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_a_topic_grows_and_its_new_partitions_can_be_used_at_once(raw, topic, version):
+def test_new_partitions_can_be_used_immediately(raw, topic, version):
     raw.produce(topic, batch_of(b"old"))
 
     assert create_partitions(raw, growth(topic.name, 3), version=version) == {topic.name: DONE}
@@ -23,7 +23,7 @@ def test_a_topic_grows_and_its_new_partitions_can_be_used_at_once(raw, topic, ve
     assert offsets_and_values(raw.fetch(topic, 0).records) == [(0, b"old")]
 
 
-def test_new_partitions_run_with_the_settings_of_their_topic(raw):
+def test_new_partitions_use_the_config_of_their_topic(raw):
     topic = raw.create_topic(max_message_bytes=100)
 
     create_partitions(raw, growth(topic.name, 2))
@@ -37,7 +37,7 @@ def test_new_partitions_may_be_assigned_to_this_broker(raw, topic):
     assert partition_count(raw, topic.name) == 3
 
 
-def test_what_is_only_validated_changes_nothing(raw, topic):
+def test_validate_only_changes_nothing(raw, topic):
     assert create_partitions(raw, growth(topic.name, 3), validate_only=True) == {topic.name: DONE}
     assert partition_count(raw, topic.name) == 1
 
@@ -94,7 +94,9 @@ def test_what_is_only_validated_changes_nothing(raw, topic):
         ),
     ],
 )
-def test_what_cannot_be_is_refused_in_kafkas_words_and_changes_nothing(raw, count, assignments, refusal, validate_only):
+def test_invalid_request_is_rejected_with_kafkas_message_and_changes_nothing(
+    raw, count, assignments, refusal, validate_only
+):
     topic = raw.create_topic(partitions=2)
 
     results = create_partitions(raw, growth(topic.name, count, *assignments), validate_only=validate_only)
@@ -115,8 +117,8 @@ def test_count_above_the_topic_limit_is_rejected_with_the_limit(raw, validate_on
     assert partition_count(raw, topic.name) == 2
 
 
-def test_each_topic_is_answered_for_itself_and_once(raw, topic):
-    """B053 (nisshi, compatibility findings): CreatePartitions answered with no results."""
+def test_each_topic_gets_exactly_one_result(raw, topic):
+    """nisshi's compatibility findings: the CreatePartitions response had no results."""
     twice = raw.create_topic()
 
     results = create_partitions(
@@ -132,11 +134,11 @@ def test_each_topic_is_answered_for_itself_and_once(raw, topic):
     assert [partition_count(raw, name) for name in (twice.name, topic.name)] == [1, 2]
 
 
-def test_a_request_for_no_topics_is_answered_with_none(raw):
+def test_request_without_topics_gets_no_results(raw):
     assert create_partitions(raw) == {}
 
 
-def test_requests_from_several_connections_at_once_let_a_topic_grow_once(connect, topic):
+def test_concurrent_requests_grow_a_topic_once(connect, topic):
     clients = [connect() for _ in range(5)]
     for client in clients:
         client.send(CreatePartitionsRequest(topics=(growth(topic.name, 2),), timeout_ms=10_000), 3)
@@ -146,7 +148,7 @@ def test_requests_from_several_connections_at_once_let_a_topic_grow_once(connect
     assert errors == [ErrorCode.NONE] + [ErrorCode.INVALID_PARTITIONS] * 4
 
 
-def test_new_partitions_outlive_a_restart():
+def test_new_partitions_survive_a_restart():
     with Broker() as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()

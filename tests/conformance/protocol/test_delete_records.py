@@ -1,4 +1,4 @@
-"""DeleteRecords: where a log begins is moved for good, told once it is durable, as Apache Kafka does it (KIP-107)."""
+"""DeleteRecords moves the log start offset as in Apache Kafka (KIP-107), and responds once the change is durable."""
 
 import errno
 
@@ -29,7 +29,7 @@ def told(answer):
 
 
 def deletion(*offsets):
-    """A request of `(topic, partition, offset)`, one topic entry for each."""
+    """Build a request from `(topic, partition, offset)` tuples, with one topic entry for each."""
     topics = tuple(
         DeleteRecordsTopic(name=name, partitions=(DeleteRecordsPartition(partition_index=index, offset=offset),))
         for name, index, offset in offsets
@@ -46,16 +46,16 @@ def all_told(response):
 
 
 def filled(raw, *, count=3, **config):
-    """A topic with so many records, a batch each."""
+    """Create a topic with `count` records, one per batch."""
     topic = raw.create_topic(**config)
     for index in range(count):
         while raw.produce(topic, build_batch([NewRecord(b"%d" % index, b"k", timestamp_ms=1)])).error_code:
-            pass  # Apache Kafka tells of a topic before it leads it
+            pass  # Apache Kafka reports a new topic before it has a leader
     return topic
 
 
 @pytest.mark.parametrize("version", range(3))
-def test_a_log_begins_where_it_is_told_to(raw, version):
+def test_log_start_moves_to_the_requested_offset(raw, version):
     topic = filled(raw)
 
     answer = raw.delete_records(topic, 2, version=version)
@@ -69,7 +69,7 @@ def test_a_log_begins_where_it_is_told_to(raw, version):
     assert raw.produce(topic, batch_of(b"more")).log_start_offset == 2
 
 
-def test_the_start_may_lie_inside_a_batch(raw, topic):
+def test_log_start_may_be_inside_a_batch(raw, topic):
     raw.produce(topic, batch_of(b"a", b"b", b"c", compression=Compression.GZIP))
 
     assert told(raw.delete_records(topic, 1)) == (ErrorCode.NONE, 1)
@@ -78,7 +78,7 @@ def test_the_start_may_lie_inside_a_batch(raw, topic):
     assert raw.fetch(topic, 1).error_code == ErrorCode.NONE
 
 
-def test_all_records_go_below_the_high_watermark_and_the_next_one_follows(raw):
+def test_offset_minus_one_deletes_everything_up_to_the_high_watermark(raw):
     topic = filled(raw)
 
     assert told(raw.delete_records(topic, HIGH_WATERMARK)) == (ErrorCode.NONE, 3)
@@ -88,7 +88,7 @@ def test_all_records_go_below_the_high_watermark_and_the_next_one_follows(raw):
     assert offsets_and_values(raw.fetch(topic, 3).records) == [(3, b"next")]
 
 
-def test_each_partition_of_a_request_gets_what_it_is_due(raw):
+def test_each_partition_gets_its_own_result(raw):
     topic, other = raw.create_topic(partitions=3), filled(raw)
     for partition in range(3):
         raw.produce(topic, batch_of(b"a", b"b"), partition=partition)
@@ -116,12 +116,12 @@ def test_each_partition_of_a_request_gets_what_it_is_due(raw):
     assert [raw.list_offset(topic, EARLIEST, partition=index).offset for index in range(3)] == [2, 0, 1]
 
 
-def test_a_request_about_nothing_is_answered(raw):
+def test_request_without_topics_gets_an_empty_response(raw):
     assert raw.ask(DeleteRecordsRequest(), 2).topics == ()
 
 
 def story(raw):
-    """What a broker tells of every kind of offset and topic, in the order asked."""
+    """Return a broker's responses for every kind of offset and topic, in request order."""
     topic = filled(raw)
     answers = [
         (*told(raw.delete_records(topic, offset)), raw.list_offset(topic, EARLIEST).offset)
@@ -141,12 +141,12 @@ def story(raw):
 
 @pytest.mark.xdist_group("kafka")
 @pytest.mark.peer
-def test_apache_kafka_tells_the_same(raw, apache_kafka):
+def test_responses_equal_those_of_apache_kafka(raw, apache_kafka):
     with RawClient(apache_kafka.port) as apache:
         assert story(raw) == story(apache)
 
 
-def test_a_topic_that_is_only_compacted_keeps_its_records(raw):
+def test_compact_only_topic_returns_policy_violation(raw):
     topic = filled(raw, cleanup_policy="compact")
 
     assert told(raw.delete_records(topic, 1)) == (ErrorCode.POLICY_VIOLATION, -1)
@@ -155,7 +155,7 @@ def test_a_topic_that_is_only_compacted_keeps_its_records(raw):
 
 @pytest.mark.parametrize("mode", ["commit", "interval", "none"])
 @pytest.mark.parametrize("ending", ["stop", "kill"])
-def test_a_start_that_was_told_outlives_the_broker_and_is_moved_on_before_anything_is_open(mode, ending):
+def test_log_start_survives_a_restart_and_moves_in_an_unopened_partition(mode, ending):
     with Broker(config={"flush.mode": mode}) as broker:
         with RawClient(broker.port) as raw:
             topic = filled(raw, count=5)
@@ -176,7 +176,7 @@ def faulty():
         yield faulty
 
 
-def test_nothing_is_told_before_it_is_durable(faulty):
+def test_response_and_new_log_start_wait_for_the_sync(faulty):
     client, reader = faulty.connect(), faulty.connect()
     topic = filled(client)
     count = RequestCount(faulty.broker, "DeleteRecords")
@@ -192,7 +192,7 @@ def test_nothing_is_told_before_it_is_durable(faulty):
     assert reader.fetch(topic, 0).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-def test_an_offset_that_is_appended_and_not_yet_durable_is_out_of_range(faulty):
+def test_offset_that_is_not_yet_durable_is_out_of_range(faulty):
     client, writer = faulty.connect(), faulty.connect()
     topic = filled(client)
     count = RequestCount(faulty.broker, "DeleteRecords")
@@ -207,7 +207,7 @@ def test_an_offset_that_is_appended_and_not_yet_durable_is_out_of_range(faulty):
     assert all_told(client.receive()) == [(topic.name, 0, ErrorCode.OFFSET_OUT_OF_RANGE, -1)]
 
 
-def test_a_full_disk_refuses_and_the_log_begins_where_it_did(faulty):
+def test_full_disk_rejects_the_request_and_keeps_the_log_start(faulty):
     client = faulty.connect()
     topic = filled(client)
 
@@ -220,7 +220,7 @@ def test_a_full_disk_refuses_and_the_log_begins_where_it_did(faulty):
     assert told(client.delete_records(topic, 1)) == (ErrorCode.NONE, 1)
 
 
-def test_a_partition_that_cannot_be_opened_is_refused_and_the_others_are_served(faulty, monkeypatch):
+def test_partition_that_cannot_be_opened_fails_and_others_are_served(faulty, monkeypatch):
     client = faulty.connect()
     topic = client.create_topic(partitions=2)
     store = faulty.broker._node._parts.topics._store
@@ -241,7 +241,7 @@ def test_a_partition_that_cannot_be_opened_is_refused_and_the_others_are_served(
     ]
 
 
-def test_a_topic_that_is_deleted_meanwhile_is_deleted_after_its_records(faulty):
+def test_concurrent_topic_deletion_waits_for_delete_records(faulty):
     client, other = faulty.connect(), faulty.connect()
     topic = filled(client)
     count = RequestCount(faulty.broker, "DeleteTopics")

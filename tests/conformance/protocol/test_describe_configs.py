@@ -1,4 +1,4 @@
-"""DescribeConfigs: every setting of a topic and of the broker, and where it comes from."""
+"""DescribeConfigs returns every configuration key of a topic or the broker, with its source."""
 
 import pytest
 
@@ -13,7 +13,7 @@ EVERY_VERSION = range(5)
 
 
 def describe(raw, *resources, version=4, **options):
-    """The answers for resources given as (type, name) or (type, name, keys)."""
+    """Describe resources that are given as (type, name) or (type, name, keys)."""
     asked = tuple(
         DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys[0] if keys else None)
         for kind, name, *keys in resources
@@ -27,7 +27,7 @@ def settings_of(result):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_every_setting_of_a_topic_is_told_and_which_ones_were_set(raw, version):
+def test_topic_lists_every_key_and_marks_the_overridden_ones(raw, version):
     topic = raw.create_topic(retention_ms=1234)
 
     (result,) = describe(raw, (TOPIC, topic.name), version=version)
@@ -45,7 +45,7 @@ def test_every_setting_of_a_topic_is_told_and_which_ones_were_set(raw, version):
         assert {entry.config_type for entry in settings.values()} >= {2, 3, 5}  # string, int, long
 
 
-def test_only_the_keys_asked_for_are_told(raw, topic):
+def test_only_the_requested_keys_are_returned(raw, topic):
     some, none = describe(raw, (TOPIC, topic.name, ("retention.ms", "no.such.key")), (TOPIC, topic.name, ("no",)))
 
     assert set(settings_of(some)) == {"retention.ms"}
@@ -53,14 +53,14 @@ def test_only_the_keys_asked_for_are_told(raw, topic):
 
 
 @pytest.mark.parametrize("keys", [None, ()])
-def test_no_keys_are_all_of_them_as_in_kafka(raw, topic, keys):
+def test_null_or_empty_key_list_returns_all_keys(raw, topic, keys):
     of_topic, of_broker = describe(raw, (TOPIC, topic.name, keys), (BROKER, "1", keys))
 
     assert set(settings_of(of_topic)) == {key.name for key in TOPIC_CONFIG_KEYS}
     assert set(settings_of(of_broker)) == {key.name for key in BROKER_CONFIG_KEYS}
 
 
-def test_a_key_of_the_broker_is_told_by_the_name_it_is_asked_for(raw):
+def test_broker_key_is_returned_under_the_requested_alias(raw):
     (result,) = describe(raw, (BROKER, "1", ("log.retention.ms", "retention.ms", "node.id", "no.such.key")))
 
     assert {name: entry.value for name, entry in settings_of(result).items()} == {
@@ -70,7 +70,7 @@ def test_a_key_of_the_broker_is_told_by_the_name_it_is_asked_for(raw):
     }
 
 
-def test_only_keys_that_take_a_restart_are_read_only(raw, topic):
+def test_only_keys_that_need_a_restart_are_read_only(raw, topic):
     of_topic, of_broker = describe(raw, (TOPIC, topic.name), (BROKER, "1"))
 
     assert not any(entry.read_only for entry in settings_of(of_topic).values())
@@ -79,7 +79,7 @@ def test_only_keys_that_take_a_restart_are_read_only(raw, topic):
     }
 
 
-def test_synonyms_and_documentation_are_told_on_demand(raw):
+def test_synonyms_and_documentation_are_returned_on_request(raw):
     topic = raw.create_topic(retention_ms=1234)
 
     (plain,) = describe(raw, (TOPIC, topic.name))
@@ -96,15 +96,15 @@ def test_synonyms_and_documentation_are_told_on_demand(raw):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_the_settings_of_the_broker_are_told_under_its_id(raw, version):
+def test_broker_config_is_returned_under_its_node_id(raw, version):
     of_this_one, of_all = describe(raw, (BROKER, "1"), (BROKER, ""), version=version)
 
     assert settings_of(of_this_one)["flush.mode"].value == "commit"
     assert settings_of(of_all) == {}, "nothing was set for all brokers"
 
 
-def test_each_resource_is_answered_for_itself(raw, topic):
-    """B053 (nisshi, compatibility findings): DescribeConfigs answered with no results."""
+def test_each_resource_gets_its_own_result(raw, topic):
+    """nisshi's compatibility findings: the DescribeConfigs response had no results."""
     results = describe(
         raw,
         (TOPIC, "no-such-topic"),

@@ -1,4 +1,4 @@
-"""DescribeLogDirs and DescribeProducers: how large the logs are, and who writes to them."""
+"""DescribeLogDirs and DescribeProducers: partition sizes and active producers."""
 
 import shutil
 
@@ -32,7 +32,7 @@ def log_dirs(raw, asked, version=4):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_a_partition_is_as_large_as_what_was_committed_of_it(raw, version):
+def test_partition_size_equals_its_committed_bytes(raw, version):
     topic = raw.create_topic(partitions=3, segment_bytes=2 * len(BATCH))
     for count in range(3):
         raw.produce(topic, BATCH, partition=0)
@@ -44,7 +44,7 @@ def test_a_partition_is_as_large_as_what_was_committed_of_it(raw, version):
     assert (directory.error_code, directory.log_dir, directory.is_cordoned) == (0, "memory", False)
 
 
-def test_null_is_all_partitions_and_an_empty_list_none(raw, topic):
+def test_null_means_all_partitions_and_an_empty_list_means_none(raw, topic):
     _, of_all = log_dirs(raw, None)
     _, of_none = log_dirs(raw, [])
 
@@ -52,13 +52,13 @@ def test_null_is_all_partitions_and_an_empty_list_none(raw, topic):
     assert of_none == {}
 
 
-def test_what_is_unknown_is_left_out(raw, topic):
+def test_unknown_topics_and_partitions_are_omitted(raw, topic):
     _, sizes = log_dirs(raw, [(topic.name, (-1, 0, 1, 0)), ("no-such-topic", (0,))])
 
     assert list(sizes) == [(topic.name, 0)]
 
 
-def test_a_directory_on_a_disk_is_told_with_the_bytes_of_the_disk_and_what_is_not_open_is_opened(tmp_path):
+def test_log_dir_reports_disk_space_and_the_sizes_of_unopened_partitions(tmp_path):
     with Broker(data_dir=tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic(partitions=2)
@@ -89,7 +89,7 @@ def new_producer(raw):
     return raw.ask(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1_000), 4).producer_id
 
 
-def test_producers_are_shown_with_their_epoch_and_their_last_sequence(raw):
+def test_producers_are_listed_with_their_epoch_and_last_sequence(raw):
     topic = raw.create_topic(partitions=2)
     one, two = new_producer(raw), new_producer(raw)
     raw.produce(topic, sequenced(two, 0, b"a", b"b", epoch=3, timestamp_ms=1_700_000_000_000))
@@ -108,7 +108,7 @@ def test_producers_are_shown_with_their_epoch_and_their_last_sequence(raw):
     assert {part.error_code for part in found.values()} == {0}
 
 
-def test_what_is_unknown_has_no_producers(raw, topic):
+def test_describe_producers_rejects_unknown_topics_and_partitions(raw, topic):
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     errors = [
@@ -119,7 +119,7 @@ def test_what_is_unknown_has_no_producers(raw, topic):
     assert errors == [unknown, unknown, unknown, ErrorCode.INVALID_TOPIC_EXCEPTION]
 
 
-def test_producers_are_remembered_over_a_restart():
+def test_producers_survive_a_restart():
     with Broker() as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()

@@ -1,4 +1,4 @@
-"""DescribeTopicPartitions (KIP-966): the order, the pages, and the cursors between them."""
+"""DescribeTopicPartitions (KIP-966): ordering, pagination and cursors."""
 
 import uuid
 
@@ -19,7 +19,7 @@ NOWHERE = None
 
 @pytest.fixture
 def topics(raw):
-    """Three topics: a of three partitions, b of two, c of one."""
+    """Three topics: a with three partitions, b with two and c with one."""
     prefix = uuid.uuid4().hex
     return [
         raw.create_topic(f"{prefix}-{letter}", partitions=count) for letter, count in (("b", 2), ("a", 3), ("c", 1))
@@ -36,7 +36,7 @@ def ask(raw, names, *, limit=2_000, cursor=NOWHERE):
 
 
 def page(raw, names, **fields):
-    """([(last letters of the name, partitions)], cursor)."""
+    """Return one page as ([(last letter of the topic, partitions)], cursor)."""
     answer = ask(raw, names, **fields)
     cursor = answer.next_cursor
     return (
@@ -49,7 +49,7 @@ def names_of(topics):
     return [topic.name for topic in topics]
 
 
-def test_topics_are_described_in_the_order_of_their_names(raw, topics):
+def test_topics_are_sorted_by_name(raw, topics):
     answer = ask(raw, names_of(topics))
 
     assert [topic.name[-1] for topic in answer.topics] == ["a", "b", "c"]
@@ -79,12 +79,12 @@ def test_topics_are_described_in_the_order_of_their_names(raw, topics):
         (6, [("a", [0, 1, 2]), ("b", [0, 1]), ("c", [0])], None),
     ],
 )
-def test_a_page_ends_at_the_limit_and_says_where_the_next_one_begins(raw, topics, limit, described, cursor):
+def test_page_ends_at_the_limit_with_a_cursor_to_the_next(raw, topics, limit, described, cursor):
     assert page(raw, names_of(topics), limit=limit) == (described, cursor)
 
 
 @pytest.mark.parametrize("limit", range(1, 7))
-def test_who_follows_the_cursors_sees_each_partition_once(raw, topics, limit):
+def test_following_the_cursors_returns_each_partition_once(raw, topics, limit):
     seen, cursor, names = [], NOWHERE, [*names_of(topics), "zzz-unknown"]
 
     for _ in range(10):
@@ -98,14 +98,14 @@ def test_who_follows_the_cursors_sees_each_partition_once(raw, topics, limit):
     assert seen == [("a", 0), ("a", 1), ("a", 2), ("b", 0), ("b", 1), ("c", 0)]
 
 
-def test_no_topics_means_all_of_them(raw, topics):
+def test_empty_topic_list_means_all_topics(raw, topics):
     described = names_of(ask(raw, []).topics)
 
     assert described == sorted(described)
     assert set(names_of(topics)) <= set(described)
 
 
-def test_a_cursor_of_a_topic_that_is_gone_goes_on_with_the_next_one(raw, topics):
+def test_cursor_at_a_missing_topic_continues_with_the_next_topic(raw, topics):
     prefix = topics[0].name[:-1]
 
     answer = ask(raw, [], limit=1, cursor=(f"{prefix}aa", 7))
@@ -113,11 +113,11 @@ def test_a_cursor_of_a_topic_that_is_gone_goes_on_with_the_next_one(raw, topics)
     assert [(topic.name, topic.partitions[0].partition_index) for topic in answer.topics] == [(f"{prefix}b", 0)]
 
 
-def test_a_cursor_behind_the_partitions_of_its_topic_goes_on_with_the_next_one(raw, topics):
+def test_cursor_past_the_last_partition_continues_with_the_next_topic(raw, topics):
     assert page(raw, names_of(topics), cursor=(topics[1].name, 9)) == ([("a", []), ("b", [0, 1]), ("c", [0])], None)
 
 
-def test_unknown_topics_and_impossible_names_are_told_in_their_place(raw, topics):
+def test_unknown_and_invalid_topics_get_errors_in_sorted_position(raw, topics):
     _, a, c = topics
 
     answer = ask(raw, [c.name, f"{a.name}-unknown", "in/valid", a.name])
@@ -133,12 +133,12 @@ def test_unknown_topics_and_impossible_names_are_told_in_their_place(raw, topics
     assert all(topic.topic_id == ZERO_UUID for topic in answer.topics if topic.error_code)
 
 
-def test_a_topic_that_is_named_twice_is_described_once(raw, topics):
+def test_duplicate_topic_is_described_once(raw, topics):
     assert page(raw, [topics[2].name] * 2) == ([("c", [0])], None)
 
 
 @pytest.mark.parametrize(("cursor", "names"), [(("not-asked-for", 0), 2), ((None, -1), 2), (("any", -1), 0)])
-def test_a_cursor_that_cannot_be_is_refused(raw, topics, cursor, names):
+def test_invalid_cursor_is_rejected(raw, topics, cursor, names):
     name, partition = cursor
     asked = names_of(topics)[:names]
 

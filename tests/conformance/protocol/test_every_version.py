@@ -1,6 +1,6 @@
-"""Every API that is served, in every version that is served: a valid request is answered in it, without error.
+"""A valid request succeeds in every served version of every API.
 
-`RawClient.receive` sees to it that the answer decodes as its version asks, to its last byte.
+`RawClient.receive` checks that the whole response decodes in that version, with no bytes left over.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ SERVED = [
 
 
 def errors_in(value, path="response"):
-    """Every error code in a response that is not 0, with where it stands."""
+    """Return every non-zero error code in a response, with its field path."""
     if isinstance(value, tuple):
         return [error for index, item in enumerate(value) for error in errors_in(item, f"{path}[{index}]")]
     if not isinstance(value, msgspec.Struct):
@@ -40,11 +40,11 @@ def test_every_served_api_has_a_valid_request():
 
 
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
-def test_a_valid_request_is_answered_in_its_version_without_error(raw, topic, api_key, version):
+def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
     prepare(raw, topic)
     response = raw.ask(VALID_REQUESTS[api_key](topic, version), version)
 
-    if (api_key, version) == (ApiKey.JOIN_GROUP, 4):  # as it must: there are no static members yet (KIP-394)
+    if (api_key, version) == (ApiKey.JOIN_GROUP, 4):  # required by KIP-394; version 4 has no static members
         assert response.error_code == ErrorCode.MEMBER_ID_REQUIRED
         return
     assert isinstance(response, APIS[api_key].response)
@@ -52,7 +52,7 @@ def test_a_valid_request_is_answered_in_its_version_without_error(raw, topic, ap
 
 
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
-def test_a_request_of_no_version_disturbs_the_next_one_on_its_connection(raw, topic, api_key, version):
+def test_request_does_not_disturb_the_next_one_on_its_connection(raw, topic, api_key, version):
     raw.send_all((VALID_REQUESTS[api_key](topic, version), version), (ApiVersionsRequest(), 0))
 
     raw.receive()

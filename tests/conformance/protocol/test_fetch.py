@@ -1,4 +1,4 @@
-"""Fetch: which bytes come back for which offset, within which limits, and which errors."""
+"""Fetch: the batches that are returned for an offset, size limits, and errors."""
 
 import uuid
 
@@ -17,7 +17,7 @@ BATCH = batch_of(b"0123456789", b"0123456789")
 
 @pytest.fixture
 def filled(raw, topic):
-    """A topic with three batches of two records, all of one size."""
+    """A topic with three equally sized batches of two records."""
     for _ in range(3):
         raw.produce(topic, BATCH)
     return topic
@@ -27,16 +27,16 @@ def error_of(data):
     return ErrorCode(data.error_code)
 
 
-# --- which batches ------------------------------------------------------------------------------------------------
+# --- returned batches -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("offset", range(6))
-def test_a_fetch_begins_with_the_whole_batch_that_holds_the_offset(raw, filled, offset):
+def test_fetch_starts_with_the_whole_batch_that_holds_the_offset(raw, filled, offset):
     assert base_offsets(raw.fetch(filled, offset).records) == [0, 2, 4][offset // 2 :]
 
 
 @pytest.mark.parametrize("codec", list(Compression), ids=[codec.name.lower() for codec in Compression])
-def test_a_compressed_batch_comes_back_whole_from_its_middle(raw, topic, codec):
+def test_fetch_from_the_middle_of_a_compressed_batch_returns_it_whole(raw, topic, codec):
     values = [b"value %d" % index for index in range(10)]
     raw.produce(topic, batch_of(*values, compression=codec))
 
@@ -46,7 +46,7 @@ def test_a_compressed_batch_comes_back_whole_from_its_middle(raw, topic, codec):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_every_version_tells_the_same(raw, filled, version):
+def test_every_version_returns_the_same_data(raw, filled, version):
     data = raw.fetch(filled, 3, version=version)
 
     assert base_offsets(data.records) == [2, 4]
@@ -55,26 +55,26 @@ def test_every_version_tells_the_same(raw, filled, version):
     assert data.preferred_read_replica == -1
 
 
-def test_at_the_end_of_the_log_there_is_nothing_and_no_error(raw, filled):
+def test_fetch_at_the_log_end_returns_no_records_and_no_error(raw, filled):
     data = raw.fetch(filled, 6)
 
     assert (error_of(data), bytes(data.records), data.high_watermark) == (ErrorCode.NONE, b"", 6)
 
 
 @pytest.mark.parametrize("offset", [7, 2**62, -1, -5])
-def test_beyond_either_end_of_the_log_the_offset_is_out_of_range(raw, filled, offset):
+def test_offset_beyond_either_end_is_out_of_range(raw, filled, offset):
     data = raw.fetch(filled, offset, max_wait_ms=60_000)
 
     assert (error_of(data), bytes(data.records)) == (ErrorCode.OFFSET_OUT_OF_RANGE, b"")
     assert (data.high_watermark, data.last_stable_offset, data.log_start_offset) == (-1, -1, -1)
 
 
-def test_an_empty_log_has_nothing_at_0_and_nothing_behind_it(raw, topic):
+def test_empty_log_accepts_only_offset_0(raw, topic):
     assert error_of(raw.fetch(topic, 0)) == ErrorCode.NONE
     assert error_of(raw.fetch(topic, 1)) == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-def test_a_log_of_many_segments_is_read_over_its_seams(raw):
+def test_fetches_continue_across_segment_boundaries(raw):
     topic = raw.create_topic(segment_bytes=len(BATCH))
     for _ in range(4):
         raw.produce(topic, BATCH)
@@ -107,7 +107,7 @@ def test_a_log_of_many_segments_is_read_over_its_seams(raw):
         (3 * len(BATCH) + 1, 3),
     ],
 )
-def test_the_first_batch_comes_whole_and_further_ones_while_they_fit(raw, filled, limit, bytes_max, batches):
+def test_first_batch_is_always_returned_and_others_only_if_they_fit(raw, filled, limit, bytes_max, batches):
     data = raw.fetch(filled, 0, **{limit: bytes_max})
 
     assert base_offsets(data.records) == [0, 2, 4][:batches]
@@ -126,7 +126,7 @@ def fetch_partitions(raw, topic, partitions, *, max_bytes, partition_max_bytes=2
     return {data.partition_index: base_offsets(data.records) for data in of_topic.partitions}
 
 
-def test_the_limit_is_for_all_partitions_together_and_only_the_first_may_exceed_it(raw):
+def test_max_bytes_spans_all_partitions_and_only_the_first_batch_exceeds_it(raw):
     topic = raw.create_topic(partitions=3)
     for index in range(3):
         raw.produce(topic, BATCH, partition=index)
@@ -138,7 +138,7 @@ def test_the_limit_is_for_all_partitions_together_and_only_the_first_may_exceed_
     assert fetch_partitions(raw, topic, (0, 1, 2), max_bytes=3 * size) == {0: [0], 1: [0], 2: [0]}
 
 
-def test_an_empty_partition_in_front_does_not_use_up_the_batch_that_may_exceed(raw):
+def test_first_non_empty_partition_may_exceed_max_bytes(raw):
     topic = raw.create_topic(partitions=2)
     raw.produce(topic, BATCH, partition=1)
 
@@ -149,11 +149,11 @@ def test_an_empty_partition_in_front_does_not_use_up_the_batch_that_may_exceed(r
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_aborted_transactions_are_null_for_a_reader_of_everything(raw, filled, version):
+def test_read_uncommitted_gets_null_aborted_transactions(raw, filled, version):
     assert raw.fetch(filled, 0, version=version).aborted_transactions is None
 
 
-def test_a_reader_of_what_is_committed_is_given_a_list(raw, filled):
+def test_read_committed_gets_a_list_of_aborted_transactions(raw, filled):
     data = raw.fetch(filled, 0, isolation_level=READ_COMMITTED)
 
     assert data.aborted_transactions == ()
@@ -163,7 +163,7 @@ def test_a_reader_of_what_is_committed_is_given_a_list(raw, filled):
 # --- errors -------------------------------------------------------------------------------------------------------
 
 
-def test_unknown_topics_and_partitions_are_refused_one_by_one_behind_what_was_read(raw, filled):
+def test_unknown_partitions_get_their_own_errors_after_the_known_ones(raw, filled):
     wanted = (
         FetchTopic(topic="no-such-topic", partitions=(FetchPartition(partition=0, partition_max_bytes=1_000),)),
         FetchTopic(
@@ -187,7 +187,7 @@ def test_unknown_topics_and_partitions_are_refused_one_by_one_behind_what_was_re
 
 
 @pytest.mark.parametrize("version", [version for version in EVERY_VERSION if version >= BY_ID])
-def test_a_topic_is_found_by_its_id_and_an_unknown_id_is_refused_as_such(raw, filled, version):
+def test_fetch_by_id_finds_the_topic_or_returns_unknown_topic_id(raw, filled, version):
     known = raw.fetch(Topic("", filled.topic_id), 0, version=version)
     unknown = raw.fetch(Topic(filled.name, uuid.uuid4()), 0, version=version)
 
@@ -200,7 +200,7 @@ def leader_epoch(raw, topic):
     return described.partitions[0].leader_epoch
 
 
-def test_a_reader_that_knows_a_later_leader_must_wait_for_us_to_know_it_too(raw, filled):
+def test_newer_leader_epoch_returns_unknown_leader_epoch(raw, filled):
     epoch = leader_epoch(raw, filled)
 
     errors = [error_of(raw.fetch(filled, 0, leader_epoch=known)) for known in (-1, epoch, epoch + 1)]
@@ -208,7 +208,7 @@ def test_a_reader_that_knows_a_later_leader_must_wait_for_us_to_know_it_too(raw,
     assert errors == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.UNKNOWN_LEADER_EPOCH]
 
 
-def test_of_a_partition_that_is_named_twice_the_last_counts(raw, filled):
+def test_duplicate_partition_uses_the_last_entry(raw, filled):
     parts = tuple(FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1_000) for offset in (0, 4))
     request = FetchRequest(min_bytes=1, topics=(FetchTopic(topic=filled.name, partitions=parts),))
 
@@ -223,7 +223,7 @@ def test_of_a_partition_that_is_named_twice_the_last_counts(raw, filled):
 @pytest.mark.parametrize(
     ("version", "replica"), [(14, {"replica_id": 5}), (15, {"replica_state": ReplicaState(replica_id=5)})]
 )
-def test_no_other_broker_is_a_replica(raw, filled, version, replica):
+def test_replica_fetch_is_rejected(raw, filled, version, replica):
     epoch = leader_epoch(raw, filled)
     errors = []
     for known in (-1, epoch):

@@ -1,4 +1,4 @@
-"""Fetch under both isolation levels (KIP-98): what is withheld, which aborted transactions are named, who is woken."""
+"""Fetch at both isolation levels (KIP-98): withheld records, the aborted transaction list, and long polling."""
 
 import itertools
 
@@ -19,7 +19,7 @@ from tests.support.raw_client import (
 from tests.support.transactions import BrokerWriter
 from tests.support.watching import RequestCount
 
-LONG_MS = 60_000  # longer than a client waits for an answer: a fetch that is not woken fails its test
+LONG_MS = 60_000  # exceeds the client's timeout, so a fetch that is not woken fails the test
 MARKER_BYTES = 78
 
 
@@ -30,14 +30,14 @@ def writer(broker, topic):
 
 @pytest.fixture
 def fetch(raw, topic):
-    """A fetch of read_committed that does not wait."""
+    """Return a function that sends a read_committed fetch without waiting for data."""
     return lambda offset, **fields: raw.fetch(topic, offset, isolation_level=COMMITTED, **fields)
 
 
-# --- what is withheld ---------------------------------------------------------------------------------------------
+# --- withheld records -----------------------------------------------------------------------------------------------
 
 
-def test_a_committed_reader_gets_nothing_from_the_first_open_transaction_on(fetch, writer):
+def test_read_committed_stops_at_the_first_open_transaction(fetch, writer):
     writer.plain(b"a")
     writer.write(1, b"b")
     writer.plain(b"c")
@@ -52,7 +52,7 @@ def test_a_committed_reader_gets_nothing_from_the_first_open_transaction_on(fetc
         assert (fetch(offset).error_code, len(fetch(offset).records)) == (0, 0)
 
 
-def test_an_uncommitted_reader_gets_everything_at_once(raw, topic, writer):
+def test_read_uncommitted_returns_open_transactions(raw, topic, writer):
     writer.write(1, b"a")
     writer.plain(b"b")
 
@@ -62,7 +62,7 @@ def test_an_uncommitted_reader_gets_everything_at_once(raw, topic, writer):
     assert (data.last_stable_offset, data.high_watermark) == (0, 2)
 
 
-def test_what_is_decided_is_given_up_to_the_next_open_transaction(fetch, writer):
+def test_ending_a_transaction_reveals_records_up_to_the_next_open_one(fetch, writer):
     writer.write(1, b"a")
     writer.write(2, b"b")
     writer.write(1, b"c")
@@ -75,7 +75,7 @@ def test_what_is_decided_is_given_up_to_the_next_open_transaction(fetch, writer)
     assert values(seen_in(fetch(0), 0)) == [b"a", b"c"]
 
 
-def test_the_offset_that_is_stable_never_goes_back(raw, topic, writer, fetch):
+def test_last_stable_offset_never_decreases(raw, topic, writer, fetch):
     seen = []
     steps = [
         lambda: writer.write(1, b"a"),
@@ -104,7 +104,7 @@ def test_the_offset_that_is_stable_never_goes_back(raw, topic, writer, fetch):
 
 
 @pytest.mark.parametrize("version", [4, 11, 12, 18])
-def test_the_list_is_null_for_an_uncommitted_reader_and_never_for_a_committed_one(raw, topic, writer, version):
+def test_aborted_list_is_null_only_for_read_uncommitted(raw, topic, writer, version):
     assert raw.fetch(topic, 0, version=version, isolation_level=COMMITTED).aborted_transactions == ()
     writer.write(1, b"a")
     writer.abort(1)
@@ -114,8 +114,8 @@ def test_the_list_is_null_for_an_uncommitted_reader_and_never_for_a_committed_on
     assert aborted_of(raw.fetch(topic, 2, version=version, isolation_level=COMMITTED)) == []
 
 
-def test_it_is_complete_from_every_offset_and_in_the_order_of_beginnings(fetch, writer):
-    """1 and 2 overlap, the one that began later ends first; 3 commits, 1 aborts once more."""
+def test_aborted_list_is_complete_from_every_offset_and_sorted_by_first_offset(fetch, writer):
+    """Producers 1 and 2 overlap, and 2 starts later but aborts first. Then 3 commits, and 1 aborts again."""
     writer.write(1, b"0")
     writer.write(2, b"1")
     writer.write(3, b"2")
@@ -132,7 +132,7 @@ def test_it_is_complete_from_every_offset_and_in_the_order_of_beginnings(fetch, 
     assert named[6:] == [[(1, 7)]] * 3 + [[]]
 
 
-def test_it_names_none_that_begins_behind_the_batches_of_the_answer(fetch, writer):
+def test_aborted_list_omits_transactions_that_start_after_the_returned_batches(fetch, writer):
     batch = len(batch_of(b"0"))
     for number in range(5):
         writer.write(number, b"%d" % number)
@@ -147,8 +147,8 @@ def test_it_names_none_that_begins_behind_the_batches_of_the_answer(fetch, write
     assert aborted_of(fetch(3, partition_max_bytes=batch * 2)) == [(number, number) for number in range(5)]
 
 
-def test_an_answer_without_batches_names_none(broker, raw, topic, writer):
-    """The second partition finds no room in the answer."""
+def test_aborted_list_is_empty_if_no_batch_is_returned(broker, raw, topic, writer):
+    """The second partition's batches do not fit in the response."""
     other = raw.create_topic()
     of_other = BrokerWriter(broker, other.name)
     writer.plain(b"a")
@@ -172,7 +172,7 @@ def test_an_answer_without_batches_names_none(broker, raw, topic, writer):
     assert (aborted_of(first.partitions[0]), aborted_of(second.partitions[0])) == ([], [])
 
 
-def test_it_is_the_same_from_segments_and_after_a_restart(tmp_path):
+def test_aborted_list_spans_segments_and_survives_a_restart(tmp_path):
     with Broker(tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic(segment_bytes=700)
@@ -196,7 +196,7 @@ def test_it_is_the_same_from_segments_and_after_a_restart(tmp_path):
 
 @pytest.mark.parametrize("partition_max_bytes", [1, 100, 200, 300, 1_000, 100_000])
 @pytest.mark.parametrize("version", [4, 18])
-def test_whatever_fits_an_answer_a_reader_sees_the_same_records(raw, topic, writer, partition_max_bytes, version):
+def test_read_committed_sees_the_same_records_at_any_size_limit(raw, topic, writer, partition_max_bytes, version):
     committed = []
     for number in range(12):
         producer_id = number % 3
@@ -212,12 +212,12 @@ def test_whatever_fits_an_answer_a_reader_sees_the_same_records(raw, topic, writ
         assert seen == [each for each in committed if each[0] >= start]
 
 
-# --- waiting ------------------------------------------------------------------------------------------------------
+# --- long polling ---------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def wait(broker, connect, topic):
-    """Sends a fetch that waits, and returns its connection once it does."""
+    """Return a function that sends a long-polling fetch and returns its connection once the fetch is waiting."""
 
     def send(offset, **fields):
         reader, count = connect(), RequestCount(broker, "Fetch")
@@ -232,7 +232,7 @@ def wait(broker, connect, topic):
 @pytest.fixture
 def still_waits(broker):
     def look(reader):
-        broker.metrics()  # a turn of the loop, in which an answer would have left
+        broker.metrics()  # runs the event loop once, so a ready response would be sent
         return not reader.has_answer()
 
     return look
@@ -244,7 +244,7 @@ def the_partition(response):
     return data
 
 
-def test_records_behind_an_open_transaction_do_not_wake_a_committed_reader_and_its_end_does(wait, still_waits, writer):
+def test_read_committed_is_woken_by_the_commit_not_by_unstable_records(wait, still_waits, writer):
     writer.write(1, b"a")
     reader = wait(0, isolation_level=COMMITTED)
 
@@ -259,7 +259,7 @@ def test_records_behind_an_open_transaction_do_not_wake_a_committed_reader_and_i
     assert (data.last_stable_offset, data.high_watermark) == (5, 5)
 
 
-def test_the_same_records_wake_an_uncommitted_reader(wait, writer):
+def test_read_uncommitted_is_woken_by_unstable_records(wait, writer):
     writer.write(1, b"a")
     reader = wait(1, isolation_level=UNCOMMITTED)
 
@@ -268,7 +268,7 @@ def test_the_same_records_wake_an_uncommitted_reader(wait, writer):
     assert offsets_and_values(the_partition(reader.receive()).records) == [(1, b"b")]
 
 
-def test_an_abort_wakes_a_committed_reader_too_and_is_named_in_its_answer(wait, writer):
+def test_read_committed_is_woken_by_an_abort_and_gets_it_in_the_list(wait, writer):
     writer.write(1, b"a")
     reader = wait(0, isolation_level=COMMITTED)
 
@@ -278,7 +278,7 @@ def test_an_abort_wakes_a_committed_reader_too_and_is_named_in_its_answer(wait, 
     assert (base_offsets(data.records), aborted_of(data)) == ([0, 1], [(1, 0)])
 
 
-def test_a_committed_reader_without_transactions_is_woken_by_records(wait, writer):
+def test_read_committed_is_woken_by_records_if_no_transaction_is_open(wait, writer):
     reader = wait(0, isolation_level=COMMITTED)
 
     writer.plain(b"a")
@@ -286,7 +286,7 @@ def test_a_committed_reader_without_transactions_is_woken_by_records(wait, write
     assert base_offsets(the_partition(reader.receive()).records) == [0]
 
 
-def test_bytes_count_once_they_are_stable(wait, still_waits, writer):
+def test_min_bytes_counts_only_stable_records(wait, still_waits, writer):
     batch = len(batch_of(b"a"))
     writer.write(1, b"a")
     reader = wait(0, isolation_level=COMMITTED, min_bytes=2 * batch + MARKER_BYTES + 1)
@@ -299,8 +299,8 @@ def test_bytes_count_once_they_are_stable(wait, still_waits, writer):
     assert base_offsets(the_partition(reader.receive()).records) == [0, 1, 2, 3]
 
 
-def test_a_reader_behind_what_is_stable_is_not_woken_before_that_reaches_it(wait, still_waits, writer):
-    """It has read further before, uncommitted."""
+def test_fetch_past_the_last_stable_offset_waits_until_that_catches_up(wait, still_waits, writer):
+    """The consumer has read this far with read_uncommitted."""
     writer.write(1, b"a")
     writer.write(2, b"b")
     reader = wait(2, isolation_level=COMMITTED)
@@ -312,7 +312,7 @@ def test_a_reader_behind_what_is_stable_is_not_woken_before_that_reaches_it(wait
     assert base_offsets(the_partition(reader.receive()).records) == [2, 3]
 
 
-def test_a_reader_whose_time_is_over_is_told_where_things_stand(raw, topic, writer):
+def test_timed_out_fetch_returns_the_current_offsets(raw, topic, writer):
     writer.write(1, b"a")
 
     data = raw.fetch(topic, 0, isolation_level=COMMITTED, max_wait_ms=20)
@@ -325,7 +325,7 @@ def test_a_reader_whose_time_is_over_is_told_where_things_stand(raw, topic, writ
 
 @pytest.fixture
 def in_session(raw, topic):
-    """Fetches in one session: what each answer tells of the partition; None where it leaves it out."""
+    """Return a function that fetches in one session and returns the partition's data, or None if it is omitted."""
     epochs, session_ids = itertools.count(), [0]
 
     def fetch(offset=None):
@@ -347,7 +347,7 @@ def in_session(raw, topic):
     return fetch
 
 
-def test_a_session_tells_what_becomes_stable_and_what_is_new_behind_it(in_session, writer):
+def test_session_reports_changes_of_high_watermark_and_last_stable_offset(in_session, writer):
     assert in_session(0) is not None
     assert in_session() is None
 
@@ -362,8 +362,8 @@ def test_a_session_tells_what_becomes_stable_and_what_is_new_behind_it(in_sessio
     assert in_session(2) is None
 
 
-def test_a_session_tells_that_what_is_stable_has_moved_without_a_record(in_session, raw, topic, writer):
-    """The records that were undecided are deleted: the log begins behind them, and what is stable with it."""
+def test_session_reports_a_last_stable_offset_moved_by_delete_records(in_session, raw, topic, writer):
+    """Deleting the open transaction's records moves the log start, and the last stable offset with it."""
     writer.write(1, b"a")
     told = in_session(0)
     assert (told.high_watermark, told.last_stable_offset) == (1, 0)

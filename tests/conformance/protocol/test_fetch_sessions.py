@@ -1,4 +1,4 @@
-"""Fetch sessions (KIP-227): what is remembered, what is left out, and how a session ends."""
+"""Fetch sessions (KIP-227): cached partitions, incremental responses, and how a session ends."""
 
 import itertools
 import uuid
@@ -18,7 +18,7 @@ NO_SESSION = 0
 
 
 class Reader:
-    """A client with a session: it counts the epochs, and remembers nothing else."""
+    """A client that tracks only its session id and epoch."""
 
     def __init__(self, raw, version=BY_ID):
         self.raw = raw
@@ -27,7 +27,7 @@ class Reader:
         self.epochs = itertools.count()
 
     def send(self, *asked, forgotten=(), epoch=None, max_wait_ms=0, max_bytes=2**31 - 1):
-        """`asked`: (topic, partition, offset) or with the leader epoch behind; `forgotten`: (topic, partition)."""
+        """Send a fetch for `(topic, partition, offset[, leader epoch])` tuples, and forget `(topic, partition)`s."""
         topics = tuple(
             FetchTopic(
                 topic=topic.name,
@@ -58,7 +58,7 @@ class Reader:
         self.raw.send(request, self.version)
 
     def receive(self):
-        """(error, {(topic, partition): (error, batches)}) of an answer."""
+        """Return a response as (error, {(topic, partition): (error, base offsets)})."""
         response = self.raw.receive()
         if response.session_id:
             self.session_id = response.session_id
@@ -94,10 +94,10 @@ def topic(raw):
 OK = ErrorCode.NONE
 
 
-# --- opening and going on -----------------------------------------------------------------------------------------
+# --- opening and continuing -----------------------------------------------------------------------------------------
 
 
-def test_a_full_request_opens_a_session_and_the_next_one_is_told_only_what_is_new(reader, raw, topic):
+def test_full_fetch_opens_a_session_and_later_ones_return_only_changes(reader, raw, topic):
     raw.produce(topic, BATCH, partition=0)
     at_first = reader.fetch((topic, 0, 0), (topic, 1, 0))
     assert reader.is_in_session
@@ -112,14 +112,14 @@ def test_a_full_request_opens_a_session_and_the_next_one_is_told_only_what_is_ne
     assert reader.is_in_session
 
 
-def test_records_that_the_reader_has_not_gone_past_are_told_again(reader, raw, topic):
+def test_records_are_returned_again_until_the_fetch_offset_moves(reader, raw, topic):
     raw.produce(topic, BATCH)
     reader.fetch((topic, 0, 0))
 
     assert reader.fetch() == (OK, {reader.key(topic, 0): (OK, [0])})
 
 
-def test_an_incremental_request_waits_for_what_its_session_asks(reader, broker, connect, topic):
+def test_incremental_fetch_waits_on_the_partitions_of_its_session(reader, broker, connect, topic):
     count = RequestCount(broker, "Fetch")
     reader.fetch((topic, 0, 0), (topic, 1, 0))
     reader.send(max_wait_ms=LONG_MS)
@@ -131,7 +131,7 @@ def test_an_incremental_request_waits_for_what_its_session_asks(reader, broker, 
     assert reader.receive() == (OK, {reader.key(topic, 1): (OK, [0])})
 
 
-def test_a_moved_log_start_is_news_though_there_are_no_records(reader, raw, topic):
+def test_moved_log_start_is_reported_once_without_records(reader, raw, topic):
     raw.produce(topic, BATCH)
     reader.fetch((topic, 0, 1))
 
@@ -141,7 +141,7 @@ def test_a_moved_log_start_is_news_though_there_are_no_records(reader, raw, topi
     assert reader.fetch() == (OK, {})
 
 
-def test_a_forgotten_partition_is_not_read_any_more(reader, raw, topic):
+def test_forgotten_partition_is_no_longer_read(reader, raw, topic):
     reader.fetch((topic, 0, 0), (topic, 1, 0))
     for partition in range(2):
         raw.produce(topic, BATCH, partition=partition)
@@ -157,12 +157,12 @@ def test_partitions_can_be_added(reader, raw, topic):
     assert reader.fetch((topic, 2, 0)) == (OK, {reader.key(topic, 2): (OK, [0])})
 
 
-def test_each_partition_gets_its_turn_under_a_limit_of_bytes(reader, raw, topic):
+def test_partitions_take_turns_under_a_byte_limit(reader, raw, topic):
     reader.fetch(*((topic, index, 0) for index in range(3)))
     for partition in range(3):
         for _ in range(2):
             raw.produce(topic, BATCH, partition=partition)
-    reader.fetch(max_bytes=1)  # also tells the new ends of all three
+    reader.fetch(max_bytes=1)  # also reports the new high watermarks of all three
     served = []
 
     for _ in range(5):
@@ -172,7 +172,7 @@ def test_each_partition_gets_its_turn_under_a_limit_of_bytes(reader, raw, topic)
     assert served == [1, 2, 0, 1, 2]
 
 
-def test_a_session_goes_on_over_another_connection(reader, raw, connect, topic):
+def test_session_continues_on_another_connection(reader, raw, connect, topic):
     reader.fetch((topic, 0, 0))
     raw.produce(topic, BATCH)
 
@@ -181,10 +181,10 @@ def test_a_session_goes_on_over_another_connection(reader, raw, connect, topic):
     assert reader.fetch() == (OK, {reader.key(topic, 0): (OK, [0])})
 
 
-# --- refusals -----------------------------------------------------------------------------------------------------
+# --- rejected requests ----------------------------------------------------------------------------------------------
 
 
-def test_an_epoch_is_taken_once(reader, topic):
+def test_each_session_epoch_is_accepted_once_and_in_order(reader, topic):
     reader.fetch((topic, 0, 0))
 
     assert reader.fetch(epoch=2) == (ErrorCode.INVALID_FETCH_SESSION_EPOCH, {})
@@ -194,14 +194,14 @@ def test_an_epoch_is_taken_once(reader, topic):
 
 
 @pytest.mark.parametrize("epoch", [1, 5, -2])
-def test_an_unknown_session_is_refused(reader, topic, epoch):
+def test_unknown_session_is_rejected(reader, topic, epoch):
     for session_id in (0, 77, -1):
         reader.session_id = session_id
         assert reader.fetch((topic, 0, 0), epoch=epoch) == (ErrorCode.FETCH_SESSION_ID_NOT_FOUND, {})
 
 
 @pytest.mark.parametrize(("first", "then"), [(BY_NAME, BY_ID), (BY_ID, BY_NAME)])
-def test_names_and_ids_do_not_mix_in_a_session(raw, topic, first, then):
+def test_session_rejects_a_switch_between_topic_names_and_ids(raw, topic, first, then):
     reader = Reader(raw, first)
     reader.fetch((topic, 0, 0))
 
@@ -211,7 +211,7 @@ def test_names_and_ids_do_not_mix_in_a_session(raw, topic, first, then):
     assert reader.fetch(epoch=1) == (OK, {})
 
 
-def test_a_request_that_waits_is_refused_once_its_session_has_gone_on_without_it(reader, broker, connect, raw, topic):
+def test_waiting_fetch_is_rejected_once_its_session_has_moved_on(reader, broker, connect, raw, topic):
     count = RequestCount(broker, "Fetch")
     reader.fetch((topic, 0, 0))
     reader.send(max_wait_ms=LONG_MS)
@@ -226,11 +226,11 @@ def test_a_request_that_waits_is_refused_once_its_session_has_gone_on_without_it
     assert reader.receive() == (ErrorCode.INVALID_FETCH_SESSION_EPOCH, {})
 
 
-# --- ends ---------------------------------------------------------------------------------------------------------
+# --- closing a session ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("epoch", [-1, 0])
-def test_a_full_request_ends_the_session_it_names(reader, topic, epoch):
+def test_full_fetch_closes_the_session_that_it_names(reader, topic, epoch):
     reader.fetch((topic, 0, 0))
     old = reader.session_id
 
@@ -242,7 +242,7 @@ def test_a_full_request_ends_the_session_it_names(reader, topic, epoch):
     assert reader.fetch(epoch=1) == (ErrorCode.FETCH_SESSION_ID_NOT_FOUND, {})
 
 
-def test_a_session_ends_with_its_last_partition(reader, topic):
+def test_session_closes_when_its_last_partition_is_forgotten(reader, topic):
     reader.fetch((topic, 0, 0))
 
     assert reader.fetch(forgotten=[(topic, 0)]) == (OK, {})
@@ -251,7 +251,7 @@ def test_a_session_ends_with_its_last_partition(reader, topic):
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_before_version_7_there_are_no_sessions(raw, topic, version):
+def test_fetch_before_version_7_uses_no_session(raw, topic, version):
     raw.produce(topic, BATCH)
     part = FetchPartition(partition=0, partition_max_bytes=1_000)
     request = FetchRequest(min_bytes=1, topics=(FetchTopic(topic=topic.name, partitions=(part,)),))
@@ -261,7 +261,7 @@ def test_before_version_7_there_are_no_sessions(raw, topic, version):
     assert [base_offsets(answer.responses[0].partitions[0].records) for answer in answers] == [[0], [0]]
 
 
-def test_who_finds_no_room_is_answered_in_full_without_a_session():
+def test_full_session_cache_serves_without_a_session_until_a_slot_expires():
     with Broker(config={"in.memory": True, "fetch.session.slots.max": 1}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         first, second = Reader(raw), Reader(raw)
@@ -278,10 +278,10 @@ def test_who_finds_no_room_is_answered_in_full_without_a_session():
         assert broker.metrics()["exactlog_fetch_session_evictions"] == 1
 
 
-# --- errors of partitions -----------------------------------------------------------------------------------------
+# --- partition errors -----------------------------------------------------------------------------------------------
 
 
-def test_an_error_is_told_each_time_and_at_once(raw, topic):
+def test_partition_error_is_returned_immediately_and_on_every_fetch(raw, topic):
     reader = Reader(raw)
     unknown = Topic("", uuid.uuid4())
     reader.fetch((topic, 0, 0), (topic, 1, 99))
@@ -298,7 +298,7 @@ def delete(raw, topic):
     assert deleted.error_code == 0
 
 
-def test_a_topic_that_is_deleted_inside_a_session_is_unknown(reader, raw, topic):
+def test_topic_deleted_during_a_session_becomes_unknown(reader, raw, topic):
     reader.fetch((topic, 0, 0))
 
     delete(raw, topic)
@@ -307,7 +307,7 @@ def test_a_topic_that_is_deleted_inside_a_session_is_unknown(reader, raw, topic)
     assert [reader.fetch() for _ in range(2)] == [gone, gone]
 
 
-def test_a_session_of_names_finds_the_topic_that_was_created_anew(raw, topic):
+def test_session_by_name_finds_a_recreated_topic(raw, topic):
     reader = Reader(raw, BY_NAME)
     raw.produce(topic, BATCH)
     reader.fetch((topic, 0, 1))

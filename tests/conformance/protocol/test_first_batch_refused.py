@@ -1,4 +1,4 @@
-"""A producer's first batch in a partition is refused and the second is on its way: it does not overtake the first."""
+"""If a producer's first batch in a partition is rejected, its second batch must not overtake the retry."""
 
 import threading
 from contextlib import contextmanager
@@ -43,7 +43,7 @@ def slow_opening(faulty):
 
 @pytest.mark.parametrize("hindrance", [refusing_disk, slow_opening])
 @pytest.mark.parametrize(("is_transactional", "version"), [(False, 12), (True, 11), (True, 12)])
-def test_the_second_is_out_of_order_until_the_first_has_come_again(faulty, hindrance, is_transactional, version):
+def test_second_batch_is_out_of_order_until_the_first_is_retried(faulty, hindrance, is_transactional, version):
     raw = faulty.connect()
     topic = raw.create_topic("used", retention_ms=-1)
     raw.produce(topic, batch_of(b"of another"))
@@ -66,7 +66,7 @@ def test_the_second_is_out_of_order_until_the_first_has_come_again(faulty, hindr
     assert raw.list_offset(topic, -1).offset == 3
 
 
-def test_so_it_is_where_the_first_was_damaged_on_its_way(faulty):
+def test_second_batch_is_out_of_order_if_the_first_was_corrupt(faulty):
     raw = faulty.connect()
     topic = raw.create_topic("used")
     raw.produce(topic, batch_of(b"of another"))
@@ -78,7 +78,7 @@ def test_so_it_is_where_the_first_was_damaged_on_its_way(faulty):
     assert answers == [ErrorCode.CORRUPT_MESSAGE, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NO_ERROR, NO_ERROR]
 
 
-def test_a_producer_that_has_expired_goes_on_where_it_was(faulty):
+def test_expired_producer_may_continue_at_any_sequence(faulty):
     raw = faulty.connect()
     topic = raw.create_topic("used", retention_ms=-1)
     raw.produce(topic, sequenced(7, 0, b"v"))

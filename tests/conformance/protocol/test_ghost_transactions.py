@@ -1,8 +1,9 @@
-"""The ghost: A opens a transaction under T, writes "ghost" and vanishes; B initialises T, writes "real", commits.
+"""Zombie fencing: producer A leaves a transaction open, and producer B takes over its transactional id.
 
-Readers of committed records see "real" and nothing else, for ever; A, should it come back, is told 47 where it writes
-and 90 where it ends. Both seeds promise it (001: 使用 Epoch 检测僵尸生产者; 004: fenced by a new instance). Here by
-both versions of the protocol, by real clients, and with the broker killed by SIGKILL in every gap.
+A (the ghost) writes "ghost" and disappears. B initialises the same id, writes "real" and commits. A read_committed
+consumer only ever sees "real". If A returns, its writes fail with INVALID_PRODUCER_EPOCH (47) and its EndTxn with
+PRODUCER_FENCED (90). The tests use both transaction protocol versions and real clients, and kill the broker with
+SIGKILL between the steps.
 """
 
 import contextlib
@@ -35,7 +36,7 @@ PYTHON_CLIENTS = ("confluent-kafka", "kafka-python", "aiokafka")
 
 @pytest.fixture
 def serve(tmp_path):
-    """Starts a broker as a process of its own; it ends with the test."""
+    """Return a function that starts a broker process, which is stopped after the test."""
     with contextlib.ExitStack() as stack:
 
         def start(*, level=2):
@@ -45,11 +46,11 @@ def serve(tmp_path):
 
         yield start
     with warnings.catch_warnings(action="ignore", category=ResourceWarning):
-        gc.collect()  # kafka-python leaves the sockets open of connections that were refused
+        gc.collect()  # kafka-python leaks the sockets of refused connections
 
 
 class Story:
-    """One broker, killed in some of the gaps; and a connection to whichever there is now."""
+    """A broker that is killed between some of the steps, and a connection to its current process."""
 
     def __init__(self, served, deaths):
         self._served = served
@@ -81,7 +82,7 @@ LEVELS = [(FLOWS[0], 1), (FLOWS[0], 2), (FLOWS[1], 2)]
 @pytest.mark.parametrize(
     "deaths", [(), *[(gap,) for gap in GAPS], GAPS], ids=lambda gaps: ", ".join(gaps) or "no death"
 )
-def test_a_ghost_is_never_seen(serve, flow, level, deaths):
+def test_zombie_is_fenced_and_its_records_are_never_visible(serve, flow, level, deaths):
     story = Story(serve(level=level), deaths)
     topic = story.raw.create_topic("topic", partitions=2)
     ghost = open_producer(story.raw, T)
@@ -114,7 +115,7 @@ def test_a_ghost_is_never_seen(serve, flow, level, deaths):
 
 @contextlib.contextmanager
 def opened(name, address):
-    """A client, as the cases of the clients have it."""
+    """Open one of the conformance suite's clients, and close it afterwards."""
     with skip_without_peer():
         client = CLIENTS[name].open(address)
     try:
@@ -125,7 +126,7 @@ def opened(name, address):
 
 @contextlib.contextmanager
 def producing(client):
-    """A transactional producer under T; some do not like to end in the middle of something."""
+    """Open a transactional producer for `T`. Errors on close are ignored: some clients raise them mid-transaction."""
     producer = client.transactional(T)
     try:
         yield producer
@@ -135,14 +136,14 @@ def producing(client):
 
 
 def all_said(error):
-    """An error and what is behind it: confluent-kafka hides a fatal one behind that of whoever it interrupted."""
+    """Yield the messages of an error and its causes, because confluent-kafka hides a fatal error in the chain."""
     while error is not None:
         yield str(error)
         error = error.__cause__ or error.__context__
 
 
 def go_on(producer):
-    """As if nothing had happened."""
+    """Write and commit as if the producer had not been fenced."""
     producer.send("topic", 0, b"ghost again")
     producer.commit()
 
@@ -160,7 +161,7 @@ EACH_CLIENT = pytest.mark.parametrize(
 @pytest.mark.slow
 @EACH_CLIENT
 @pytest.mark.parametrize("is_killed", [False, True], ids=["the broker lives", "the broker is killed"])
-def test_a_ghost_of_a_real_client_is_fenced(serve, name, is_killed):
+def test_zombie_of_a_real_client_is_fenced(serve, name, is_killed):
     served = serve()
     with RawClient(served.port) as raw:
         raw.create_topic("topic")
@@ -201,8 +202,8 @@ sys.stdin.read()
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PYTHON_CLIENTS)
 @pytest.mark.parametrize("is_killed", [False, True], ids=["the broker lives", "the broker is killed"])
-def test_a_client_that_is_killed_leaves_a_ghost_that_is_never_seen(serve, name, is_killed):
-    """A is a process that dies by SIGKILL. What it could still send, had it lived, is sent in its name."""
+def test_records_of_a_killed_client_are_never_visible(serve, name, is_killed):
+    """A is a process that is killed with SIGKILL. The test then sends late requests with its producer id and epoch."""
     served = serve()
     with RawClient(served.port) as raw:
         topic = raw.create_topic("topic")
@@ -232,8 +233,7 @@ def test_a_client_that_is_killed_leaves_a_ghost_that_is_never_seen(serve, name, 
 
 @pytest.mark.slow
 @EACH_CLIENT
-def test_a_ghost_of_another_make_is_fenced_by_whoever_comes(serve, name):
-    """A speaks the bare protocol, B is a real client."""
+def test_raw_protocol_zombie_is_fenced_by_a_real_client(serve, name):
     served = serve()
     with RawClient(served.port) as raw:
         topic = raw.create_topic("topic")

@@ -1,4 +1,4 @@
-"""A coordinator that is about to stop, or that cannot write, says so at once: clients look for it again."""
+"""A group coordinator that is stopping or cannot write returns NOT_COORDINATOR immediately, so that clients retry."""
 
 import threading
 
@@ -33,8 +33,8 @@ def resign(broker):
     broker._call(work)
 
 
-def test_every_request_to_a_coordinator_that_has_resigned_is_told_at_once(broker, clients):
-    """B094 (aiokafka #1135, #1151): the coordinator was not looked up again. B090: silence where it was away."""
+def test_resigned_coordinator_returns_not_coordinator(broker, clients):
+    """aiokafka #1135, #1151: the coordinator was not looked up again. An unavailable one must not stay silent."""
     raw, other = clients
     topic = raw.create_topic()
     member = Member(raw, "readers")
@@ -50,8 +50,8 @@ def test_every_request_to_a_coordinator_that_has_resigned_is_told_at_once(broker
 
 
 @pytest.mark.parametrize("ends", ["resign", "stop"])
-def test_who_waits_for_a_group_is_told_when_the_coordinator_goes(broker, clients, ends):
-    """B090 (librdkafka #5511, #3013, #3348, #4420): calls hung while the coordinator was away."""
+def test_waiting_join_gets_not_coordinator_when_the_coordinator_stops(broker, clients, ends):
+    """librdkafka #5511, #3013, #3348, #4420: calls hung while the coordinator was unavailable."""
     raw, other = clients
     first, second = Member(raw, "readers"), Member(other, "readers")
     form_group(first)
@@ -64,13 +64,13 @@ def test_who_waits_for_a_group_is_told_when_the_coordinator_goes(broker, clients
     going.join()
 
 
-def test_a_commit_that_the_disk_refuses_is_not_answered_as_done_and_the_group_goes_on(tmp_path):
+def test_offset_commit_fails_on_a_full_disk_and_the_group_continues(tmp_path):
     with Broker(tmp_path) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         member = Member(raw, "readers")
         form_group(member)
         assert member.commit(topic, 1) is ErrorCode.NONE
-        wait_published(broker)  # else the refusal may be that of its version, which nobody waits for
+        wait_published(broker)  # otherwise the fault may hit the background publication of its version
         with faults.armed("storage.round.before_write", OSError(28, "No space left on device")):
             assert member.commit(topic, 2) is AWAY
         assert fetch_offset(raw, "readers", topic).committed_offset == 1
@@ -79,8 +79,8 @@ def test_a_commit_that_the_disk_refuses_is_not_answered_as_done_and_the_group_go
         assert fetch_offset(raw, "readers", topic).committed_offset == 3
 
 
-def test_topics_and_groups_are_all_there_with_the_first_answer_after_a_start(tmp_path):
-    """B082 (librdkafka 1.8 to 2.3, #4438): a topic that was missing from one Metadata answer lost records."""
+def test_first_response_after_a_restart_has_all_topics_and_groups(tmp_path):
+    """librdkafka #4438 (1.8 to 2.3): records were lost when a topic was missing from one Metadata response."""
     with Broker(tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topics = [raw.create_topic(partitions=3) for _ in range(5)]

@@ -1,4 +1,4 @@
-"""JoinGroup, SyncGroup, Heartbeat and LeaveGroup as every version of them says it, and a group's whole life."""
+"""JoinGroup, SyncGroup, Heartbeat and LeaveGroup in every version, and the lifecycle of a group."""
 
 import itertools
 
@@ -28,7 +28,7 @@ def group_id():
 
 @pytest.fixture
 def member(connect, group_id):
-    """Makes members of one group."""
+    """Return a function that creates members of one group."""
     return lambda **fields: Member(connect(), group_id, **fields)
 
 
@@ -36,7 +36,7 @@ def member(connect, group_id):
 
 
 @pytest.mark.parametrize("version", range(10))
-def test_a_first_member_is_the_leader_and_sees_itself(member, version):
+def test_first_member_is_the_leader_and_sees_itself(member, version):
     first = member()
     joined = first.join(version=version)
 
@@ -49,7 +49,7 @@ def test_a_first_member_is_the_leader_and_sees_itself(member, version):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_the_leader_gets_what_it_assigns_to_itself(member, version):
+def test_leader_receives_its_own_assignment(member, version):
     first = member()
     first.join()
     synced = first.sync({first.member_id: b"mine"}, version=version)
@@ -59,14 +59,14 @@ def test_the_leader_gets_what_it_assigns_to_itself(member, version):
 
 
 @pytest.mark.parametrize("version", range(5))
-def test_a_member_of_a_stable_group_may_go_on(member, version):
+def test_heartbeat_in_a_stable_group_succeeds(member, version):
     first = member()
     form_group(first)
     assert first.heartbeat(version=version) is ErrorCode.NONE
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_who_has_left_is_unknown(member, version):
+def test_member_is_unknown_after_leaving(member, version):
     first = member()
     form_group(first)
     assert first.leave(version=version) is ErrorCode.NONE
@@ -75,7 +75,7 @@ def test_who_has_left_is_unknown(member, version):
 
 
 @pytest.mark.parametrize("version", [4, 5, 9])
-def test_a_first_join_is_sent_back_with_a_member_id(member, version):
+def test_first_join_returns_member_id_required_with_a_new_id(member, version):
     first = member()
     first.send_join(version=version)
     refused = first.receive_join()
@@ -97,13 +97,13 @@ def test_a_first_join_is_sent_back_with_a_member_id(member, version):
         ({"protocols": ()}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
     ],
 )
-def test_a_join_that_cannot_be_is_refused(member, fields, error):
+def test_invalid_join_is_rejected(member, fields, error):
     first = member()
     first.send_join(version=3, **fields)
     assert first.receive_join().error_code == error
 
 
-def test_nobody_of_another_protocol_comes_in(member):
+def test_member_with_another_protocol_is_rejected(member):
     form_group(member())
     for stranger in (member(protocols=(("sticky", b""),)), member(protocol_type="connect")):
         stranger.send_join(version=3)
@@ -113,8 +113,8 @@ def test_nobody_of_another_protocol_comes_in(member):
 # --- several members -------------------------------------------------------------------------------------------
 
 
-def test_every_member_gets_the_bytes_the_leader_gave_it(member):
-    """B056 nisshi #679: followers got no assignment bytes."""
+def test_every_member_receives_its_assignment_from_the_leader(member):
+    """nisshi #679: followers got no assignment bytes."""
     first, second = member(), member()
     first.join()
     second.ask_to_join()
@@ -131,7 +131,7 @@ def test_every_member_gets_the_bytes_the_leader_gave_it(member):
     assert got == [b"one", b"two"]
 
 
-def test_a_follower_waits_for_the_leader_to_assign(member):
+def test_follower_sync_waits_for_the_leader(member):
     first, second = member(), member()
     form_group(first)
     second.ask_to_join()
@@ -145,7 +145,7 @@ def test_a_follower_waits_for_the_leader_to_assign(member):
     assert second.raw.receive().assignment == b"later"
 
 
-def test_when_a_member_leaves_the_others_are_told_to_come_together_again(member):
+def test_leaving_member_triggers_a_rebalance(member):
     first, second = member(), member()
     form_group(first, second)
     assert second.leave() is ErrorCode.NONE
@@ -155,7 +155,7 @@ def test_when_a_member_leaves_the_others_are_told_to_come_together_again(member)
 
 
 @pytest.mark.parametrize("stale", ["generation", "member"])
-def test_who_speaks_of_what_is_over_is_refused(member, stale):
+def test_wrong_generation_or_unknown_member_is_rejected(member, stale):
     first = member()
     form_group(first)
     fields, error = {
@@ -166,7 +166,7 @@ def test_who_speaks_of_what_is_over_is_refused(member, stale):
     assert first.sync(**fields).error_code == error
 
 
-def test_a_sync_that_speaks_of_another_protocol_is_refused(member):
+def test_sync_with_another_protocol_is_rejected(member):
     first = member()
     first.join()
     assert first.sync(protocol_name="sticky").error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -174,7 +174,7 @@ def test_a_sync_that_speaks_of_another_protocol_is_refused(member):
     assert first.sync(protocol_name=None).error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
-def test_the_protocol_that_all_have_is_chosen_by_their_votes(member):
+def test_group_chooses_a_protocol_that_all_members_support(member):
     first = member(protocols=(("sticky", b"a"), ("range", b"b")))
     second = member(protocols=(("range", b"c"),))
     form_group(first, second)
@@ -184,7 +184,7 @@ def test_the_protocol_that_all_have_is_chosen_by_their_votes(member):
 # --- static members --------------------------------------------------------------------------------------------
 
 
-def test_a_static_member_that_starts_again_takes_its_place_without_a_rebalance(member, connect, group_id):
+def test_restarted_static_member_rejoins_without_a_rebalance(member, connect, group_id):
     first, second = member(instance_id="one"), member(instance_id="two")
     form_group(first, second, assignments={})
     generation = second.generation_id
@@ -198,7 +198,7 @@ def test_a_static_member_that_starts_again_takes_its_place_without_a_rebalance(m
     assert second.heartbeat() is ErrorCode.FENCED_INSTANCE_ID, "B117: never two with one instance id"
 
 
-def test_a_static_member_is_taken_out_by_its_instance_id(member):
+def test_static_member_is_removed_by_its_instance_id(member):
     first, second = member(instance_id="one"), member(instance_id="two")
     form_group(first, second)
     gone = (MemberIdentity(member_id="", group_instance_id="two"), MemberIdentity(member_id="", group_instance_id="x"))
@@ -210,10 +210,10 @@ def test_a_static_member_is_taken_out_by_its_instance_id(member):
     assert first.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-# --- seen from outside -----------------------------------------------------------------------------------------
+# --- administration -------------------------------------------------------------------------------------------------
 
 
-def test_a_group_is_described_with_its_members(member, raw, group_id):
+def test_describe_groups_lists_the_members(member, raw, group_id):
     first = member(instance_id="one")
     form_group(first)
     group = describe(raw, group_id)
@@ -226,7 +226,7 @@ def test_a_group_is_described_with_its_members(member, raw, group_id):
 
 
 @pytest.mark.parametrize("version", range(7))
-def test_an_unknown_group_is_dead(raw, version):
+def test_unknown_group_is_dead(raw, version):
     group = describe(raw, "nobody-knows-it", version=version)
     assert group.group_state == "Dead"
     assert group.error_code == (ErrorCode.GROUP_ID_NOT_FOUND if version >= 6 else ErrorCode.NONE)
@@ -250,7 +250,7 @@ def test_groups_are_filtered_by_state_and_type(member, raw, group_id):
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_only_a_group_without_members_is_deleted(member, raw, group_id, version):
+def test_only_an_empty_group_can_be_deleted(member, raw, group_id, version):
     first = member()
     form_group(first)
     assert delete_group(raw, group_id, version=version) is ErrorCode.NON_EMPTY_GROUP
@@ -261,7 +261,7 @@ def test_only_a_group_without_members_is_deleted(member, raw, group_id, version)
     assert group_id not in list_groups(raw)
 
 
-def test_the_topic_of_the_groups_is_there_and_internal(member, raw):
+def test_consumer_offsets_topic_exists_and_is_internal(member, raw):
     form_group(member())
     (topic,) = [
         topic for topic in raw.ask(MetadataRequest(topics=None), 12).topics if topic.name == "__consumer_offsets"
@@ -269,11 +269,11 @@ def test_the_topic_of_the_groups_is_there_and_internal(member, raw):
     assert topic.is_internal
 
 
-# --- time ------------------------------------------------------------------------------------------------------
+# --- timeouts -------------------------------------------------------------------------------------------------------
 
 
-def test_who_is_silent_for_its_session_is_taken_out(broker, member):
-    """B093 aiokafka #727: then a join with an empty member id works."""
+def test_silent_member_is_removed_after_its_session_timeout(broker, member):
+    """aiokafka #727: the removed member must be able to rejoin with an empty member id."""
     first, second = member(), member()
     form_group(first, second)
     broker.clock.advance_ms(SESSION_TIMEOUT_MS - 1_000)
@@ -288,7 +288,7 @@ def test_who_is_silent_for_its_session_is_taken_out(broker, member):
     assert (first.receive_join().error_code, second.receive_join().error_code) == (ErrorCode.NONE, ErrorCode.NONE)
 
 
-def test_a_rebalance_waits_no_longer_than_its_timeout(broker, member):
+def test_rebalance_waits_no_longer_than_its_timeout(broker, member):
     first, second = member(), member()
     form_group(first)
     second.ask_to_join()

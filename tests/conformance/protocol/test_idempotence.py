@@ -1,4 +1,4 @@
-"""Idempotent producers on the wire: each batch once, whatever is lost, resent or overlapping (KIP-98, KIP-360)."""
+"""Idempotent producers (KIP-98, KIP-360): each batch is stored once despite lost responses, retries and overlaps."""
 
 import itertools
 
@@ -38,7 +38,7 @@ def receive_outcomes(client, count):
 
 
 def five_batches(topic, producer_id):
-    """Batches of 1, 2, 3, 4 and 5 records."""
+    """Build requests for batches of 1, 2, 3, 4 and 5 records."""
     starts = [0, 1, 3, 6, 10]
     return [
         (produce_request(topic, sequenced(producer_id, start, *[b"v%d" % start] * (size + 1))), BY_NAME)
@@ -49,8 +49,8 @@ def five_batches(topic, producer_id):
 FIVE_OFFSETS = [0, 1, 3, 6, 10]
 
 
-def test_five_batches_in_flight_whose_answers_are_lost_are_each_stored_once(connect, raw, topic, producer_id):
-    """B081 (librdkafka #4953): what may have been stored is never answered as if it was not."""
+def test_five_batches_retried_after_lost_responses_are_stored_once(connect, raw, topic, producer_id):
+    """librdkafka #4953: a batch that may have been stored must never be reported as not stored."""
     batches = five_batches(topic, producer_id)
     lost = connect()
     lost.send_all(*batches)
@@ -64,8 +64,8 @@ def test_five_batches_in_flight_whose_answers_are_lost_are_each_stored_once(conn
     assert base_offsets(raw.fetch(topic, 0).records) == FIVE_OFFSETS
 
 
-def test_five_batches_resent_before_their_answers_have_come_are_each_stored_once(raw, topic, producer_id):
-    """B080 (librdkafka #3575): a spurious OUT_OF_ORDER_SEQUENCE_NUMBER lost half a transaction."""
+def test_five_batches_retried_before_their_responses_are_stored_once(raw, topic, producer_id):
+    """librdkafka #3575: a spurious OUT_OF_ORDER_SEQUENCE_NUMBER lost half a transaction."""
     batches = five_batches(topic, producer_id)
 
     raw.send_all(*batches, *batches)
@@ -75,8 +75,8 @@ def test_five_batches_resent_before_their_answers_have_come_are_each_stored_once
 
 
 @pytest.mark.parametrize("resent", range(5))
-def test_any_of_the_last_five_gets_its_first_offset_again(raw, topic, producer_id, resent):
-    """B062 (franz-go dced7214): a duplicate was answered with a new base offset."""
+def test_retry_of_any_of_the_last_five_batches_gets_its_original_offset(raw, topic, producer_id, resent):
+    """franz-go dced7214: a duplicate was acknowledged with a new base offset."""
     batches = five_batches(topic, producer_id)
     raw.send_all(*batches, batches[resent])
 
@@ -84,7 +84,7 @@ def test_any_of_the_last_five_gets_its_first_offset_again(raw, topic, producer_i
     assert raw.fetch(topic, 0).high_watermark == 15
 
 
-def test_a_batch_older_than_the_last_five_is_out_of_order_and_not_stored_again(raw, topic, producer_id):
+def test_retry_older_than_the_last_five_batches_is_out_of_order(raw, topic, producer_id):
     for sequence in range(6):
         raw.produce(topic, sequenced(producer_id, sequence, b"v"))
 
@@ -92,7 +92,7 @@ def test_a_batch_older_than_the_last_five_is_out_of_order_and_not_stored_again(r
     assert raw.fetch(topic, 0).high_watermark == 6
 
 
-def test_a_resend_gets_the_first_append_time_again(raw, producer_id):
+def test_retry_gets_the_original_append_time(raw, producer_id):
     topic = raw.create_topic(message_timestamp_type="LogAppendTime")
     first = raw.produce(topic, sequenced(producer_id, 0, b"v"))
 
@@ -101,7 +101,7 @@ def test_a_resend_gets_the_first_append_time_again(raw, producer_id):
     assert (again.base_offset, again.log_append_time_ms) == (first.base_offset, first.log_append_time_ms)
 
 
-def test_a_gap_in_flight_refuses_what_follows_and_the_producer_can_fill_it(raw, topic, producer_id):
+def test_batch_after_a_gap_is_rejected_until_the_gap_is_filled(raw, topic, producer_id):
     zero, one, two = (
         (produce_request(topic, sequenced(producer_id, sequence, b"%d" % sequence)), BY_NAME) for sequence in range(3)
     )
@@ -112,7 +112,7 @@ def test_a_gap_in_flight_refuses_what_follows_and_the_producer_can_fill_it(raw, 
     assert offsets_and_values(raw.fetch(topic, 0).records) == [(0, b"0"), (1, b"1"), (2, b"2")]
 
 
-# --- bounds of a batch --------------------------------------------------------------------------------------------
+# --- batch boundaries -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -120,8 +120,8 @@ def test_a_gap_in_flight_refuses_what_follows_and_the_producer_can_fill_it(raw, 
     [(0, 5), (0, 9), (5, 5), (9, 1), (0, 11), (5, 10)],
     ids=["head", "all but one", "tail", "last", "one more", "half new"],
 )
-def test_a_batch_that_overlaps_a_stored_one_is_out_of_order(raw, topic, producer_id, sequence, count):
-    """B087 (librdkafka #4736, #4750): a retried batch is not always built with the same bounds."""
+def test_batch_that_overlaps_a_stored_one_is_out_of_order(raw, topic, producer_id, sequence, count):
+    """librdkafka #4736, #4750: a retried batch is not always built with the same boundaries."""
     raw.produce(topic, sequenced(producer_id, 0, *[b"v"] * 10))
 
     assert outcome(raw.produce(topic, sequenced(producer_id, sequence, *[b"v"] * count))) == OUT_OF_ORDER
@@ -131,8 +131,8 @@ def test_a_batch_that_overlaps_a_stored_one_is_out_of_order(raw, topic, producer
 # --- the first sequence -------------------------------------------------------------------------------------------
 
 
-def test_a_log_that_never_held_a_record_takes_a_new_producer_at_0_only(raw, topic, producer_id):
-    """B059 (franz-go PR#1398 to #1417): which first sequence an unknown producer may use."""
+def test_log_that_never_had_records_accepts_a_new_producer_only_at_sequence_0(raw, topic, producer_id):
+    """franz-go PRs #1398 to #1417 discuss which first sequence an unknown producer may use."""
     assert outcome(raw.produce(topic, sequenced(producer_id, 17, b"late"))) == OUT_OF_ORDER
 
     answers = [raw.produce(topic, sequenced(producer_id, sequence, *[b"v"] * 17)) for sequence in (0, 17)]
@@ -141,16 +141,16 @@ def test_a_log_that_never_held_a_record_takes_a_new_producer_at_0_only(raw, topi
 
 
 @pytest.mark.parametrize("sequence", [0, 7, SEQUENCE_MAX])
-def test_a_log_with_records_takes_an_unknown_producer_at_any_sequence(raw, topic, producer_id, sequence):
-    """B059 (franz-go PR#1398 to #1417): which first sequence an unknown producer may use."""
+def test_log_with_records_accepts_an_unknown_producer_at_any_sequence(raw, topic, producer_id, sequence):
+    """franz-go PRs #1398 to #1417 discuss which first sequence an unknown producer may use."""
     raw.produce(topic, batch_of(b"somebody else's"))
 
     assert outcome(raw.produce(topic, sequenced(producer_id, sequence, b"v"))) == appended(1)
 
 
 @pytest.mark.parametrize(("first", "count"), [(SEQUENCE_MAX - 7, 20), (SEQUENCE_MAX - 1, 2), (SEQUENCE_MAX, 1)])
-def test_after_the_last_sequence_comes_0(raw, topic, producer_id, first, count):
-    """B071 (kfake): sequences wrap at 2^31, not at 2^31 - 1."""
+def test_sequence_wraps_to_0_after_the_maximum(raw, topic, producer_id, first, count):
+    """kfake: sequences wrap at 2^31, not at 2^31 - 1."""
     following = count - (SEQUENCE_MAX - first) - 1
     raw.produce(topic, batch_of(b"somebody else's"))
     wrapping = sequenced(producer_id, first, *[b"v"] * count)
@@ -164,7 +164,7 @@ def test_after_the_last_sequence_comes_0(raw, topic, producer_id, first, count):
 # --- epochs -------------------------------------------------------------------------------------------------------
 
 
-def test_a_higher_epoch_starts_at_0_and_fences_the_lower_one(raw, topic, producer_id):
+def test_higher_epoch_starts_at_sequence_0_and_fences_the_lower_one(raw, topic, producer_id):
     raw.produce(topic, sequenced(producer_id, 0, b"a", b"b", epoch=3))
 
     assert outcome(raw.produce(topic, sequenced(producer_id, 2, b"c", epoch=4))) == OUT_OF_ORDER
@@ -174,10 +174,10 @@ def test_a_higher_epoch_starts_at_0_and_fences_the_lower_one(raw, topic, produce
     assert outcome(raw.produce(topic, sequenced(producer_id, 1, b"d", epoch=4))) == appended(3)
 
 
-# --- whose state it is --------------------------------------------------------------------------------------------
+# --- scope of the producer state ------------------------------------------------------------------------------------
 
 
-def test_partitions_and_producers_number_by_themselves(raw, producer_id):
+def test_sequences_are_independent_per_producer_and_partition(raw, producer_id):
     topic = raw.create_topic(partitions=2)
     other_producer = next(_producer_ids)
 
@@ -191,7 +191,7 @@ def test_partitions_and_producers_number_by_themselves(raw, producer_id):
     assert [outcome(answer) for answer in answers] == [appended(offset) for offset in (0, 0, 1, 1, 2, 2, 3, 3)]
 
 
-def test_batches_of_no_producer_between_them_do_not_count(raw, topic, producer_id):
+def test_non_idempotent_batches_do_not_affect_sequences(raw, topic, producer_id):
     raw.produce(topic, sequenced(producer_id, 0, b"a"))
     raw.produce(topic, batch_of(b"x"))
     raw.produce(topic, batch_of(b"x"))
@@ -199,7 +199,7 @@ def test_batches_of_no_producer_between_them_do_not_count(raw, topic, producer_i
     assert outcome(raw.produce(topic, sequenced(producer_id, 1, b"b"))) == appended(3)
 
 
-def test_a_refused_batch_leaves_the_producer_where_it_was(raw, producer_id):
+def test_rejected_batch_does_not_advance_the_sequence(raw, producer_id):
     topic = raw.create_topic(max_message_bytes=1_000)
     raw.produce(topic, sequenced(producer_id, 0, b"a"))
 

@@ -1,4 +1,7 @@
-"""IncrementalAlterConfigs: single keys of topics and of the broker, durable and in force when the answer says so."""
+"""IncrementalAlterConfigs changes single keys of a topic or the broker, durably and before it responds.
+
+Error messages that copy Apache Kafka's text are compared in full.
+"""
 
 import pytest
 
@@ -39,7 +42,7 @@ def value_of(raw, name, key):
 
 @pytest.fixture
 def broker_as_started(raw):
-    """Whatever a test sets on the broker is dropped afterwards: others use it, too."""
+    """Reset the broker's dynamic configuration after the test, because the broker is shared."""
     yield
     assert alter(raw, (BROKER, "1", {}), (BROKER, "", {})) == [DONE, DONE]
 
@@ -48,7 +51,7 @@ def broker_as_started(raw):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_keys_are_set_and_dropped_and_the_rest_stays(raw, version):
+def test_set_and_delete_leave_other_keys_unchanged(raw, version):
     topic = raw.create_topic(retention_ms=1234, segment_bytes=2000)
     changes = [("retention.ms", DELETE, None), ("retention.bytes", SET, "99"), ("flush.ms", DELETE, None)]
 
@@ -61,8 +64,8 @@ def test_keys_are_set_and_dropped_and_the_rest_stays(raw, version):
     }
 
 
-def test_a_list_that_nothing_is_set_for_is_appended_to_from_its_default(raw, topic):
-    """B054 (nisshi): APPEND to a list without a value broke all later calls."""
+def test_append_to_an_unset_list_starts_from_its_default(raw, topic):
+    """nisshi: an APPEND to a list without a value broke all later calls."""
     assert alter_incrementally(raw, (TOPIC, topic.name, (POLICY, APPEND, "compact"))) == [DONE]
     assert value_of(raw, topic.name, POLICY) == "delete,compact"
 
@@ -70,7 +73,7 @@ def test_a_list_that_nothing_is_set_for_is_appended_to_from_its_default(raw, top
     assert value_of(raw, topic.name, POLICY) == "compact"
 
 
-def test_a_refusal_stays_in_its_request(raw, topic):
+def test_rejected_change_does_not_affect_the_next_request(raw, topic):
     broken = alter_incrementally(raw, (TOPIC, topic.name, (POLICY, APPEND, "burn")))
 
     assert [refusal.error_code for refusal in broken] == [ErrorCode.INVALID_CONFIG]
@@ -103,7 +106,7 @@ def test_a_refusal_stays_in_its_request(raw, topic):
     ],
 )
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_what_cannot_be_is_refused_in_kafkas_words_and_changes_nothing(raw, topic, change, refusal, validate_only):
+def test_invalid_change_is_rejected_with_kafkas_message_and_changes_nothing(raw, topic, change, refusal, validate_only):
     changes = [("segment.bytes", SET, "2000"), change]
 
     assert alter_incrementally(raw, (TOPIC, topic.name, *changes), validate_only=validate_only) == [refusal]
@@ -111,7 +114,7 @@ def test_what_cannot_be_is_refused_in_kafkas_words_and_changes_nothing(raw, topi
     assert described(raw, TOPIC, topic.name)["segment.bytes"].config_source == DEFAULT
 
 
-def test_each_resource_is_answered_for_itself(raw, topic):
+def test_each_resource_gets_its_own_result(raw, topic):
     twice = raw.create_topic()
     change = ("retention.ms", SET, "7")
 
@@ -134,7 +137,7 @@ def test_each_resource_is_answered_for_itself(raw, topic):
     assert value_of(raw, topic.name, "retention.ms") == "7"
 
 
-def test_what_is_only_validated_changes_nothing(raw, topic):
+def test_validate_only_changes_nothing(raw, topic):
     change = ("retention.ms", SET, "7")
 
     assert alter_incrementally(raw, (TOPIC, topic.name, change), validate_only=True) == [DONE]
@@ -143,7 +146,7 @@ def test_what_is_only_validated_changes_nothing(raw, topic):
 
 
 @pytest.mark.parametrize("key", TOPIC_CONFIG_KEYS, ids=lambda key: key.name)
-def test_every_key_can_be_set_to_what_is_shown_and_dropped_again(raw, topic, key):
+def test_every_key_can_be_set_to_its_described_value_and_deleted(raw, topic, key):
     shown = value_of(raw, topic.name, key.name)
 
     assert alter_incrementally(raw, (TOPIC, topic.name, (key.name, SET, shown))) == [DONE]
@@ -153,10 +156,10 @@ def test_every_key_can_be_set_to_what_is_shown_and_dropped_again(raw, topic, key
     assert described(raw, TOPIC, topic.name)[key.name].config_source == DEFAULT
 
 
-# --- in force at once ---------------------------------------------------------------------------------------------
+# --- immediate effect -----------------------------------------------------------------------------------------------
 
 
-def test_the_append_time_is_the_brokers_from_the_next_append_on(raw, topic):
+def test_log_append_time_applies_from_the_next_append(raw, topic):
     assert raw.produce(topic, batch_of(b"a", timestamp_ms=1_000)).log_append_time_ms == -1
 
     set_on(raw, TOPIC, topic.name, message_timestamp_type="LogAppendTime")
@@ -166,13 +169,13 @@ def test_the_append_time_is_the_brokers_from_the_next_append_on(raw, topic):
     assert decode_header(bytes(raw.fetch(topic, 1).records)).max_timestamp == told
 
 
-def test_a_compacted_topic_refuses_records_without_a_key_from_then_on(raw, topic):
+def test_compact_policy_immediately_rejects_records_without_a_key(raw, topic):
     set_on(raw, TOPIC, topic.name, cleanup_policy="compact")
 
     assert raw.produce(topic, batch_of(b"no key")).error_code == ErrorCode.INVALID_RECORD
 
 
-def test_segments_are_as_large_as_is_set_and_old_ones_go_by_the_new_retention(tmp_path):
+def test_new_segment_size_and_retention_apply_to_an_open_partition(tmp_path):
     with Broker(tmp_path, config={"retention.check.interval.ms": 20}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic(retention_ms=-1)
         for _ in range(3):
@@ -188,7 +191,7 @@ def test_segments_are_as_large_as_is_set_and_old_ones_go_by_the_new_retention(tm
         wait_until(lambda: raw.list_offset(topic, EARLIEST).offset == 5)
 
 
-# --- kept ---------------------------------------------------------------------------------------------------------
+# --- durability -----------------------------------------------------------------------------------------------------
 
 
 def table_of(directory, topic):
@@ -196,7 +199,7 @@ def table_of(directory, topic):
 
 
 @pytest.mark.parametrize("flush_mode", ["commit", "interval", "none"])
-def test_a_change_is_a_version_of_every_partition_at_once_or_when_it_is_opened(tmp_path, flush_mode):
+def test_change_is_stored_in_a_partition_immediately_or_when_it_opens(tmp_path, flush_mode):
     with Broker(tmp_path, config={"flush.mode": flush_mode}) as broker, RawClient(broker.port) as raw:
         opened, closed = raw.create_topic(), raw.create_topic()
         raw.produce(opened, batch_of(b"a"))
@@ -213,7 +216,7 @@ def test_a_change_is_a_version_of_every_partition_at_once_or_when_it_is_opened(t
 
 
 @pytest.mark.parametrize("ending", ["kill", "stop"])
-def test_changes_outlive_the_broker(tmp_path, ending):
+def test_changes_survive_a_restart(tmp_path, ending):
     broker = Broker(tmp_path)
     broker.start()
     with RawClient(broker.port) as raw:
@@ -240,7 +243,7 @@ def test_changes_outlive_the_broker(tmp_path, ending):
 
 
 @pytest.mark.usefixtures("broker_as_started")
-def test_topics_follow_what_is_set_on_the_broker_unless_they_are_set_themselves(raw, topic):
+def test_topics_inherit_the_broker_config_unless_they_override_it(raw, topic):
     own = raw.create_topic(max_message_bytes=2_000)
 
     set_on(raw, BROKER, "1", message_max_bytes=100)
@@ -251,7 +254,7 @@ def test_topics_follow_what_is_set_on_the_broker_unless_they_are_set_themselves(
 
 
 @pytest.mark.usefixtures("broker_as_started")
-def test_the_source_of_a_value_is_told_with_all_that_it_hides(raw, topic):
+def test_described_value_has_its_source_and_the_values_that_it_overrides(raw, topic):
     set_on(raw, BROKER, "1", log_retention_ms=5)
     set_on(raw, BROKER, "", retention_ms=6)
 
@@ -296,7 +299,7 @@ def test_the_source_of_a_value_is_told_with_all_that_it_hides(raw, topic):
 )
 @pytest.mark.parametrize("name", ["", "1"])
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_what_cannot_be_set_on_the_broker_is_refused_and_changes_nothing(raw, changes, refusal, name, validate_only):
+def test_invalid_broker_change_is_rejected_and_changes_nothing(raw, changes, refusal, name, validate_only):
     assert alter_incrementally(raw, (BROKER, name, *changes), validate_only=validate_only) == [refusal]
 
     assert described(raw, BROKER, "1")["retention.ms"].config_source == DEFAULT

@@ -1,4 +1,4 @@
-"""Leader epochs on the wire (KIP-101, KIP-320): where one ends, and who is refused for knowing another one."""
+"""Leader epochs (KIP-101, KIP-320): the end offset of an epoch, and errors for a client with the wrong epoch."""
 
 import pytest
 
@@ -19,14 +19,14 @@ EVERY_VERSION = range(5)
 
 @pytest.fixture(scope="module")
 def broker():
-    """A broker at its third start: its leader epoch is 2."""
+    """A broker that the `topic` fixture restarts twice, so that its leader epoch is 2."""
     with Broker() as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def topic(broker):
-    """Four records of epoch 0, two of epoch 2; nothing was written in epoch 1."""
+    """A topic with four records in epoch 0, none in epoch 1 and two in epoch 2."""
     with RawClient(broker.port) as raw:
         made = raw.create_topic()
         for _ in range(2):
@@ -45,7 +45,7 @@ def raw(broker, topic):
 
 
 def ends(raw, name, *asked, version=4, partition=0):
-    """(error, epoch, end offset) for each (epoch, epoch the reader knows)."""
+    """Return (error, epoch, end offset) for each (requested epoch, client's current leader epoch)."""
     parts = tuple(
         OffsetForLeaderPartition(partition=partition, leader_epoch=epoch, current_leader_epoch=known)
         for epoch, known in asked
@@ -57,18 +57,18 @@ def ends(raw, name, *asked, version=4, partition=0):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_an_epoch_ends_where_the_next_one_that_wrote_begins_and_the_last_one_at_the_end(raw, topic, version):
+def test_epoch_ends_at_the_next_epoch_with_records_or_at_the_log_end(raw, topic, version):
     found = ends(raw, topic.name, *((epoch, -1) for epoch in (0, 1, 2)), version=version)
 
     tells_epoch = version >= 1
     assert found == [(NONE, epoch if tells_epoch else -1, end) for epoch, end in ((0, 4), (0, 4), (2, 6))]
 
 
-def test_an_epoch_that_is_not_known_has_no_end(raw, topic):
+def test_unknown_epoch_has_no_end_offset(raw, topic):
     assert ends(raw, topic.name, (3, -1), (-1, -1), (2**31 - 1, 2)) == [(NONE, -1, -1)] * 3
 
 
-def test_the_end_of_the_last_epoch_moves_with_the_log(raw):
+def test_end_of_the_last_epoch_moves_with_the_log(raw):
     topic = raw.create_topic()
     at_first = ends(raw, topic.name, (2, -1))
 
@@ -78,7 +78,7 @@ def test_the_end_of_the_last_epoch_moves_with_the_log(raw):
 
 
 @pytest.mark.parametrize("version", [2, 3, 4])
-def test_who_knows_another_leader_is_refused(raw, topic, version):
+def test_wrong_current_leader_epoch_is_rejected(raw, topic, version):
     found = ends(raw, topic.name, *((0, known) for known in (-1, 2, 1, 3, -5)), version=version)
 
     assert found == [(NONE, 0, 4), (NONE, 0, 4), (FENCED, -1, -1), (UNKNOWN, -1, -1), (FENCED, -1, -1)]
@@ -91,11 +91,11 @@ def test_unknown_topics_and_partitions_have_no_epochs(raw, topic):
     assert [ends(raw, topic.name, (0, -1), partition=index) for index in (-1, 1)] == [unknown] * 2
 
 
-# --- other requests of those who know a leader --------------------------------------------------------------------
+# --- leader epochs in other requests --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", [9, 12, 15, 16, 18])
-def test_a_fetch_of_who_knows_an_older_leader_is_refused_with_the_address_of_the_new_one(broker, raw, topic, version):
+def test_fetch_with_an_old_epoch_is_fenced_and_gets_the_leader_address(broker, raw, topic, version):
     response = raw.ask(fetch_request(topic, 0, leader_epoch=1, max_wait_ms=60_000), version)
 
     ((data,),) = (of_topic.partitions for of_topic in response.responses)
@@ -106,7 +106,7 @@ def test_a_fetch_of_who_knows_an_older_leader_is_refused_with_the_address_of_the
     assert told == ([(1, "127.0.0.1", broker.port)] if version >= 16 else [])
 
 
-def test_the_offsets_of_who_knows_another_leader_are_not_looked_up(raw, topic):
+def test_list_offsets_with_the_wrong_epoch_is_rejected(raw, topic):
     errors = [raw.list_offset(topic, -1, leader_epoch=known).error_code for known in (-1, 2, 1, 3)]
 
     assert errors == [NONE, NONE, FENCED, UNKNOWN]
@@ -120,7 +120,7 @@ def fetch_after(raw, topic, offset, last_epoch):
     return ErrorCode(data.error_code), diverging, base_offsets(data.records)
 
 
-def test_a_reader_whose_last_records_are_not_those_of_the_log_is_told_where_they_part(raw, topic):
+def test_fetch_from_a_diverged_position_returns_the_diverging_epoch(raw, topic):
     assert fetch_after(raw, topic, 4, 0) == (NONE, (-1, -1), [4])
     assert fetch_after(raw, topic, 5, 0) == (NONE, (0, 4), [])
     assert fetch_after(raw, topic, 2, 1) == (NONE, (0, 4), [])

@@ -1,4 +1,4 @@
-"""ListOffsets: offsets by time, the special times of each version, and the leader epochs that come with them."""
+"""ListOffsets: lookup by timestamp, the special timestamps of each version, and leader epochs."""
 
 import pytest
 
@@ -22,13 +22,13 @@ WITH_TIMESTAMPS = range(1, 12)
 
 
 def times(*timestamps, compression=Compression.NONE):
-    """A batch with a record for each timestamp."""
+    """Build a batch with one record for each timestamp."""
     return build_batch([NewRecord(b"v", timestamp_ms=ms) for ms in timestamps], compression=compression)
 
 
 @pytest.fixture
 def timed(raw, topic):
-    """Records at 100, 200 | 200, 300 | 300 milliseconds."""
+    """A topic with three batches, whose timestamps are (100, 200), (200, 300) and (300)."""
     raw.produce(topic, times(100, 200))
     raw.produce(topic, times(200, 300, compression=Compression.ZSTD))
     raw.produce(topic, times(300))
@@ -41,7 +41,7 @@ def found(answer):
 
 
 def offset_in(version, answer):
-    """The offset of an answer of any version; -1 for none."""
+    """Return the offset in a response of any version, or -1 if it has none."""
     assert answer.error_code == 0, ErrorCode(answer.error_code)
     if version == 0:
         return answer.old_style_offsets[0] if answer.old_style_offsets else -1
@@ -63,12 +63,12 @@ def offset_in(version, answer):
     ],
 )
 @pytest.mark.parametrize("version", WITH_TIMESTAMPS)
-def test_a_time_finds_the_first_record_that_is_not_older(raw, timed, version, asked_ms, offset_and_ms):
-    """B053 (nisshi, compatibility findings): offsets by time were wrong."""
+def test_timestamp_finds_the_first_record_at_or_after_it(raw, timed, version, asked_ms, offset_and_ms):
+    """nisshi's compatibility findings: offsets by timestamp were wrong."""
     assert found(raw.list_offset(timed, asked_ms, version=version)) == offset_and_ms
 
 
-def test_records_out_of_order_in_time_are_found_in_the_order_of_the_log(raw, topic):
+def test_out_of_order_timestamps_are_searched_in_log_order(raw, topic):
     raw.produce(topic, times(300, 100, 200))
     raw.produce(topic, times(50, 400))
 
@@ -76,7 +76,7 @@ def test_records_out_of_order_in_time_are_found_in_the_order_of_the_log(raw, top
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_the_ends_of_a_log_are_told_in_every_version(raw, timed, version):
+def test_earliest_and_latest_work_in_every_version(raw, timed, version):
     ends = [offset_in(version, raw.list_offset(timed, time, version=version)) for time in (EARLIEST, LATEST)]
 
     assert ends == [0, 5]
@@ -89,22 +89,22 @@ def test_both_ends_of_an_empty_log_are_0(raw, topic, version):
     assert ends == [0, 0]
 
 
-def test_an_empty_log_has_no_record_of_any_time(raw, topic):
+def test_empty_log_has_no_offset_for_any_timestamp(raw, topic):
     assert [found(raw.list_offset(topic, time)) for time in (0, MAX_TIMESTAMP)] == [(-1, -1), (-1, -1)]
 
 
-def test_the_greatest_timestamp_finds_the_first_record_that_has_it(raw, timed):
+def test_max_timestamp_finds_the_first_record_that_has_it(raw, timed):
     assert found(raw.list_offset(timed, MAX_TIMESTAMP)) == (3, 300)
 
 
-def test_the_greatest_timestamp_need_not_be_the_last_one(raw, topic):
+def test_max_timestamp_need_not_be_in_the_last_record(raw, topic):
     raw.produce(topic, times(5, 900, 7))
     raw.produce(topic, times(800))
 
     assert found(raw.list_offset(topic, MAX_TIMESTAMP)) == (1, 900)
 
 
-def test_without_tiered_storage_the_local_log_is_all_there_is(raw, timed):
+def test_tiered_storage_timestamps_find_only_the_local_log(raw, timed):
     local_start, tiered_end, pending = (
         found(raw.list_offset(timed, time)) for time in (EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD)
     )
@@ -114,7 +114,7 @@ def test_without_tiered_storage_the_local_log_is_all_there_is(raw, timed):
 
 @pytest.mark.parametrize("version", WITH_TIMESTAMPS)
 @pytest.mark.parametrize("time", [*SINCE, -7, -(2**63)])
-def test_a_special_time_is_known_from_its_version_on(raw, timed, version, time):
+def test_special_timestamp_is_unsupported_before_its_version(raw, timed, version, time):
     error = raw.list_offset(timed, time, version=version).error_code
 
     is_known = time in SINCE and version >= SINCE[time]
@@ -122,11 +122,11 @@ def test_a_special_time_is_known_from_its_version_on(raw, timed, version, time):
 
 
 @pytest.mark.parametrize("isolation_level", [0, 1])
-def test_without_transactions_both_kinds_of_reader_see_the_same_end(raw, timed, isolation_level):
+def test_both_isolation_levels_have_the_same_end_without_transactions(raw, timed, isolation_level):
     assert found(raw.list_offset(timed, LATEST, isolation_level=isolation_level)) == (5, -1)
 
 
-def test_append_time_is_what_counts_where_the_topic_says_so(raw):
+def test_log_append_time_topic_is_searched_by_append_time(raw):
     topic = raw.create_topic(message_timestamp_type="LogAppendTime")
     appended_ms = raw.produce(topic, times(100, 200)).log_append_time_ms
 
@@ -135,7 +135,7 @@ def test_append_time_is_what_counts_where_the_topic_says_so(raw):
     assert found(raw.list_offset(topic, appended_ms + 1)) == (-1, -1)
 
 
-def test_times_are_found_over_many_segments(raw):
+def test_timestamps_are_found_across_segments(raw):
     topic = raw.create_topic(segment_bytes=100)
     for ms in (100, 200, 300, 400):
         raw.produce(topic, times(ms, ms + 1))
@@ -144,7 +144,7 @@ def test_times_are_found_over_many_segments(raw):
     assert found(raw.list_offset(topic, MAX_TIMESTAMP)) == (7, 401)
 
 
-def test_unknown_partitions_are_refused_one_by_one(raw, timed):
+def test_unknown_partitions_get_their_own_errors(raw, timed):
     asked = (
         ListOffsetsTopic(
             name=timed.name,
@@ -168,7 +168,7 @@ def test_unknown_partitions_are_refused_one_by_one(raw, timed):
     ]
 
 
-def test_a_reader_that_knows_a_later_leader_must_wait(raw, timed):
+def test_newer_leader_epoch_returns_unknown_leader_epoch(raw, timed):
     epoch = raw.list_offset(timed, LATEST).leader_epoch
 
     errors = [raw.list_offset(timed, LATEST, leader_epoch=known).error_code for known in (-1, epoch, epoch + 1)]
@@ -176,14 +176,14 @@ def test_a_reader_that_knows_a_later_leader_must_wait(raw, timed):
     assert errors == [0, 0, ErrorCode.UNKNOWN_LEADER_EPOCH]
 
 
-def test_asking_about_a_topic_nobody_made_does_not_make_it(raw, topic):
+def test_list_offsets_does_not_create_an_unknown_topic(raw, topic):
     answer = raw.list_offset(Topic("nobody-made-it", topic.topic_id), LATEST)
 
     assert answer.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert raw.produce(Topic("nobody-made-it", topic.topic_id), batch_of(b"v")).error_code == answer.error_code
 
 
-def test_a_partition_that_is_asked_twice_is_refused_once(raw, timed):
+def test_duplicate_partition_gets_one_invalid_request_error(raw, timed):
     other = raw.create_topic()
     parts = tuple(ListOffsetsPartition(partition_index=0, timestamp=time) for time in (LATEST, EARLIEST))
     topics = (
@@ -199,7 +199,7 @@ def test_a_partition_that_is_asked_twice_is_refused_once(raw, timed):
     ]
 
 
-def test_a_time_the_version_lacks_is_refused_before_the_topic_is_looked_for(raw):
+def test_unsupported_timestamp_is_reported_before_an_unknown_topic(raw):
     nowhere = Topic("no-such-topic", None)
 
     errors = [raw.list_offset(nowhere, MAX_TIMESTAMP, version=version).error_code for version in (6, 7)]
@@ -208,7 +208,7 @@ def test_a_time_the_version_lacks_is_refused_before_the_topic_is_looked_for(raw)
 
 
 @pytest.mark.parametrize(("wanted", "told"), [(-1, ()), (0, ()), (1, (5,)), (10, (5,))])
-def test_version_0_tells_a_list_of_at_most_one_offset(raw, timed, wanted, told):
+def test_version_0_returns_a_list_of_at_most_one_offset(raw, timed, wanted, told):
     part = ListOffsetsPartition(partition_index=0, timestamp=LATEST, max_num_offsets=wanted)
     request = ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=timed.name, partitions=(part,)),))
 

@@ -1,4 +1,4 @@
-"""Metadata and DescribeCluster: which topics are told, by what name, and which come into being by being asked for."""
+"""Metadata and DescribeCluster: topic lookup by name and id, and automatic topic creation."""
 
 import uuid
 
@@ -30,7 +30,7 @@ def new_name():
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_the_broker_and_the_topic_are_described_in_every_version(broker, raw, version):
+def test_broker_and_topic_are_described_in_every_version(broker, raw, version):
     topic = raw.create_topic(partitions=3)
 
     response = raw.ask(by_name(topic.name), version)
@@ -52,7 +52,7 @@ def test_the_broker_and_the_topic_are_described_in_every_version(broker, raw, ve
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_null_or_in_version_0_an_empty_list_means_all_topics(raw, topic, version):
+def test_null_list_or_empty_list_in_version_0_means_all_topics(raw, topic, version):
     everything = MetadataRequest(topics=() if version == 0 else None)
 
     names = [described.name for described in raw.ask(everything, version).topics]
@@ -62,7 +62,7 @@ def test_null_or_in_version_0_an_empty_list_means_all_topics(raw, topic, version
 
 
 @pytest.mark.parametrize("version", [version for version in EVERY_VERSION if version >= 1])
-def test_an_empty_list_means_no_topics(raw, topic, version):
+def test_empty_list_means_no_topics(raw, topic, version):
     response = raw.ask(MetadataRequest(topics=()), version)
 
     assert response.topics == ()
@@ -70,7 +70,7 @@ def test_an_empty_list_means_no_topics(raw, topic, version):
 
 
 @pytest.mark.parametrize("version", EVERY_VERSION)
-def test_an_unknown_topic_comes_into_being_where_the_client_allows_it(raw, version):
+def test_unknown_topic_is_created_if_the_client_allows_it(raw, version):
     name = new_name()
 
     (described,) = raw.ask(by_name(name), version).topics
@@ -80,7 +80,7 @@ def test_an_unknown_topic_comes_into_being_where_the_client_allows_it(raw, versi
     assert again.topic_id != ZERO_UUID
 
 
-def test_a_topic_can_be_written_to_as_soon_as_metadata_has_told_of_it(raw, topic):
+def test_auto_created_topic_can_be_written_immediately(raw, topic):
     name = new_name()
     raw.ask(by_name(name), 12)
 
@@ -88,7 +88,7 @@ def test_a_topic_can_be_written_to_as_soon_as_metadata_has_told_of_it(raw, topic
 
 
 @pytest.mark.parametrize("version", [version for version in EVERY_VERSION if version >= 4])
-def test_an_unknown_topic_is_refused_where_the_client_does_not_want_it(raw, version):
+def test_unknown_topic_is_not_created_if_the_client_forbids_it(raw, version):
     name = new_name()
 
     (described,) = raw.ask(by_name(name, allow_auto_topic_creation=False), version).topics
@@ -99,13 +99,13 @@ def test_an_unknown_topic_is_refused_where_the_client_does_not_want_it(raw, vers
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "with space", "slash/ed", "ümlaut", "x" * 250])
-def test_a_name_no_topic_can_have_is_refused_as_such(raw, name):
+def test_invalid_topic_name_returns_invalid_topic(raw, name):
     (described,) = raw.ask(by_name(name), 12).topics
 
     assert (described.error_code, described.name) == (ErrorCode.INVALID_TOPIC_EXCEPTION, name)
 
 
-def test_a_topic_is_not_created_by_a_name_that_collides(raw):
+def test_name_that_collides_with_an_existing_topic_is_not_created(raw):
     topic = raw.create_topic(f"{new_name()}.a")
 
     (described,) = raw.ask(by_name(topic.name.replace(".", "_")), 12).topics
@@ -113,7 +113,7 @@ def test_a_topic_is_not_created_by_a_name_that_collides(raw):
     assert described.error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
 
 
-def test_known_and_unknown_topics_are_told_side_by_side(raw, topic):
+def test_known_and_unknown_topics_get_their_own_results(raw, topic):
     unknown = new_name()
 
     topics = raw.ask(by_name(topic.name, unknown, "in/valid", allow_auto_topic_creation=False), 9).topics
@@ -125,7 +125,7 @@ def test_known_and_unknown_topics_are_told_side_by_side(raw, topic):
     }
 
 
-def test_a_topic_named_twice_is_told_once(raw, topic):
+def test_duplicate_topic_is_described_once(raw, topic):
     assert [described.name for described in raw.ask(by_name(topic.name, topic.name), 12).topics] == [topic.name]
 
 
@@ -142,7 +142,7 @@ def test_topics_are_found_by_id(raw, topic, version):
 
 
 @pytest.mark.parametrize("version", [10, 11])
-def test_versions_that_tell_ids_but_do_not_take_them_refuse_the_whole_request(raw, topic, version):
+def test_topic_id_in_versions_10_and_11_fails_the_whole_request(raw, topic, version):
     by_both = MetadataRequestTopic(name=topic.name, topic_id=topic.topic_id)
     without_name = MetadataRequestTopic(name=None, topic_id=topic.topic_id)
     for asked in (by_both, without_name):
@@ -155,7 +155,7 @@ def test_versions_that_tell_ids_but_do_not_take_them_refuse_the_whole_request(ra
         assert (response.brokers, response.cluster_id, response.controller_id) == ((), None, -1)
 
 
-def test_beside_ids_names_are_not_looked_at(raw, topic):
+def test_names_are_ignored_in_a_request_that_has_ids(raw, topic):
     name = new_name()
     asked = (MetadataRequestTopic(name=name), MetadataRequestTopic(name=None, topic_id=topic.topic_id))
 
@@ -165,7 +165,7 @@ def test_beside_ids_names_are_not_looked_at(raw, topic):
 
 
 @pytest.mark.parametrize("version", range(3))
-def test_the_cluster_is_described(broker, raw, version):
+def test_describe_cluster_returns_the_broker_and_cluster_id(broker, raw, version):
     response = raw.ask(DescribeClusterRequest(), version)
 
     (broker,) = response.brokers
@@ -175,7 +175,7 @@ def test_the_cluster_is_described(broker, raw, version):
     assert response.error_code == 0
 
 
-def test_this_broker_is_no_controller_to_be_asked_for(raw):
+def test_describe_cluster_accepts_only_the_broker_endpoint_type(raw):
     errors = [raw.ask(DescribeClusterRequest(endpoint_type=kind), 1).error_code for kind in (1, 2, 3)]
 
     assert errors == [0, ErrorCode.MISMATCHED_ENDPOINT_TYPE, ErrorCode.UNSUPPORTED_ENDPOINT_TYPE]

@@ -1,4 +1,4 @@
-"""Produce: acknowledgements, several partitions at once, and what the topic's configuration does."""
+"""Produce: acknowledgements, requests for several partitions, and the effects of topic configuration."""
 
 import uuid
 
@@ -31,7 +31,7 @@ def metadata_of(topic):
 
 
 @pytest.mark.parametrize("acks", [1, -1])
-def test_an_acknowledged_batch_can_be_read(raw, topic, acks):
+def test_acknowledged_batch_can_be_read(raw, topic, acks):
     answers = [raw.produce(topic, batch_of(b"a", b"b"), acks=acks), raw.produce(topic, batch_of(b"c"), acks=acks)]
 
     assert [(answer.error_code, answer.base_offset) for answer in answers] == [(0, 0), (0, 2)]
@@ -40,7 +40,7 @@ def test_an_acknowledged_batch_can_be_read(raw, topic, acks):
     assert (fetched.high_watermark, fetched.last_stable_offset, fetched.log_start_offset) == (3, 3, 0)
 
 
-def test_acks_0_gets_no_answer_and_the_next_request_of_the_connection_does(raw, topic):
+def test_acks_0_gets_no_response_and_the_next_request_does(raw, topic):
     raw.send(produce_request(topic, batch_of(b"unacknowledged"), acks=0), BY_NAME, is_answered=False)
 
     (described,) = raw.ask(metadata_of(topic), 12).topics
@@ -49,7 +49,7 @@ def test_acks_0_gets_no_answer_and_the_next_request_of_the_connection_does(raw, 
     assert offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records) == [(0, b"unacknowledged")]
 
 
-def test_acks_0_answers_of_others_are_not_mixed_up(raw, topic):
+def test_acks_0_does_not_shift_the_responses_of_other_requests(raw, topic):
     silent = produce_request(topic, batch_of(b"silent"), acks=0)
     loud = produce_request(topic, batch_of(b"loud"))
 
@@ -61,7 +61,7 @@ def test_acks_0_answers_of_others_are_not_mixed_up(raw, topic):
     assert answers == [1, 3, 5]
 
 
-def test_an_error_with_acks_0_closes_the_connection(connect, topic):
+def test_error_with_acks_0_closes_the_connection(connect, topic):
     lost = connect()
     lost.send(
         produce_request(Topic("no-such-topic", topic.topic_id), batch_of(b"a"), acks=0), BY_NAME, is_answered=False
@@ -70,7 +70,7 @@ def test_an_error_with_acks_0_closes_the_connection(connect, topic):
     assert lost.is_closed()
 
 
-def test_a_batch_refused_for_its_sequence_with_acks_0_closes_the_connection(connect, raw, topic):
+def test_sequence_error_with_acks_0_closes_the_connection(connect, raw, topic):
     lost = connect()
     lost.send(produce_request(topic, sequenced(7001, 5, b"a"), acks=0), BY_NAME, is_answered=False)
 
@@ -78,7 +78,7 @@ def test_a_batch_refused_for_its_sequence_with_acks_0_closes_the_connection(conn
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
-def test_a_batch_refused_for_its_sequence_with_acks_0_behind_a_good_one_closes_the_connection(connect, raw, topic):
+def test_sequence_error_with_acks_0_keeps_the_earlier_batch(connect, raw, topic):
     lost = connect()
     good = produce_request(topic, sequenced(7002, 0, b"a"), acks=0)
     gap = produce_request(topic, sequenced(7002, 2, b"c"), acks=0)
@@ -89,14 +89,14 @@ def test_a_batch_refused_for_its_sequence_with_acks_0_behind_a_good_one_closes_t
 
 
 @pytest.mark.parametrize("acks", [2, -2, 32767])
-def test_other_acks_are_refused(raw, topic, acks):
+def test_invalid_acks_are_rejected(raw, topic, acks):
     answer = raw.produce(topic, batch_of(b"a"), acks=acks)
 
     assert (answer.error_code, answer.base_offset) == (ErrorCode.INVALID_REQUIRED_ACKS, -1)
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
-def test_one_request_may_bring_many_partitions_and_a_bad_one_harms_no_other(raw):
+def test_error_in_one_partition_does_not_affect_the_others(raw):
     topic, other = raw.create_topic(partitions=3), raw.create_topic()
     corrupt = batch_of(b"corrupt")
     corrupt[-1] ^= 1
@@ -136,7 +136,7 @@ def test_one_request_may_bring_many_partitions_and_a_bad_one_harms_no_other(raw)
     assert raw.fetch(other, 0).high_watermark == 1
 
 
-def test_a_topic_named_by_id_is_found_by_its_id(raw, topic):
+def test_produce_by_topic_id_finds_the_topic(raw, topic):
     nameless = Topic("", topic.topic_id)
 
     response = raw.ask(produce_request(nameless, batch_of(b"a")), BY_ID)
@@ -145,14 +145,14 @@ def test_a_topic_named_by_id_is_found_by_its_id(raw, topic):
     assert (of_topic.topic_id, of_topic.partition_responses[0].base_offset) == (topic.topic_id, 0)
 
 
-def test_an_unknown_topic_id_is_refused_as_such(raw, topic):
+def test_unknown_topic_id_is_rejected(raw, topic):
     answer = raw.produce(topic._replace(topic_id=uuid.uuid4()), batch_of(b"a"), version=BY_ID)
 
     assert answer.error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
-def test_a_batch_as_large_as_the_topic_allows_is_taken_and_one_byte_more_is_not(raw):
-    """B053 (nisshi, compatibility findings): max.message.bytes was not enforced."""
+def test_batch_of_max_message_bytes_is_accepted_and_a_larger_one_is_not(raw):
+    """nisshi's compatibility findings: max.message.bytes was not enforced."""
     batch = batch_of(b"x" * 1_000)
     fits = raw.create_topic(max_message_bytes=len(batch))
     short_by_one = raw.create_topic(max_message_bytes=len(batch) - 1)
@@ -162,7 +162,7 @@ def test_a_batch_as_large_as_the_topic_allows_is_taken_and_one_byte_more_is_not(
     assert raw.fetch(short_by_one, 0).high_watermark == 0
 
 
-def test_the_bytes_that_were_produced_come_back_but_for_offset_and_leader_epoch(raw, topic):
+def test_stored_batch_is_unchanged_except_for_offset_and_leader_epoch(raw, topic):
     raw.produce(topic, batch_of(b"first"))
     batch = build_batch(
         [NewRecord(b"v" * 500, key=b"k", headers=(("h", b"1"), ("h", None)), timestamp_ms=1_700_000_000_000)],
@@ -175,7 +175,7 @@ def test_the_bytes_that_were_produced_come_back_but_for_offset_and_leader_epoch(
     assert stored[8:12] + stored[16:] == batch[8:12] + batch[16:]
 
 
-def test_append_time_is_told_to_the_producer_and_to_every_reader(raw):
+def test_log_append_time_is_returned_to_the_producer_and_to_readers(raw):
     topic = raw.create_topic(message_timestamp_type="LogAppendTime")
     records = [NewRecord(b"a", timestamp_ms=5), NewRecord(b"b", timestamp_ms=DAY_MS * 100_000)]
 
@@ -188,12 +188,12 @@ def test_append_time_is_told_to_the_producer_and_to_every_reader(raw):
     assert {record.timestamp_ms for record in decode_records(stored)} == {answer.log_append_time_ms}
 
 
-def test_a_topic_with_create_time_tells_no_append_time(raw, topic):
+def test_create_time_topic_returns_no_append_time(raw, topic):
     assert raw.produce(topic, batch_of(b"a")).log_append_time_ms == -1
 
 
 @pytest.mark.parametrize("ahead_ms", [2 * 3_600_000, DAY_MS * 3_650])
-def test_a_timestamp_too_far_in_the_future_is_refused(broker, raw, topic, ahead_ms):
+def test_timestamp_too_far_in_the_future_is_rejected(broker, raw, topic, ahead_ms):
     now_ms = broker.clock.now_ms()
 
     answer = raw.produce(topic, build_batch([NewRecord(b"a", timestamp_ms=now_ms + ahead_ms)]))
@@ -201,7 +201,7 @@ def test_a_timestamp_too_far_in_the_future_is_refused(broker, raw, topic, ahead_
     assert answer.error_code == ErrorCode.INVALID_TIMESTAMP
 
 
-def test_a_timestamp_older_than_the_topic_allows_is_refused(broker, raw):
+def test_timestamp_older_than_the_topic_allows_is_rejected(broker, raw):
     topic = raw.create_topic(message_timestamp_before_max_ms=60_000)
     now_ms = broker.clock.now_ms()
 
@@ -212,8 +212,8 @@ def test_a_timestamp_older_than_the_topic_allows_is_refused(broker, raw):
     assert [answer.error_code for answer in answers] == [0, ErrorCode.INVALID_TIMESTAMP]
 
 
-def test_a_compacted_topic_names_the_record_without_a_key(raw):
-    """B053 (nisshi, compatibility findings): a record without a key was taken on a compacted topic."""
+def test_compacted_topic_reports_the_index_of_a_record_without_a_key(raw):
+    """nisshi's compatibility findings: a compacted topic accepted a record without a key."""
     topic = raw.create_topic(cleanup_policy="compact")
     records = [NewRecord(b"a", key=b"k"), NewRecord(b"b"), NewRecord(b"c", key=b"k")]
 
@@ -226,7 +226,7 @@ def test_a_compacted_topic_names_the_record_without_a_key(raw):
     assert raw.produce(topic, build_batch([NewRecord(b"a", key=b"k")])).base_offset == 0
 
 
-def test_zstd_is_refused_from_clients_that_cannot_know_it(raw, topic):
+def test_zstd_is_rejected_before_version_7(raw, topic):
     batch = batch_of(b"z" * 100, compression=Compression.ZSTD)
 
     answers = [raw.produce(topic, batch, version=version) for version in (3, 6, 7)]
@@ -235,7 +235,7 @@ def test_zstd_is_refused_from_clients_that_cannot_know_it(raw, topic):
     assert [answer.error_code for answer in answers] == [unsupported, unsupported, 0]
 
 
-def test_acks_all_is_refused_where_more_replicas_are_demanded_than_there_are(raw):
+def test_acks_all_is_rejected_if_min_insync_replicas_exceeds_one(raw):
     topic = raw.create_topic(min_insync_replicas=2)
 
     answers = [raw.produce(topic, batch_of(b"a"), acks=acks) for acks in (-1, 1)]
@@ -243,11 +243,11 @@ def test_acks_all_is_refused_where_more_replicas_are_demanded_than_there_are(raw
     assert [answer.error_code for answer in answers] == [ErrorCode.NOT_ENOUGH_REPLICAS, 0]
 
 
-def test_a_request_without_partitions_is_answered(raw):
+def test_request_without_partitions_gets_an_empty_response(raw):
     assert raw.ask(ProduceRequest(acks=-1), BY_NAME).responses == ()
 
 
-def test_many_requests_in_one_piece_are_answered_in_their_order(raw, topic):
+def test_pipelined_requests_get_their_responses_in_order(raw, topic):
     produce = produce_request(topic, batch_of(b"v"))
 
     raw.send_all(*[request for _ in range(20) for request in ((produce, BY_NAME), (metadata_of(topic), 9))])
@@ -260,7 +260,7 @@ def test_many_requests_in_one_piece_are_answered_in_their_order(raw, topic):
     assert base_offsets(raw.fetch(topic, 0).records) == list(range(20))
 
 
-def test_more_requests_in_flight_than_the_broker_reads_ahead_are_all_answered(raw, topic):
+def test_requests_beyond_the_read_ahead_limit_all_get_responses(raw, topic):
     raw.send_all(*[(produce_request(topic, batch_of(b"v")), BY_NAME)] * 500, (ApiVersionsRequest(), 0))
 
     offsets = [raw.receive().responses[0].partition_responses[0].base_offset for _ in range(500)]
@@ -269,7 +269,7 @@ def test_more_requests_in_flight_than_the_broker_reads_ahead_are_all_answered(ra
     assert raw.receive().error_code == 0
 
 
-def test_acks_that_do_not_exist_are_refused_where_there_is_a_partition(raw, topic):
+def test_invalid_acks_is_reported_only_for_existing_partitions(raw, topic):
     nowhere = topic._replace(name="no-such-topic")
     damaged = bytes(batch_of(b"a")[:-1]) + b"?"
 
@@ -282,7 +282,7 @@ def test_acks_that_do_not_exist_are_refused_where_there_is_a_partition(raw, topi
     assert errors == [invalid, invalid, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
 
 
-def test_a_transactional_batch_without_a_transactional_id_refuses_the_whole_request(raw, topic):
+def test_transactional_batch_without_a_transactional_id_fails_the_whole_request(raw, topic):
     other = raw.create_topic()
     batches = (
         (other, batch_of(b"a")),

@@ -1,7 +1,6 @@
-"""Faults of other brokers that clients met and reported in public, as inputs; one test a row.
+"""Publicly reported faults of other brokers that affect non-transactional producers and consumers.
 
-The numbers are those of our list of public faults. Rows about groups, transactions and the log stand in the suites of
-those; here is what a reader or a writer of plain records would meet.
+Each test names its source. Faults about groups, transactions and storage are tested with those features.
 """
 
 import uuid
@@ -28,16 +27,16 @@ TEN = batch_of(*(b"v%d" % index for index in range(10)))
 READ_UNCOMMITTED, READ_COMMITTED = 0, 1
 
 
-def test_a_fetch_from_the_middle_of_a_batch_gets_the_whole_batch(raw, topic):
-    """B051 (nisshi, compatibility findings): a fetch from the middle of a batch skipped the batch."""
+def test_fetch_from_the_middle_of_a_batch_gets_the_whole_batch(raw, topic):
+    """nisshi's compatibility findings: a fetch from the middle of a batch skipped the batch."""
     raw.produce(topic, TEN)
 
     assert [offset for offset, _ in offsets_and_values(raw.fetch(topic, 5).records)] == list(range(10))
 
 
 @pytest.mark.parametrize("version", [11, 12, 18])
-def test_nobody_is_sent_to_another_replica(raw, topic, version):
-    """B055 (nisshi #62): garbage as preferred read replica sent clients to a broker that does not exist."""
+def test_fetch_returns_no_preferred_read_replica(raw, topic, version):
+    """nisshi #62: an invalid preferred read replica sent clients to a broker that does not exist."""
     raw.produce(topic, TEN)
 
     assert raw.fetch(topic, 0, version=version).preferred_read_replica == -1
@@ -52,8 +51,8 @@ def fetch_in_session(raw, topic, *, session_id, session_epoch, leader_epoch=-1, 
     return answer.session_id, errors
 
 
-def test_a_session_does_not_take_a_new_topic_for_the_old_one_of_its_name(raw, topic):
-    """B065 (franz-go 1ef0614b): a fetch session that went by names survived the topic's re-creation."""
+def test_session_does_not_mistake_a_recreated_topic_for_the_old_one(raw, topic):
+    """franz-go 1ef0614b: a fetch session that used topic names survived the recreation of its topic."""
     raw.produce(topic, TEN)
     session_id, _ = fetch_in_session(raw, topic, session_id=0, session_epoch=0)
     raw.ask(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
@@ -67,8 +66,8 @@ def test_a_session_does_not_take_a_new_topic_for_the_old_one_of_its_name(raw, to
     assert without_session.error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
-def test_a_session_goes_on_with_the_new_topic_once_it_is_asked_for(raw, topic):
-    """B065 (franz-go 1ef0614b), the way out: the old id is forgotten or not, the new one is read."""
+def test_session_reads_a_recreated_topic_by_its_new_id(raw, topic):
+    """franz-go 1ef0614b: the new id must be readable even while the old one is still in the session."""
     session_id, _ = fetch_in_session(raw, topic, session_id=0, session_epoch=0)
     raw.ask(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
     created_anew = raw.create_topic(topic.name)
@@ -79,16 +78,16 @@ def test_a_session_goes_on_with_the_new_topic_once_it_is_asked_for(raw, topic):
     assert sorted(errors) == [ErrorCode.NONE, ErrorCode.INCONSISTENT_TOPIC_ID]
 
 
-def test_a_request_behind_one_that_gets_no_answer_is_answered(raw, topic):
-    """B067 (franz-go d990b5f8): acks=0 wedged the connection."""
+def test_request_after_an_acks_0_produce_gets_a_response(raw, topic):
+    """franz-go d990b5f8: acks=0 blocked the connection."""
     raw.send(produce_request(topic, TEN, acks=0), BY_NAME, is_answered=False)
 
     assert raw.ask(MetadataRequest(topics=()), 12).brokers
-    assert len(offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records)) == 10  # once it is committed
+    assert len(offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records)) == 10  # waits for the commit
 
 
-def test_an_error_of_a_request_that_gets_no_answer_ends_the_connection(raw, connect, topic):
-    """B067 (franz-go d990b5f8): on an error of acks=0 the connection is all there is to tell it by."""
+def test_error_with_acks_0_closes_the_connection(raw, connect, topic):
+    """franz-go d990b5f8: with acks=0, closing the connection is the only way to report an error."""
     raw.send(produce_request(topic._replace(name="no-such-topic"), TEN, acks=0), BY_NAME, is_answered=False)
 
     assert raw.is_closed()
@@ -97,16 +96,16 @@ def test_an_error_of_a_request_that_gets_no_answer_ends_the_connection(raw, conn
 
 @pytest.mark.parametrize(("more", "batches"), [(-1, 1), (0, 1), (1, 1), (len(TEN) - 1, 1), (len(TEN), 2)])
 @pytest.mark.parametrize("limit", ["max_bytes", "partition_max_bytes"])
-def test_the_first_batch_is_whole_and_no_other_exceeds_the_limit(raw, topic, limit, more, batches):
-    """B070 (franz-go 89151441, #1139): MaxBytes was off by one, or its counter was reset between partitions."""
+def test_first_batch_is_whole_and_no_other_exceeds_the_limit(raw, topic, limit, more, batches):
+    """franz-go 89151441, #1139: MaxBytes was off by one."""
     for _ in range(3):
         raw.produce(topic, TEN)
 
     assert len(base_offsets(raw.fetch(topic, 0, **{limit: len(TEN) + more}).records)) == batches
 
 
-def test_the_limit_is_not_counted_anew_for_each_partition(raw):
-    """B070 (franz-go 89151441, #1139): MaxBytes was off by one, or its counter was reset between partitions."""
+def test_max_bytes_is_not_reset_for_each_partition(raw):
+    """franz-go 89151441, #1139: the MaxBytes counter was reset between partitions."""
     topics = [raw.create_topic() for _ in range(3)]
     for topic in topics:
         raw.produce(topic, TEN)
@@ -119,8 +118,8 @@ def test_the_limit_is_not_counted_anew_for_each_partition(raw):
     assert found == [1, 1, 0]
 
 
-def test_topic_ids_are_real_where_fetch_goes_by_them(raw, topic):
-    """B073 (franz-go #1312): a broker that serves Fetch 13 told zero as topic ids."""
+def test_metadata_returns_topic_ids_that_fetch_accepts(raw, topic):
+    """franz-go #1312: a broker that served Fetch version 13 returned zero topic ids."""
     asked = tuple(MetadataRequestTopic(name=name) for name in (topic.name, f"auto-{uuid.uuid4().hex}"))
 
     ids = [found.topic_id for found in raw.ask(MetadataRequest(topics=asked), 12).topics]
@@ -130,8 +129,8 @@ def test_topic_ids_are_real_where_fetch_goes_by_them(raw, topic):
 
 
 @pytest.mark.parametrize("isolation_level", [READ_UNCOMMITTED, READ_COMMITTED])
-def test_who_goes_on_behind_the_last_record_reads_everything_and_never_an_empty_answer(raw, isolation_level):
-    """B098 (kafka-go #807, #653, #781): readers got stuck at a batch that yields no records."""
+def test_sequential_fetches_read_everything_and_are_never_empty(raw, isolation_level):
+    """kafka-go #807, #653, #781: readers got stuck at a batch that yields no records."""
     topic = raw.create_topic(segment_bytes=2 * len(TEN))
     for _ in range(7):
         raw.produce(topic, TEN)
@@ -147,8 +146,8 @@ def test_who_goes_on_behind_the_last_record_reads_everything_and_never_an_empty_
 
 
 @pytest.mark.parametrize("removed", range(1, 30, 4))
-def test_there_is_no_empty_answer_below_the_last_stable_offset(raw, removed):
-    """B099 (sarama #2053; brod #659; kafkajs #403): readers stalled at answers without records, though there were."""
+def test_fetch_below_the_last_stable_offset_is_never_empty(raw, removed):
+    """sarama #2053, brod #659, kafkajs #403: readers stalled on empty responses although records existed."""
     topic = raw.create_topic(segment_bytes=2 * len(TEN))
     for _ in range(3):
         raw.produce(topic, TEN)
@@ -160,8 +159,8 @@ def test_there_is_no_empty_answer_below_the_last_stable_offset(raw, removed):
     assert raw.fetch(topic, removed - 1).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-def test_an_empty_answer_keeps_the_session(raw, topic):
-    """B120 (KAFKA-6946): an empty answer carried session id 0, and so dropped the session."""
+def test_empty_response_keeps_the_session(raw, topic):
+    """KAFKA-6946: an empty response had session id 0, which dropped the session."""
     session_id, _ = fetch_in_session(raw, topic, session_id=0, session_epoch=0)
 
     answers = [fetch_in_session(raw, None, session_id=session_id, session_epoch=epoch) for epoch in (1, 2, 3)]
@@ -169,8 +168,8 @@ def test_an_empty_answer_keeps_the_session(raw, topic):
     assert answers == [(session_id, [])] * 3
 
 
-def test_the_leader_epoch_is_validated_on_every_fetch_of_a_session(raw, topic):
-    """B120 (KAFKA-9338): the leader epoch was checked only on the first, full fetch of a session."""
+def test_leader_epoch_is_validated_on_every_fetch_of_a_session(raw, topic):
+    """KAFKA-9338: the leader epoch was checked only on the first, full fetch of a session."""
     (described,) = raw.ask(MetadataRequest(topics=(MetadataRequestTopic(name=topic.name),)), 12).topics
     epoch = described.partitions[0].leader_epoch
     session_id, at_first = fetch_in_session(raw, topic, session_id=0, session_epoch=0, leader_epoch=epoch)
@@ -182,8 +181,8 @@ def test_the_leader_epoch_is_validated_on_every_fetch_of_a_session(raw, topic):
     assert changed == unchanged == (session_id, [ErrorCode.UNKNOWN_LEADER_EPOCH])
 
 
-def test_a_reader_of_everything_is_not_told_what_was_aborted(raw, topic):
-    """B032 (franz-go PR#758): a list of aborted transactions made readers of everything drop their data."""
+def test_read_uncommitted_gets_no_aborted_list(raw, topic):
+    """franz-go PR #758: a list of aborted transactions made read_uncommitted consumers drop data."""
     raw.produce(topic, TEN)
 
     answers = [raw.ask(fetch_request(topic, 0), version) for version in (4, BY_NAME, 18)]

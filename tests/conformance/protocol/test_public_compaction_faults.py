@@ -1,7 +1,7 @@
-"""Faults of other brokers about compaction, reported in public, as inputs; one test a row.
+"""Publicly reported compaction faults of other brokers. Each test names its source.
 
-A broker writes a compacted topic and stops, `exactlog log compact` runs, and a broker serves what is left. The numbers
-are those of our list of public faults.
+A broker writes a compacted topic and stops. The topic is compacted as by `exactlog log compact`, and a new broker
+serves the result.
 """
 
 from contextlib import contextmanager
@@ -26,21 +26,21 @@ NAME = "topic=orders-part=0"
 
 
 class CompactedTopic:
-    """A topic of small segments on a data directory of its own."""
+    """A compacted topic with small segments, in its own data directory."""
 
     def __init__(self, data_dir):
         self.data_dir = data_dir
 
     @contextmanager
     def served(self):
-        """A broker on it: what writes into the partition, a connection, and the topic."""
+        """Start a broker, and yield a writer for the partition, a connection and the topic."""
         with Broker(self.data_dir) as broker, RawClient(broker.port) as raw:
             if not (self.data_dir / NAME).exists():
                 self.topic = raw.create_topic("orders", cleanup_policy="compact", segment_bytes=150)
             yield Writer(broker), raw, self.topic
 
     def compact(self, *, days=0):
-        """With a clock that has gone on so many days since the tests began."""
+        """Compact with a clock that is `days` after the start of the test run."""
         return compact_at(self.data_dir, NAME, now_ms=NOW_MS + int(days * DAY_MS))
 
 
@@ -51,7 +51,7 @@ class Writer(BrokerWriter):
         super().__init__(broker, "orders")
 
     def put(self, key, value, *, producer_id=None, sequence=0):
-        """A record, in a transaction of the producer's if there is one."""
+        """Append a record, transactionally if `producer_id` is given."""
         fields = {}
         if producer_id is not None:
             fields = {
@@ -64,7 +64,7 @@ class Writer(BrokerWriter):
         return self.append(build_batch([record], **fields))
 
     def fill(self):
-        """Something that stays, so that all before it is in sealed segments."""
+        """Append filler records, so that all earlier records are in sealed segments."""
         for number in range(3):
             self.put(b"filler-%d" % number, b"x" * 80)
 
@@ -75,7 +75,7 @@ def compacted(tmp_path):
 
 
 def markers_in(raw, topic):
-    """The markers that are left, as offset, producer and outcome."""
+    """Return the remaining markers as (offset, producer id, is_commit)."""
     found, offset = [], 0
     while True:
         data = raw.fetch(topic, offset, isolation_level=UNCOMMITTED)
@@ -90,7 +90,7 @@ def markers_in(raw, topic):
 
 
 def test_abort_markers_of_two_producers_do_not_supersede_each_other(compacted):
-    """B038 (Redpanda PR #15672): of abort markers with one key the newest was kept, and aborted records came back."""
+    """Redpanda PR #15672: only the newest abort marker per key was kept, so aborted records reappeared."""
     with compacted.served() as (writer, raw, topic):
         for producer_id in (1, 2):
             writer.put(b"k", b"aborted", producer_id=producer_id)
@@ -112,7 +112,7 @@ def test_abort_markers_of_two_producers_do_not_supersede_each_other(compacted):
 
 
 def test_commit_markers_of_different_producers_are_not_merged(compacted):
-    """B047 (crabka #528): compaction kept one marker per key, and so merged commit markers of different producers."""
+    """crabka #528: compaction kept one marker per key, which merged the commit markers of different producers."""
     with compacted.served() as (writer, raw, topic):
         for producer_id in (1, 2, 3):
             writer.put(b"key-%d" % producer_id, b"committed", producer_id=producer_id)
@@ -132,7 +132,7 @@ def test_commit_markers_of_different_producers_are_not_merged(compacted):
 
 
 def keyed(raw, topic):
-    """The keys and values that a reader of committed records gets, in order; no aborted one is expected."""
+    """Yield the keys and values below the last stable offset, in order. Aborted records are not filtered out."""
     offset = 0
     while True:
         data = raw.fetch(topic, offset, isolation_level=COMMITTED)
@@ -145,8 +145,8 @@ def keyed(raw, topic):
             offset = header.next_offset
 
 
-def test_a_transaction_over_several_segments_is_not_torn_by_compactions_in_between(compacted):
-    """B115 (KAFKA-8351, KAFKA-13727, KAFKA-8522): markers and tombstones were lost, or kept, by a wrong horizon."""
+def test_transaction_across_segments_stays_atomic_through_compactions(compacted):
+    """KAFKA-8351, KAFKA-13727, KAFKA-8522: a wrong delete horizon dropped or retained markers and tombstones."""
     with compacted.served() as (writer, raw, topic):
         writer.put(b"a", b"old")
         writer.put(b"gone", b"old")
@@ -170,7 +170,7 @@ def test_a_transaction_over_several_segments_is_not_torn_by_compactions_in_betwe
         producer.raw = raw
         assert producer.end(COMMIT) == ErrorCode.NONE
         while raw.list_offset(topic, -1, isolation_level=COMMITTED).offset < raw.list_offset(topic, -1).offset:
-            continue  # its marker is on its way
+            continue  # wait for the commit marker
         writer.put(b"a", b"third")
         writer.put(b"b", b"third")
         writer.fill()
@@ -184,7 +184,7 @@ def test_a_transaction_over_several_segments_is_not_torn_by_compactions_in_betwe
 
 
 def send(producer, topic, key, value, *, sequence):
-    """A record with a key, in the producer's transaction."""
+    """Produce a keyed record in the producer's transaction."""
     records = build_batch(
         [NewRecord(value, key, timestamp_ms=NOW_MS)],
         producer_id=producer.producer_id,
@@ -197,8 +197,8 @@ def send(producer, topic, key, value, *, sequence):
     assert produced(producer.raw.ask(request, 13)) == [ErrorCode.NONE]
 
 
-def test_a_tombstone_stays_for_its_retention_and_goes_then(compacted):
-    """B115: a reader that begins before the horizon learns of the deletion; what is deleted does not come back."""
+def test_tombstone_is_removed_only_after_its_retention(compacted):
+    """A reader that starts before the delete horizon sees the tombstone, and the deleted value never reappears."""
     with compacted.served() as (writer, raw, topic):
         writer.put(b"gone", b"old")
         writer.put(b"gone", None)
@@ -215,8 +215,8 @@ def test_a_tombstone_stays_for_its_retention_and_goes_then(compacted):
 
 
 @pytest.mark.parametrize("isolation", [UNCOMMITTED, COMMITTED])
-def test_a_reader_gets_on_over_batches_without_records_and_over_gaps(compacted, isolation):
-    """B098 (kafka-go #807, #653, #781): readers got stuck at a batch that yields no records."""
+def test_reader_advances_over_empty_batches_and_gaps(compacted, isolation):
+    """kafka-go #807, #653, #781: readers got stuck at a batch that yields no records."""
     with compacted.served() as (writer, raw, topic):
         for number in range(12):
             writer.put(b"same", b"%d" % number, producer_id=number % 2 + 1, sequence=number // 2)

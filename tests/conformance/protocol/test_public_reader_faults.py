@@ -1,7 +1,6 @@
-"""Faults of other brokers and clients about reading transactions, reported in public, as inputs; one test a row.
+"""Publicly reported faults of other brokers and clients in reading transactions. Each test names its source.
 
-The numbers are those of our list of public faults. What clients do with the answers is played by a reader that leaves
-out what Kafka's consumer does.
+The tests use a reader that filters aborted records and markers as Kafka's consumer does.
 """
 
 import random
@@ -26,12 +25,12 @@ def writer(broker, topic):
     return BrokerWriter(broker, topic.name)
 
 
-# --- what is stable -------------------------------------------------------------------------------------------------
+# --- the last stable offset -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_not_one_record_of_an_open_transaction_reaches_a_committed_reader(raw, topic, writer, is_commit):
-    """B020 (Redpanda PR #3036, Jepsen): the last stable offset was taken for inclusive, one record too many seen."""
+def test_read_committed_sees_no_record_of_an_open_transaction(raw, topic, writer, is_commit):
+    """Redpanda PR #3036, Jepsen: the last stable offset was treated as inclusive, which exposed one record too many."""
     writer.plain(b"before")
     writer.write(1, b"undecided")
 
@@ -40,8 +39,8 @@ def test_not_one_record_of_an_open_transaction_reaches_a_committed_reader(raw, t
     assert values(read_on(raw, topic)) == [b"before", *([b"undecided"] if is_commit else [])]
 
 
-def test_a_log_that_begins_with_an_open_transaction_is_empty_and_no_error(raw, topic, writer):
-    """B021 (Redpanda PR #3159): a log whose last stable offset is its start tripped an assertion."""
+def test_log_that_starts_with_an_open_transaction_reads_as_empty(raw, topic, writer):
+    """Redpanda PR #3159: a last stable offset equal to the log start tripped an assertion."""
     writer.write(1, b"first ever")
 
     data = raw.fetch(topic, 0, isolation_level=COMMITTED)
@@ -50,8 +49,8 @@ def test_a_log_that_begins_with_an_open_transaction_is_empty_and_no_error(raw, t
     assert raw.list_offset(topic, LATEST, isolation_level=COMMITTED).offset == 0
 
 
-def test_what_was_seen_as_stable_never_shrinks_not_even_over_a_restart(tmp_path):
-    """B023 (Redpanda PR #7544, #7521): after a leadership move with an open transaction readers saw offsets shrink."""
+def test_last_stable_offset_never_decreases_across_a_restart(tmp_path):
+    """Redpanda PRs #7544, #7521: offsets decreased after a leadership change during an open transaction."""
     seen = []
 
     def look(raw, topic):
@@ -79,8 +78,8 @@ def test_what_was_seen_as_stable_never_shrinks_not_even_over_a_restart(tmp_path)
     assert seen[:6] == [0, 0, 1, 1, 1, 1]
 
 
-def test_a_committed_reader_uses_the_stable_offset_where_it_ends(raw, topic, writer):
-    """B045 (nisshi PR #689): read_committed ended at the high watermark."""
+def test_read_committed_ends_at_the_last_stable_offset(raw, topic, writer):
+    """nisshi PR #689: read_committed ended at the high watermark."""
     writer.plain(b"a")
     writer.write(1, b"b")
     writer.write(1, b"c")
@@ -89,8 +88,8 @@ def test_a_committed_reader_uses_the_stable_offset_where_it_ends(raw, topic, wri
     assert values(read_on(raw, topic, isolation=UNCOMMITTED)) == [b"a", b"b", b"c"]
 
 
-def test_an_open_transaction_holds_up_nobody_in_another_partition(broker, raw, topic, writer):
-    """B048 (nisshi PR #713): a fetch stalled because of a transaction that had nothing to do with it."""
+def test_open_transaction_does_not_block_another_partition(broker, raw, topic, writer):
+    """nisshi PR #713: a fetch stalled because of an unrelated transaction."""
     other = raw.create_topic(partitions=2)
     writer.write(1, b"open")
     BrokerWriter(broker, other.name, partition=0).write(1, b"open too")
@@ -108,8 +107,8 @@ def test_an_open_transaction_holds_up_nobody_in_another_partition(broker, raw, t
     assert [base_offsets(data.records) for data in of_topic.partitions] == [[], [0]]
 
 
-def test_the_latest_offset_is_what_a_reader_can_reach(raw, topic, writer):
-    """B105 (klag-exporter #104), B107 (SPARK-24720): lag and end were computed from the high watermark."""
+def test_latest_offset_depends_on_the_isolation_level(raw, topic, writer):
+    """klag-exporter #104, SPARK-24720: lag and end offsets were computed from the high watermark."""
     writer.plain(b"a")
     writer.write(1, b"b")
     writer.plain(b"c")
@@ -120,11 +119,11 @@ def test_the_latest_offset_is_what_a_reader_can_reach(raw, topic, writer):
     assert raw.list_offset(topic, LATEST, isolation_level=COMMITTED).offset == 4
 
 
-# --- waiting --------------------------------------------------------------------------------------------------------
+# --- long polling ---------------------------------------------------------------------------------------------------
 
 
-def test_readers_of_a_long_open_transaction_wait_and_ask_again_only_when_it_ends(broker, connect, topic, writer):
-    """B041 (Redpanda #17788): committed readers were woken by each record behind the open transaction, to no end."""
+def test_readers_blocked_by_an_open_transaction_wake_only_when_it_ends(broker, connect, topic, writer):
+    """Redpanda #17788: every record after an open transaction needlessly woke the read_committed consumers."""
     writer.write(1, b"open")
     readers, count = [connect() for _ in range(10)], RequestCount(broker, "Fetch")
     for reader in readers:
@@ -147,8 +146,8 @@ def test_readers_of_a_long_open_transaction_wait_and_ask_again_only_when_it_ends
 # --- the list of aborted transactions ---------------------------------------------------------------------------------
 
 
-def test_an_uncommitted_reader_is_given_aborted_records(raw, topic, writer):
-    """B031 (Redpanda #6630): read_uncommitted hid records that were aborted."""
+def test_read_uncommitted_returns_aborted_records(raw, topic, writer):
+    """Redpanda #6630: read_uncommitted hid aborted records."""
     writer.write(1, b"a", b"b", b"c")
     writer.abort(1)
 
@@ -156,8 +155,8 @@ def test_an_uncommitted_reader_is_given_aborted_records(raw, topic, writer):
 
 
 @pytest.mark.parametrize("version", range(4, 19))
-def test_an_uncommitted_reader_gets_no_list(raw, topic, writer, version):
-    """B032 (franz-go PR #758, of Redpanda): with a list on an uncommitted answer clients dropped data."""
+def test_read_uncommitted_gets_no_aborted_list(raw, topic, writer, version):
+    """franz-go PR #758: Redpanda sent a list in read_uncommitted responses, and clients dropped data."""
     writer.write(1, b"a")
     writer.abort(1)
 
@@ -165,8 +164,8 @@ def test_an_uncommitted_reader_gets_no_list(raw, topic, writer, version):
 
 
 @pytest.mark.parametrize("version", [4, 11, 18])
-def test_a_committed_reader_gets_each_aborted_transaction_of_the_range(raw, topic, writer, version):
-    """B044 (nisshi PR #716): the list was an empty stub, and clients delivered what was aborted."""
+def test_read_committed_gets_every_aborted_transaction_in_the_range(raw, topic, writer, version):
+    """nisshi PR #716: the list was always empty, so clients delivered aborted records."""
     writer.write(1, b"a")
     writer.write(2, b"b")
     writer.abort(1)
@@ -181,8 +180,8 @@ def test_a_committed_reader_gets_each_aborted_transaction_of_the_range(raw, topi
 
 
 @pytest.mark.parametrize("offset", range(12))
-def test_a_transaction_that_began_before_the_fetch_is_in_the_list(raw, topic, writer, offset):
-    """B063 (franz-go d6655dd5), B085 (librdkafka #3020): it was left out, and the rest of it was seen."""
+def test_aborted_list_includes_a_transaction_that_began_before_the_fetch_offset(raw, topic, writer, offset):
+    """franz-go d6655dd5, librdkafka #3020: the transaction was omitted, so its remaining records were delivered."""
     for number in range(10):
         writer.write(1, b"%d" % number)
     writer.abort(1)
@@ -194,8 +193,8 @@ def test_a_transaction_that_began_before_the_fetch_is_in_the_list(raw, topic, wr
     assert values(seen_in(data, offset)) == [b"after"]
 
 
-def test_commit_markers_of_the_same_producer_do_not_end_what_is_aborted(raw, topic, writer):
-    """brod #659: a reader gave up an aborted transaction at another marker of its producer."""
+def test_commit_markers_do_not_end_an_aborted_transaction(raw, topic, writer):
+    """brod #659: a reader stopped filtering an aborted transaction at another marker of its producer."""
     writer.write(1, b"a")
     writer.commit(1)
     writer.write(1, b"b")
@@ -213,8 +212,8 @@ def test_commit_markers_of_the_same_producer_do_not_end_what_is_aborted(raw, top
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_mix_of_commits_and_aborts_is_read_as_what_was_committed(raw, topic, writer, seed):
-    """B096 (kafka-python #1707), B097 (kafka-go #1332, #1446): aborted and control records were delivered."""
+def test_random_mix_of_commits_and_aborts_yields_only_committed_records(raw, topic, writer, seed):
+    """kafka-python #1707, kafka-go #1332, #1446: aborted records and control records were delivered."""
     rng, committed, opened = random.Random(seed), [], {}
     for number in range(60):
         producer_id = rng.randint(1, 4)
@@ -235,10 +234,11 @@ def test_a_mix_of_commits_and_aborts_is_read_as_what_was_committed(raw, topic, w
         assert read_on(raw, topic, **limits) == sorted(committed)
 
 
-def test_the_list_and_the_records_are_of_one_moment(connect, topic, writer, broker):
-    """B101 (KoP #1283, #1856): the stable offset and the list were read at different times, aborted records were seen.
+def test_aborted_list_is_consistent_with_the_returned_records(connect, topic, writer, broker):
+    """KoP #1283, #1856: the last stable offset and the list were read at different times, exposing aborted records.
 
-    A reader waits for more than there is; whatever is aborted meanwhile stands in the answer, records and list alike.
+    The fetch waits for more bytes than exist. A transaction that aborts meanwhile must appear in both the records and
+    the list.
     """
     reader, count = connect(), RequestCount(broker, "Fetch")
     batch = len(batch_of(b"a"))
@@ -258,13 +258,15 @@ def test_the_list_and_the_records_are_of_one_moment(connect, topic, writer, brok
     assert seen_in(data, 0) == []
 
 
-# --- getting on -------------------------------------------------------------------------------------------------------
+# --- making progress ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("isolation", [COMMITTED, UNCOMMITTED])
-def test_a_reader_gets_on_over_markers_and_what_was_aborted(raw, topic, writer, isolation):
-    """B098 (kafka-go #807, #653, #781), B099 (sarama #2053, brod #659, kafkajs #403, #1256): readers stalled on a
-    window of control batches only."""
+def test_reader_advances_over_markers_and_aborted_records(raw, topic, writer, isolation):
+    """Readers stalled on responses that held only control batches.
+
+    See kafka-go #807, #653, #781, sarama #2053, brod #659, and kafkajs #403, #1256.
+    """
     for producer_id in range(5):
         writer.write(producer_id, b"aborted")
     for producer_id in range(5):
@@ -279,8 +281,8 @@ def test_a_reader_gets_on_over_markers_and_what_was_aborted(raw, topic, writer, 
     assert [header.is_control for _, header in iter_headers(data.records)] == [True]
 
 
-def test_offsets_have_gaps_where_markers_are_and_nothing_is_renumbered(raw, topic, writer):
-    """B102 (Pinot #18337 ff.), B106 (SPARK-25005), B108 (Hudi #8258): gaps were taken for loss, or for records."""
+def test_markers_leave_offset_gaps_and_nothing_is_renumbered(raw, topic, writer):
+    """Pinot #18337, SPARK-25005, Hudi #8258: offset gaps were mistaken for data loss, or counted as records."""
     writer.write(1, b"a")
     writer.commit(1)
     writer.write(1, b"b")
@@ -296,8 +298,8 @@ def test_offsets_have_gaps_where_markers_are_and_nothing_is_renumbered(raw, topi
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_marker_has_the_bytes_that_strict_readers_want(raw, topic, writer, is_commit):
-    """B072 (kfake): control records had no value, and strict readers refused them."""
+def test_marker_has_the_exact_control_record_format(raw, topic, writer, is_commit):
+    """kfake: control records had no value, and strict readers rejected them."""
     writer.write(1, b"a")
     writer.end(1, is_commit=is_commit, coordinator_epoch=7)
 

@@ -1,7 +1,4 @@
-"""Faults of other systems around the coordinator of transactions, each as a case of its own.
-
-Numbers (B...) are those of our list of public reports; each case names its source and says what went wrong there.
-"""
+"""Publicly reported faults of other transaction coordinators. Each test names its source and the original fault."""
 
 import errno
 import itertools
@@ -30,7 +27,7 @@ MARKERS = "txn.end.after_prepare"
 
 @pytest.fixture
 def faulty():
-    """A broker of its own, whose disk and clock the test has in its hands."""
+    """A dedicated broker whose disk and clock the test controls."""
     with FaultyBroker() as faulty:
         yield faulty
 
@@ -52,7 +49,7 @@ def producer(raw):
 
 @pytest.fixture
 def held_markers(faulty):
-    """Lets no coordinator write markers until it is called."""
+    """Block the writing of markers, and yield a function that unblocks it."""
     point = next(point for point in fault_points.points() if point.name == MARKERS)
 
     def refuse():
@@ -69,7 +66,7 @@ def held_markers(faulty):
 
 
 def begun(raw, transactional_id="mine", **fields):
-    """A producer with an id and an epoch."""
+    """Return an initialised producer."""
     made = TransactionalProducer(raw, transactional_id, **fields)
     while (error := made.init()) is not NONE:
         assert error is ErrorCode.CONCURRENT_TRANSACTIONS
@@ -77,7 +74,7 @@ def begun(raw, transactional_id="mine", **fields):
 
 
 def until(raw, *states, transactional_id="mine"):
-    """Waits until a transaction is in one of the states."""
+    """Wait until a transaction is in one of `states`."""
     while (state := describe(raw, transactional_id).transaction_state) not in states:
         pass
     return state
@@ -88,30 +85,30 @@ def until_over(raw, transactional_id="mine"):
 
 
 def committed_offset(raw, group_id, topic, **fields):
-    """The offset of a group in the first partition; -1 where there is none."""
+    """Return a group's offset for partition 0, or -1 if it has none."""
     found = fetch_offset(raw, group_id, topic, **fields)
     assert found.error_code == NONE
     return found.committed_offset
 
 
 def end(raw, producer, outcome=COMMIT, **fields):
-    """Ends a transaction, and waits until its markers are written."""
+    """End a transaction and wait until its markers are written."""
     assert producer.end(outcome, **fields) is NONE
     until_over(raw, producer.transactional_id)
 
 
 def time_out(faulty, raw):
-    """Lets the time of a transaction pass."""
+    """Advance the clock past the transaction timeout and wait for the abort."""
     faulty.broker.clock.advance_ms(100_000)
     until(raw, "CompleteAbort")
 
 
-# --- an end that comes late, twice, or the other way round ------------------------------------------------------------
+# --- late, repeated and contradicting EndTxn requests ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_an_end_that_was_held_up_changes_nothing_in_the_next_transaction(faulty, raw, topic, producer, outcome):
-    """B001 (KAFKA-17754, Bufstream's Jepsen report): a late EndTxn decided about the next transaction."""
+def test_delayed_end_txn_does_not_affect_the_next_transaction(faulty, raw, topic, producer, outcome):
+    """KAFKA-17754, Jepsen's Bufstream report: a late EndTxn ended the next transaction."""
     producer.produce((topic, 0, b"first"))
     late, held_up = producer.end_request(outcome), faulty.connect()
     end(raw, producer, outcome)
@@ -126,8 +123,8 @@ def test_an_end_that_was_held_up_changes_nothing_in_the_next_transaction(faulty,
     assert values(read_on(raw, topic)) == [*first, b"second", b"third"]
 
 
-def test_with_the_old_protocol_a_late_end_cannot_be_told_from_one_of_the_present_transaction(raw, topic, producer):
-    """B001, B077 (franz-go PR#1359): the old protocol has one epoch for all transactions; this is how it behaves."""
+def test_delayed_end_txn_ends_the_next_transaction_in_the_old_protocol(raw, topic, producer):
+    """franz-go PR #1359: the old protocol uses one epoch for all transactions, so it cannot prevent this."""
     producer.add((topic, 0))
     producer.produce((topic, 0, b"first"), version=11)
     late = producer.end_request(COMMIT)
@@ -141,21 +138,21 @@ def test_with_the_old_protocol_a_late_end_cannot_be_told_from_one_of_the_present
     assert values(read_on(raw, topic)) == [b"first", b"torn"]
 
 
-def test_writes_after_an_end_whose_answer_was_lost_join_no_old_transaction(raw, topic, producer):
-    """B077 (franz-go PR#1359): the client took an unanswered end for done, its next writes joined the old one."""
+def test_writes_after_a_lost_end_txn_response_do_not_join_the_old_transaction(raw, topic, producer):
+    """franz-go PR #1359: after a lost EndTxn response, the client's next writes joined the old transaction."""
     producer.produce((topic, 0, b"first"))
-    raw.ask(producer.end_request(COMMIT), 5)  # of which the client learns nothing
+    raw.ask(producer.end_request(COMMIT), 5)  # the producer does not see this response
     until(raw, "CompleteCommit")
 
-    producer.produce((topic, 0, b"first"))  # a resend would be one of this sequence
+    producer.produce((topic, 0, b"first"))  # a retry would have this sequence
     refused = producer.produce((topic, 0, b"second"))
 
     assert refused == [ErrorCode.INVALID_PRODUCER_EPOCH]
     assert values(read_on(raw, topic)) == [b"first"]
 
 
-def test_an_abort_of_nothing_right_after_a_commit_does_not_fence_its_producer(held_markers, raw, topic, producer):
-    """B002 (KAFKA-18464): the empty abort met the commit that was not complete, and fenced the producer."""
+def test_empty_abort_right_after_a_commit_does_not_fence_the_producer(held_markers, raw, topic, producer):
+    """KAFKA-18464: an empty abort that arrived before the commit was complete fenced the producer."""
     producer.produce((topic, 0, b"value"))
     assert producer.end(COMMIT) is NONE
     assert producer.end(ABORT) is ErrorCode.CONCURRENT_TRANSACTIONS
@@ -170,8 +167,8 @@ def test_an_abort_of_nothing_right_after_a_commit_does_not_fence_its_producer(he
 
 
 @pytest.mark.parametrize("is_waited_for", [True, False])
-def test_a_commit_that_meets_the_abort_of_a_timeout_is_fenced(faulty, raw, topic, is_waited_for, held_markers):
-    """B007 (KAFKA-20785): it got INVALID_TXN_STATE, which is fatal, where PRODUCER_FENCED was meant."""
+def test_commit_after_a_timeout_abort_gets_producer_fenced(faulty, raw, topic, is_waited_for, held_markers):
+    """KAFKA-20785: the commit got the fatal INVALID_TXN_STATE instead of PRODUCER_FENCED."""
     producer = begun(raw, timeout_ms=1_000)
     producer.produce((topic, 0, b"late"))
     faulty.broker.clock.advance_ms(100_000)
@@ -184,8 +181,8 @@ def test_a_commit_that_meets_the_abort_of_a_timeout_is_fenced(faulty, raw, topic
 
 
 @pytest.mark.parametrize("version", [4, 5])
-def test_an_end_that_is_repeated_writes_one_marker_and_one_that_contradicts_is_refused(raw, topic, producer, version):
-    """B046 (nisshi PR#712): the retry wrote a second marker, the contradiction got success, though nothing changed."""
+def test_repeated_end_txn_writes_one_marker_and_a_contradicting_one_is_rejected(raw, topic, producer, version):
+    """nisshi PR #712: a retry wrote a second marker, and a contradicting EndTxn succeeded without effect."""
     producer.add((topic, 0))
     producer.produce((topic, 0, b"value"), version=11)
     commit, abort = producer.end_request(COMMIT), producer.end_request(ABORT)
@@ -201,8 +198,8 @@ def test_an_end_that_is_repeated_writes_one_marker_and_one_that_contradicts_is_r
 # --- markers ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_marker_whose_answer_was_lost_is_taken_again(raw, topic, producer):
-    """B006 (KAFKA-19999): the retried marker had the epoch of the partition, was refused, and never came to an end."""
+def test_retried_marker_is_accepted(raw, topic, producer):
+    """KAFKA-19999: a retried marker had the partition's current epoch and was rejected forever."""
     producer_id, epoch = producer.identity
     producer.produce((topic, 0, b"value"))
 
@@ -214,8 +211,8 @@ def test_a_marker_whose_answer_was_lost_is_taken_again(raw, topic, producer):
 
 
 @pytest.mark.parametrize("step", ["txn.marker.after_all", "txn.end.before_complete"])
-def test_a_coordinator_that_crashes_between_marker_and_end_ends_the_transaction_when_it_is_back(tmp_path, step):
-    """B006 (KAFKA-19999), the other way to it: the marker is there, its transaction is not known to be complete."""
+def test_crash_between_marker_and_completion_is_completed_after_the_restart(tmp_path, step):
+    """KAFKA-19999, reached by a crash: the marker is written, but the transaction is not recorded as complete."""
     with Broker(data_dir=tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic("topic")
@@ -236,8 +233,8 @@ def test_a_coordinator_that_crashes_between_marker_and_end_ends_the_transaction_
             assert values(read_on(raw, topic)) == [b"value", b"next"]
 
 
-def test_a_marker_that_comes_late_does_not_close_the_next_transaction(raw, topic, producer):
-    """B008 (KAFKA-19446, KIP-1228): it had the epoch of the next transaction, and closed it."""
+def test_late_marker_does_not_close_the_next_transaction(raw, topic, producer):
+    """KAFKA-19446, KIP-1228: a late marker had the epoch of the next transaction and closed it."""
     producer.produce((topic, 0, b"first"))
     end(raw, producer, COMMIT)
     producer.produce((topic, 0, b"second"))
@@ -251,8 +248,8 @@ def test_a_marker_that_comes_late_does_not_close_the_next_transaction(raw, topic
 
 
 @pytest.mark.parametrize("version", [11, 12])
-def test_a_write_that_waits_too_long_for_the_markers_before_it_is_told_so(faulty, held_markers, raw, topic, version):
-    """B009 (KAFKA-18662, KAFKA-18654): it was told NOT_ENOUGH_REPLICAS, and all was sent again from the beginning."""
+def test_write_that_times_out_waiting_for_markers_gets_a_retriable_error(faulty, held_markers, raw, topic, version):
+    """KAFKA-18662, KAFKA-18654: the write got NOT_ENOUGH_REPLICAS, so the client resent everything."""
     producer = begun(raw)
     producer.produce((topic, 0, b"first"))
     assert producer.end(COMMIT) is NONE
@@ -269,10 +266,8 @@ def test_a_write_that_waits_too_long_for_the_markers_before_it_is_told_so(faulty
     until(raw, "CompleteCommit")
 
 
-def test_a_write_that_waits_for_the_markers_before_it_goes_on_when_they_are_there(
-    faulty, held_markers, raw, topic, producer
-):
-    """B009 (KAFKA-18662, KAFKA-18654): a short wait inside the broker spares the client the way."""
+def test_write_that_waits_for_markers_continues_once_they_are_written(faulty, held_markers, raw, topic, producer):
+    """KAFKA-18662, KAFKA-18654: a short wait in the broker saves the client a retry."""
     producer.produce((topic, 0, b"first"))
     assert producer.end(COMMIT) is NONE
     producer.become(*producer.identity)
@@ -282,12 +277,12 @@ def test_a_write_that_waits_for_the_markers_before_it_goes_on_when_they_are_ther
 
     outcomes = {ErrorCode(other.receive().responses[0].partition_responses[0].error_code)}
 
-    assert outcomes <= {NONE, ErrorCode.CONCURRENT_TRANSACTIONS}  # it may have waited for too long
+    assert outcomes <= {NONE, ErrorCode.CONCURRENT_TRANSACTIONS}  # the wait may have timed out
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_topic_deleted_before_its_marker_keeps_no_coordinator_busy(held_markers, raw, topic, producer, outcome):
-    """B015 (KAFKA-5202, KoP #1386, #1388, #1417): its marker was tried for ever. B039 (Redpanda #3544): it blocked."""
+def test_topic_deleted_before_its_marker_does_not_block_the_coordinator(held_markers, raw, topic, producer, outcome):
+    """KAFKA-5202, KoP #1386, #1388, #1417: the marker was retried forever. Redpanda #3544: the coordinator hung."""
     doomed = raw.create_topic("doomed")
     producer.produce((topic, 0, b"kept"), (doomed, 0, b"gone"))
     assert producer.end(outcome) is NONE
@@ -299,8 +294,8 @@ def test_a_topic_deleted_before_its_marker_keeps_no_coordinator_busy(held_marker
     assert values(read_on(raw, topic)) == ([b"kept"] if outcome is COMMIT else [])
 
 
-def test_a_topic_deleted_in_the_middle_of_a_transaction_does_not_keep_it_open(raw, topic, producer):
-    """B039 (Redpanda #3544): the coordinator was blocked by it."""
+def test_topic_deleted_during_a_transaction_does_not_keep_it_open(raw, topic, producer):
+    """Redpanda #3544: the deleted topic blocked the coordinator."""
     doomed = raw.create_topic("doomed")
     producer.produce((topic, 0, b"kept"), (doomed, 0, b"gone"))
     assert raw.ask(DeleteTopicsRequest(topic_names=("doomed",), timeout_ms=10_000), 4).responses[0].error_code == NONE
@@ -311,13 +306,13 @@ def test_a_topic_deleted_in_the_middle_of_a_transaction_does_not_keep_it_open(ra
     assert producer.produce((topic, 0, b"next")) == [NONE]
 
 
-def test_a_marker_keeps_the_producer_known(faulty, raw, topic, producer):
-    """B017 (KAFKA-9144): producers were forgotten by the time of their records, whatever markers came after."""
+def test_marker_postpones_the_expiry_of_its_producer(faulty, raw, topic, producer):
+    """KAFKA-9144: producers expired by the time of their last record, ignoring later markers."""
     producer.produce((topic, 0, b"value"))
     faulty.broker.clock.advance_ms(80_000_000)
     asked = DescribeProducersTopic(name=topic.name, partition_indexes=(0,))
     again = faulty.connect()
-    until(again, "CompleteAbort")  # its time was over long ago
+    until(again, "CompleteAbort")  # the transaction timed out long ago
     found = describe(again, "mine")
 
     faulty.broker.clock.advance_ms(80_000_000)
@@ -330,8 +325,8 @@ def test_a_marker_keeps_the_producer_known(faulty, raw, topic, producer):
 # --- epochs and ids ---------------------------------------------------------------------------------------------------
 
 
-def test_what_could_not_be_recorded_uses_up_no_epoch(faulty, raw, topic, producer):
-    """B011 (KAFKA-9666): each failed append took an epoch along, until none was left."""
+def test_failed_state_write_consumes_no_epoch(faulty, raw, topic, producer):
+    """KAFKA-9666: each failed append consumed an epoch, until none was left."""
     producer.produce((topic, 0, b"value"))
     epoch = producer.epoch
 
@@ -345,8 +340,8 @@ def test_what_could_not_be_recorded_uses_up_no_epoch(faulty, raw, topic, produce
     assert values(read_on(raw, topic)) == [b"value", b"more"]
 
 
-def test_a_zombie_whose_id_has_expired_does_not_come_back(faulty, raw, topic):
-    """B012 (KAFKA-18019): it recovered through INVALID_PRODUCER_ID_MAPPING, and did its work twice."""
+def test_zombie_with_an_expired_id_cannot_continue(faulty, raw, topic):
+    """KAFKA-18019: a zombie recovered from INVALID_PRODUCER_ID_MAPPING and did its work twice."""
     zombie = begun(raw)
     begun(raw)
     faulty.broker.clock.advance_ms(8 * 86_400_000)
@@ -361,8 +356,8 @@ def test_a_zombie_whose_id_has_expired_does_not_come_back(faulty, raw, topic):
     assert read_on(zombie.raw, topic) == []
 
 
-def test_whose_transaction_timed_out_writes_and_commits_no_more(faulty, raw, topic):
-    """B013 (KAFKA-6119): it kept writing. B027 (Redpanda PR#23131): it could commit. B046: no fence after the sweep."""
+def test_producer_cannot_write_or_commit_after_its_transaction_timed_out(faulty, raw, topic):
+    """The producer could write (KAFKA-6119) or commit (Redpanda PR #23131), or was not fenced (nisshi PR #712)."""
     producer = begun(raw, timeout_ms=1_000)
     producer.produce((topic, 0, b"late"))
     time_out(faulty, raw)
@@ -373,8 +368,8 @@ def test_whose_transaction_timed_out_writes_and_commits_no_more(faulty, raw, top
     assert read_on(raw, topic) == []
 
 
-def test_a_transaction_without_data_is_aborted_when_its_time_is_over(faulty, raw, topic):
-    """B026 (Redpanda PR#18324, PR#8566): transactions without data never were, and the stable offset stood still."""
+def test_transaction_without_data_in_a_partition_is_aborted_on_timeout(faulty, raw, topic):
+    """Redpanda PRs #18324, #8566: transactions without data never timed out, which stalled the last stable offset."""
     producer = begun(raw, timeout_ms=1_000)
     assert producer.add((topic, 0), (topic, 1)) == [NONE, NONE]
     producer.produce((topic, 1, b"late"), version=11)
@@ -389,8 +384,8 @@ def test_a_transaction_without_data_is_aborted_when_its_time_is_over(faulty, raw
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT, None])
-def test_a_transaction_without_data_outlives_a_crash(tmp_path, outcome):
-    """B025 (Redpanda PR#30003): a snapshot left it out; it could be neither ended nor did it time out."""
+def test_transaction_without_data_survives_a_restart(tmp_path, outcome):
+    """Redpanda PR #30003: a snapshot omitted the transaction, so it could neither be ended nor time out."""
     with Broker(data_dir=tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic("topic")
@@ -419,8 +414,8 @@ ID_SHAPES = list(itertools.product((None, "mine", "unknown", ""), ("none", "know
 
 
 @pytest.mark.parametrize(("transactional_id", "producer_id", "epoch"), ID_SHAPES)
-def test_every_shape_of_init_has_its_answer(raw, transactional_id, producer_id, epoch):
-    """B050 (nisshi 632789b): unusual ones ended in a panic."""
+def test_init_producer_id_handles_every_combination_of_id_and_epoch(raw, transactional_id, producer_id, epoch):
+    """nisshi 632789b: unusual combinations caused a panic."""
     begun(raw)
     known = begun(raw)
     given_id = {"none": -1, "known": known.producer_id, "unknown": 2**40}[producer_id]
@@ -446,8 +441,8 @@ def test_every_shape_of_init_has_its_answer(raw, transactional_id, producer_id, 
     assert raw.ask(known.end_request(COMMIT), 5).error_code in {ErrorCode.INVALID_TXN_STATE, ErrorCode.PRODUCER_FENCED}
 
 
-def test_whoever_takes_over_finds_nothing_of_the_transaction_before_in_its_own(raw, topic, producer):
-    """B058 (franz-go PR#1398, seen in kfake and klite): the record of the old epoch was committed by the new one."""
+def test_takeover_does_not_commit_records_of_the_old_epoch(raw, topic, producer):
+    """franz-go PR #1398 (kfake and klite): the new epoch committed a record of the old one."""
     producer.produce((topic, 0, b"ghost"))
     newer = begun(raw)
     newer.produce((topic, 0, b"real"))
@@ -458,8 +453,8 @@ def test_whoever_takes_over_finds_nothing_of_the_transaction_before_in_its_own(r
     assert values(read_on(raw, topic)) == [b"real"]
 
 
-def test_who_lost_its_connection_while_its_end_was_prepared_goes_on(faulty, held_markers, raw, topic, producer):
-    """B088 (librdkafka #3928, #3971): a single producer was told that it was fenced."""
+def test_producer_that_reconnects_during_a_prepared_commit_is_not_fenced(faulty, held_markers, raw, topic, producer):
+    """librdkafka #3928, #3971: the only producer of a transactional id was reported as fenced."""
     producer.produce((topic, 0, b"value"))
     before = producer.identity
     assert raw.ask(producer.end_request(COMMIT), 5).error_code == NONE
@@ -476,11 +471,11 @@ def test_who_lost_its_connection_while_its_end_was_prepared_goes_on(faulty, held
     assert producer.produce((topic, 0, b"next")) == [NONE]
 
 
-# --- one probe each ---------------------------------------------------------------------------------------------------
+# --- request validation ---------------------------------------------------------------------------------------------
 
 
-def test_six_gaps_that_were_closed_at_once(raw, topic, producer):
-    """B061 (franz-go 60b88eaa): each of these was let pass."""
+def test_invalid_transactional_requests_are_rejected(raw, topic, producer):
+    """franz-go 60b88eaa fixed six missing checks, which this test repeats."""
     assert TransactionalProducer(raw, "long", timeout_ms=900_001).init() is ErrorCode.INVALID_TRANSACTION_TIMEOUT
     epoch = producer.epoch
     end(raw, producer, ABORT)
@@ -499,8 +494,8 @@ def test_six_gaps_that_were_closed_at_once(raw, topic, producer):
     assert raw.ask(abort, 5).error_code == ErrorCode.INVALID_TXN_STATE
 
 
-def test_only_five_batches_are_known_again_and_all_of_them_are(raw, topic, producer):
-    """B033 (Redpanda PR#3077, PR#3038): one was, and five in flight were stored twice. Here: inside a transaction."""
+def test_all_five_in_flight_batches_of_a_transaction_are_deduplicated(raw, topic, producer):
+    """Redpanda PRs #3077, #3038: only one batch was remembered, so retries of five in flight were stored twice."""
     requests = [producer.request((topic, 0, b"%d" % number)) for number in range(5)]
     raw.send_all(*[(request, 12) for request in requests])
     first = [raw.receive().responses[0].partition_responses[0].base_offset for _ in requests]
@@ -512,18 +507,18 @@ def test_only_five_batches_are_known_again_and_all_of_them_are(raw, topic, produ
     assert values(read_on(raw, topic)) == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_a_first_sequence_of_a_new_epoch_above_0_is_refused(raw, topic, producer):
-    """B019 (KAFKA-12152, Dekaf #3342): a partition without batches in flight kept its old sequence over an epoch."""
+def test_new_epoch_that_starts_above_sequence_0_is_rejected(raw, topic, producer):
+    """KAFKA-12152, Dekaf #3342: a partition without in-flight batches kept its sequence across an epoch bump."""
     producer.produce((topic, 0, b"a"), (topic, 1, b"a"))
     end(raw, producer, COMMIT)
 
-    producer._sequences[topic.name, 0] = 1  # as a client that did not count anew
+    producer._sequences[topic.name, 0] = 1  # like a client that did not reset its sequence
     assert producer.produce((topic, 0, b"b")) == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER]
     assert producer.produce((topic, 1, b"b")) == [NONE]
 
 
-def test_a_never_written_partition_takes_only_the_first_batch_first(raw, topic, producer):
-    """B018 (KAFKA-15591): the second of two in flight was taken first, and the first was lost. Here: a transaction."""
+def test_second_batch_cannot_overtake_the_first_in_an_empty_partition(raw, topic, producer):
+    """KAFKA-15591: the second of two in-flight batches was accepted first, and the first was lost."""
     first, second = producer.request((topic, 0, b"first", b"and")), producer.request((topic, 0, b"second"))
 
     outcomes = [
@@ -535,8 +530,8 @@ def test_a_never_written_partition_takes_only_the_first_batch_first(raw, topic, 
     assert values(read_on(raw, topic)) == [b"first", b"and", b"second"]
 
 
-def test_a_producer_that_was_silent_for_too_long_goes_on(faulty, raw, topic):
-    """B035 (Redpanda #22670, PR#22687): it was forgotten, and its next batch refused for its sequence."""
+def test_idle_producer_continues_after_its_state_expired(faulty, raw, topic):
+    """Redpanda #22670, PR #22687: the producer expired, and its next batch was rejected as out of sequence."""
     producer = TransactionalProducer(raw, None)
     assert producer.init() is NONE
     for sequence in range(7):
@@ -549,22 +544,22 @@ def test_a_producer_that_was_silent_for_too_long_goes_on(faulty, raw, topic):
 
 
 @pytest.mark.parametrize("call", ["write_at", "sync", "sync_data"])
-def test_a_batch_whose_fate_is_not_known_is_never_answered_as_an_unknown_error(faulty, raw, topic, producer, call):
-    """B036 (Redpanda #5355, KAFKA-14034): UNKNOWN_SERVER_ERROR made clients drop their sequence and write twice."""
+def test_batch_with_an_unknown_outcome_never_gets_unknown_server_error(faulty, raw, topic, producer, call):
+    """Redpanda #5355, KAFKA-14034: UNKNOWN_SERVER_ERROR made clients reset their sequence and write twice."""
     producer.produce((topic, 0, b"first"))
     request = producer.request((topic, 0, b"second"))
     with faulty.files.fail(call, path_pattern="*topic=topic-part=0/*", error=errno.EIO, times=1):
         try:
             error = raw.ask(request, 12).responses[0].partition_responses[0].error_code
-        except ConnectionClosed:  # which says nothing of its fate either
+        except ConnectionClosed:  # this also leaves the outcome unknown
             return
 
     assert error in {NONE, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS}
 
 
 @pytest.mark.parametrize("level", [1, 2])
-def test_the_transaction_version_that_is_told_is_the_one_that_holds(level):
-    """B074 (franz-go #1017): a client took version ranges for it, where the feature said otherwise."""
+def test_advertised_transaction_version_is_the_one_in_effect(level):
+    """franz-go #1017: a client inferred the version from API version ranges, which contradicted the feature level."""
     with Broker(config={"in.memory": True, "transaction.version": level}) as broker, RawClient(broker.port) as raw:
         answer = raw.ask(ApiVersionsRequest(client_software_name="raw", client_software_version="1"), 4)
         told = {feature.name: feature.max_version_level for feature in answer.finalized_features}
@@ -579,8 +574,8 @@ def test_the_transaction_version_that_is_told_is_the_one_that_holds(level):
 
 
 @pytest.mark.usefixtures("patient_parking")
-def test_offsets_count_before_the_next_transaction_commits_others(raw, topic, producer):
-    """B016 (KAFKA-17507): markers were answered before offsets counted, and the next commit found an undecided one."""
+def test_back_to_back_transactions_commit_their_offsets_in_order(raw, topic, producer):
+    """KAFKA-17507: markers were acknowledged before offsets took effect, so the next commit found a pending one."""
     for offset in range(1, 31):
         assert producer.produce((topic, 0, b"%d" % offset)) == [NONE]
         while (error := producer.commit_offsets("group", topic, offset)) is not NONE:
@@ -593,8 +588,8 @@ def test_offsets_count_before_the_next_transaction_commits_others(raw, topic, pr
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_two_groups_in_one_transaction_move_together(raw, topic, producer, outcome):
-    """B091 (aiokafka #1098): a race between two groups of one transaction."""
+def test_offsets_of_two_groups_in_one_transaction_are_atomic(raw, topic, producer, outcome):
+    """aiokafka #1098: a race between two groups of one transaction."""
     producer.produce((topic, 0, b"value"))
     for group, offset in (("one", 3), ("other", 4)):
         assert producer.commit_offsets(group, topic, offset) is NONE
@@ -607,8 +602,8 @@ def test_two_groups_in_one_transaction_move_together(raw, topic, producer, outco
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_what_hangs_can_be_seen_and_ended_by_an_administrator(raw, topic, outcome):
-    """B078 (franz-go #581, #928, KAFKA-18957): what hung could not be ended after state was lost."""
+def test_administrator_can_find_and_end_a_hanging_transaction(raw, topic, outcome):
+    """franz-go #581, #928, KAFKA-18957: a hanging transaction could not be ended after state was lost."""
     producer = begun(raw)
     producer.produce((topic, 0, b"hangs"))
     asked = DescribeProducersTopic(name=topic.name, partition_indexes=(0,))

@@ -1,4 +1,4 @@
-"""What a broker that was stopped or killed still knows: its topics, its records, its producers and its past epochs."""
+"""Topics, records, producer state and leader epochs survive a stop or a kill of the broker."""
 
 import pytest
 
@@ -16,14 +16,14 @@ LATEST, EARLIEST = -1, -2
 
 
 class Restartable:
-    """A broker on disk, whose connection follows it over its ends."""
+    """A broker on disk, with a client that reconnects after each restart."""
 
     def __init__(self, broker):
         self._broker = broker
         self.client = RawClient(broker.port)
 
     def end(self, ending):
-        """Stops or kills the broker, and starts it again."""
+        """Stop or kill the broker, start it again, and return a new client."""
         if ending == "kill":
             self._broker.kill()
         self._broker.restart()
@@ -47,8 +47,8 @@ EITHER_END = pytest.mark.parametrize("ending", ["stop", "kill"])
 
 
 @EITHER_END
-def test_acknowledged_records_and_the_five_batches_of_their_producers_are_still_there(restartable, ending):
-    """B083 (librdkafka #3584, confluent-kafka-python #1128): a restart made producers fail for good."""
+def test_records_and_the_last_five_batches_of_a_producer_survive_a_restart(restartable, ending):
+    """librdkafka #3584, confluent-kafka-python #1128: a restart made producers fail permanently."""
     topic = restartable.client.create_topic()
     batches = [sequenced(9, 2 * index, b"%d" % index, b"+") for index in range(7)]
     for batch in batches:
@@ -66,7 +66,7 @@ def test_acknowledged_records_and_the_five_batches_of_their_producers_are_still_
     assert offsets_and_values(client.fetch(topic, 0).records) == list(enumerate([*values, b"next"]))
 
 
-def test_a_batch_whose_answer_the_crash_swallowed_is_stored_once(restartable):
+def test_batch_retried_after_a_crash_is_stored_once(restartable):
     topic = restartable.client.create_topic()
     request = (produce_request(topic, sequenced(9, 0, b"v")), BY_NAME)
     restartable.client.send(*request)
@@ -80,7 +80,7 @@ def test_a_batch_whose_answer_the_crash_swallowed_is_stored_once(restartable):
 
 
 @EITHER_END
-def test_a_new_start_is_a_new_leader_and_every_record_keeps_the_epoch_it_was_written_in(restartable, ending):
+def test_restart_raises_the_leader_epoch_and_old_records_keep_theirs(restartable, ending):
     topic = restartable.client.create_topic()
     restartable.client.produce(topic, batch_of(b"old"))
     first_epoch = restartable.client.list_offset(topic, LATEST).leader_epoch
@@ -100,7 +100,7 @@ def test_a_new_start_is_a_new_leader_and_every_record_keeps_the_epoch_it_was_wri
 
 
 @EITHER_END
-def test_topics_keep_their_ids_and_settings_and_deleted_ones_stay_deleted(restartable, ending):
+def test_topics_keep_their_ids_and_config_and_deleted_ones_stay_deleted(restartable, ending):
     kept = restartable.client.create_topic(partitions=2, max_message_bytes=100)
     deleted = restartable.client.create_topic()
     restartable.client.ask(DeleteTopicsRequest(topic_names=(deleted.name,)), 5)
@@ -117,7 +117,7 @@ def test_topics_keep_their_ids_and_settings_and_deleted_ones_stay_deleted(restar
 
 
 @EITHER_END
-def test_producer_ids_are_not_given_again(restartable, ending):
+def test_producer_ids_are_not_reused_after_a_restart(restartable, ending):
     request = (InitProducerIdRequest(transactional_id=None), 0)
     before = {restartable.client.ask(*request).producer_id for _ in range(3)}
 

@@ -1,4 +1,4 @@
-"""What leaves a broker by itself: old segments by retention, and the files of what was removed or deleted."""
+"""Background deletion: old segments by retention, and the files of removed segments and deleted topics."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ HOUR_MS = 3_600_000
 CONFIG = {
     "retention.check.interval.ms": 20,
     "file.delete.delay.ms": 10_000,
-    "connections.max.idle.ms": 24 * HOUR_MS,  # the clock is moved by an hour
+    "connections.max.idle.ms": 24 * HOUR_MS,  # the tests advance the clock by an hour
 }
 
 
@@ -51,7 +51,7 @@ def logs_of(directory):
     return sorted(path.name for path in directory.glob("*.log"))
 
 
-def test_segments_that_are_too_much_leave_from_the_front_and_readers_are_told_where_the_log_begins(broker, client):
+def test_size_retention_deletes_the_oldest_segments_and_moves_the_log_start(broker, client):
     topic = client.create_topic(**{"segment.bytes": "100", "retention.bytes": "170"})
     fill(client, topic, timestamp_ms=broker.clock.now_ms())
     wait_until(lambda: start_of(client, topic) == 3)
@@ -62,7 +62,7 @@ def test_segments_that_are_too_much_leave_from_the_front_and_readers_are_told_wh
     assert fetched.log_start_offset == 3
 
 
-def test_segments_that_are_too_old_leave_also_the_last_one(broker, client):
+def test_time_retention_deletes_even_the_active_segment(broker, client):
     topic = client.create_topic(**{"retention.ms": str(HOUR_MS)})
     fill(client, topic, timestamp_ms=broker.clock.now_ms())
     broker.clock.advance_ms(HOUR_MS + 1)
@@ -72,7 +72,7 @@ def test_segments_that_are_too_old_leave_also_the_last_one(broker, client):
     assert offsets_and_values(client.fetch(topic, 6).records) == [(6, b"new")]
 
 
-def test_a_topic_that_nobody_has_touched_since_the_start_gets_older_too(broker, client):
+def test_retention_applies_to_a_topic_that_is_unused_since_startup(broker, client):
     topic = client.create_topic(**{"retention.ms": str(HOUR_MS)})
     fill(client, topic, timestamp_ms=broker.clock.now_ms())
     client.close()
@@ -83,7 +83,7 @@ def test_a_topic_that_nobody_has_touched_since_the_start_gets_older_too(broker, 
     wait_until(lambda: broker.metrics() and open_table(directory).snapshot().log_start_offset == 6)
 
 
-def test_a_compacted_topic_and_one_without_bounds_keep_everything(broker, client):
+def test_compacted_topic_and_unlimited_retention_keep_everything(broker, client):
     kept = [
         client.create_topic(**{"cleanup.policy": "compact", "retention.ms": "1"}),
         client.create_topic(**{"retention.ms": "-1"}),
@@ -103,7 +103,7 @@ def keyed(**fields):
     return build_batch([NewRecord(b"v", key=b"k", **fields)])
 
 
-def test_files_of_removed_segments_go_after_their_delay_and_versions_before_can_no_longer_be_read(broker, client):
+def test_removed_segment_files_are_deleted_after_their_delay(broker, client):
     topic = client.create_topic(**{"segment.bytes": "100"})
     fill(client, topic, timestamp_ms=broker.clock.now_ms())
     client.delete_records(topic, 4)
@@ -125,7 +125,7 @@ def delete(client, topic):
     assert answer.error_code == ErrorCode.NONE
 
 
-def test_a_topic_of_the_same_name_begins_anew_at_once_and_the_old_files_go_after_their_delay(broker, client):
+def test_recreated_topic_starts_empty_and_old_files_are_deleted_later(broker, client):
     old = client.create_topic("again")
     assert client.produce(old, sequenced(7, 0, b"old")).base_offset == 0
     delete(client, old)
@@ -143,7 +143,7 @@ def test_a_topic_of_the_same_name_begins_anew_at_once_and_the_old_files_go_after
     assert offsets_and_values(client.fetch(new, 0).records) == [(0, b"new")]
 
 
-def test_files_of_deleted_topics_that_a_crash_left_go_at_the_next_start(broker, client):
+def test_startup_deletes_the_files_of_deleted_topics_that_a_crash_left(broker, client):
     topic = client.create_topic("gone")
     client.produce(topic, batch_of(b"v"))
     delete(client, topic)

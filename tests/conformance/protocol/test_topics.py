@@ -1,4 +1,4 @@
-"""CreateTopics and DeleteTopics: what may be made, what may not, and what is left of a topic that was deleted."""
+"""CreateTopics and DeleteTopics: valid and invalid requests, and recreating a deleted topic."""
 
 import uuid
 
@@ -42,7 +42,7 @@ def create(raw, *topics, version=7, **options):
 
 
 def partition_count(raw, name):
-    """How many partitions a topic has; None when there is no such topic."""
+    """Return a topic's partition count, or None if the topic does not exist."""
     asked = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=False)
     (described,) = raw.ask(asked, 12).topics
     return None if described.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION else len(described.partitions)
@@ -56,7 +56,7 @@ def error_of(result):
 
 
 @pytest.mark.parametrize("version", CREATE_VERSIONS)
-def test_a_topic_is_created_in_every_version(raw, version):
+def test_topic_is_created_in_every_version(raw, version):
     topic = creatable(partitions=3, retention_ms="1234")
 
     (result,) = create(raw, topic, version=version)
@@ -71,7 +71,7 @@ def test_a_topic_is_created_in_every_version(raw, version):
         assert (settings["cleanup.policy"].value, settings["cleanup.policy"].config_source) == ("delete", 5)
 
 
-def test_the_broker_decides_how_many_partitions_and_replicas_when_the_client_does_not(raw):
+def test_minus_one_selects_the_default_partition_count_and_replication_factor(raw):
     (result,) = create(raw, creatable(partitions=-1, replicas=-1))
 
     assert (error_of(result), result.num_partitions, result.replication_factor) == (ErrorCode.NONE, 1, 1)
@@ -79,13 +79,13 @@ def test_the_broker_decides_how_many_partitions_and_replicas_when_the_client_doe
 
 @pytest.mark.parametrize("name", ["__consumer_offsets", "__transaction_state"])
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_the_topics_of_the_coordinators_are_not_for_clients_to_create(raw, name, validate_only):
+def test_clients_cannot_create_the_internal_topics(raw, name, validate_only):
     (result,) = create(raw, creatable(name), validate_only=validate_only)
 
     assert error_of(result) in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.TOPIC_ALREADY_EXISTS)
 
 
-def test_a_topic_by_the_name_of_kafkas_metadata_is_refused(raw):
+def test_cluster_metadata_topic_is_rejected_with_kafkas_message(raw):
     (result,) = create(raw, creatable("__cluster_metadata"))
 
     assert (error_of(result), result.error_message) == (
@@ -94,7 +94,7 @@ def test_a_topic_by_the_name_of_kafkas_metadata_is_refused(raw):
     )
 
 
-def test_the_topic_of_the_groups_comes_to_be_by_its_name_as_its_coordinator_makes_it():
+def test_metadata_auto_creates_consumer_offsets_but_not_transaction_state():
     with Broker(config={"in.memory": True, "num.partitions": 3}) as broker, RawClient(broker.port) as raw:
         for name in ("__consumer_offsets", "__transaction_state"):
             asked = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=True)
@@ -106,7 +106,7 @@ def test_the_topic_of_the_groups_comes_to_be_by_its_name_as_its_coordinator_make
                 assert found == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, 0), "nobody is there to make it"
 
 
-def test_the_topic_of_the_groups_neither_grows_nor_is_deleted(raw):
+def test_consumer_offsets_topic_cannot_grow_or_be_deleted(raw):
     raw.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=("group",)), 4)
     count = partition_count(raw, "__consumer_offsets")
 
@@ -174,9 +174,7 @@ def test_partitions_may_be_assigned_to_this_broker(raw):
     ],
 )
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_a_topic_that_cannot_be_is_refused_with_the_reason_and_its_neighbours_are_created(
-    raw, topic, error, validate_only
-):
+def test_invalid_topic_is_rejected_with_a_reason_and_the_others_are_created(raw, topic, error, validate_only):
     before, after = creatable(), creatable()
 
     results = create(raw, before, topic, after, validate_only=validate_only)
@@ -190,7 +188,7 @@ def test_a_topic_that_cannot_be_is_refused_with_the_reason_and_its_neighbours_ar
 
 
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_a_name_that_is_taken_is_refused_before_anything_else_is_looked_at(raw, topic, validate_only):
+def test_existing_name_is_reported_before_other_errors(raw, topic, validate_only):
     again = creatable(topic.name, partitions=0, replicas=3, no_such_key="1")
 
     (result,) = create(raw, again, validate_only=validate_only)
@@ -198,7 +196,7 @@ def test_a_name_that_is_taken_is_refused_before_anything_else_is_looked_at(raw, 
     assert error_of(result) == ErrorCode.TOPIC_ALREADY_EXISTS
 
 
-def test_a_topic_with_several_faults_is_told_of_its_name_then_its_configuration_then_its_replicas(raw):
+def test_errors_are_reported_in_the_order_name_config_replicas(raw):
     faulty = [
         creatable("a/b", partitions=0, replicas=3, no_such_key="1"),
         creatable(partitions=0, replicas=3, no_such_key="1"),
@@ -212,7 +210,7 @@ def test_a_topic_with_several_faults_is_told_of_its_name_then_its_configuration_
     ]
 
 
-def test_names_that_differ_in_dots_and_underscores_alone_collide(raw):
+def test_names_that_differ_only_in_dots_and_underscores_collide(raw):
     stem = new_name()
     first, second = creatable(f"{stem}.x_y"), creatable(f"{stem}_x.y")
 
@@ -224,7 +222,7 @@ def test_names_that_differ_in_dots_and_underscores_alone_collide(raw):
     assert error_of(create(raw, second)[0]) == ErrorCode.NONE
 
 
-def test_a_topic_named_twice_in_a_request_is_not_created(raw):
+def test_topic_named_twice_in_a_request_is_not_created(raw):
     twice, once = creatable(), creatable()
 
     results = {result.name: error_of(result) for result in create(raw, twice, once, twice)}
@@ -233,7 +231,7 @@ def test_a_topic_named_twice_in_a_request_is_not_created(raw):
     assert partition_count(raw, twice.name) is None
 
 
-def test_topics_created_from_several_connections_at_once_are_created_once(connect):
+def test_concurrent_requests_create_a_topic_once(connect):
     topic = creatable()
     clients = [connect() for _ in range(5)]
     for client in clients:
@@ -248,7 +246,7 @@ def test_topics_created_from_several_connections_at_once_are_created_once(connec
 
 
 @pytest.mark.parametrize("version", DELETE_VERSIONS)
-def test_a_topic_is_deleted_by_name_in_every_version(raw, topic, version):
+def test_topic_is_deleted_by_name_in_every_version(raw, topic, version):
     request = DeleteTopicsRequest(
         topic_names=(topic.name,), topics=(DeleteTopicState(name=topic.name),) * (version >= 6)
     )
@@ -261,14 +259,14 @@ def test_a_topic_is_deleted_by_name_in_every_version(raw, topic, version):
     assert raw.fetch(topic, 0).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_a_topic_is_deleted_by_id(raw, topic):
+def test_topic_is_deleted_by_id(raw, topic):
     (result,) = raw.ask(DeleteTopicsRequest(topics=(DeleteTopicState(topic_id=topic.topic_id),)), 6).responses
 
     assert (error_of(result), result.name, result.topic_id) == (ErrorCode.NONE, topic.name, topic.topic_id)
     assert partition_count(raw, topic.name) is None
 
 
-def test_what_cannot_be_deleted_is_refused_and_the_rest_is_deleted(raw, topic):
+def test_invalid_deletions_are_rejected_and_the_others_succeed(raw, topic):
     unknown_id, unknown_name = uuid.uuid4(), new_name()
     states = (
         DeleteTopicState(topic_id=unknown_id),
@@ -291,7 +289,7 @@ def test_what_cannot_be_deleted_is_refused_and_the_rest_is_deleted(raw, topic):
 
 
 @pytest.mark.parametrize("version", DELETE_VERSIONS)
-def test_a_topic_named_twice_in_a_request_is_not_deleted(raw, topic, version):
+def test_topic_named_twice_in_a_request_is_not_deleted(raw, topic, version):
     twice = (DeleteTopicState(name=topic.name),) * 2 if version >= 6 else ()
 
     results = raw.ask(DeleteTopicsRequest(topic_names=(topic.name,) * 2, topics=twice), version).responses
@@ -300,7 +298,7 @@ def test_a_topic_named_twice_in_a_request_is_not_deleted(raw, topic, version):
     assert partition_count(raw, topic.name) == 1
 
 
-def test_a_topic_deleted_from_several_connections_at_once_is_deleted_once(connect, topic):
+def test_concurrent_requests_delete_a_topic_once(connect, topic):
     clients = [connect() for _ in range(5)]
     for client in clients:
         client.send(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
@@ -310,19 +308,19 @@ def test_a_topic_deleted_from_several_connections_at_once_is_deleted_once(connec
     assert errors == [ErrorCode.NONE] + [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION] * 4
 
 
-# --- again --------------------------------------------------------------------------------------------------------
+# --- recreating -----------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def reborn(raw, topic):
-    """A topic that was deleted with records in it, and another of the same name: (old, new)."""
+    """A deleted topic that had records and a new topic with the same name, as (old, new)."""
     for sequence in range(3):
         raw.produce(topic, sequenced(77, sequence, b"old"))
     raw.ask(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
     return topic, raw.create_topic(topic.name)
 
 
-def test_a_topic_of_the_same_name_is_another_topic_and_empty(raw, reborn):
+def test_recreated_topic_has_a_new_id_and_is_empty(raw, reborn):
     old, new = reborn
 
     assert new.topic_id != old.topic_id
@@ -331,7 +329,7 @@ def test_a_topic_of_the_same_name_is_another_topic_and_empty(raw, reborn):
     assert raw.list_offset(new, -1).offset == 0
 
 
-def test_the_id_of_the_deleted_topic_finds_nothing(raw, reborn):
+def test_id_of_the_deleted_topic_is_unknown(raw, reborn):
     old, new = reborn
 
     assert raw.fetch(old, 0, version=BY_ID).error_code == ErrorCode.UNKNOWN_TOPIC_ID
@@ -339,7 +337,7 @@ def test_the_id_of_the_deleted_topic_finds_nothing(raw, reborn):
     assert raw.fetch(new, 0, version=BY_ID).high_watermark == 0
 
 
-def test_producers_are_not_remembered_from_the_deleted_topic(raw, reborn):
+def test_recreated_topic_has_no_producer_state(raw, reborn):
     _, new = reborn
 
     assert raw.produce(new, sequenced(77, 3, b"late")).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -347,7 +345,7 @@ def test_producers_are_not_remembered_from_the_deleted_topic(raw, reborn):
     assert offsets_and_values(raw.fetch(new, 0).records) == [(0, b"new")]
 
 
-def test_the_configuration_of_the_deleted_topic_is_gone(raw):
+def test_recreated_topic_has_the_default_config(raw):
     small = raw.create_topic(max_message_bytes=100)
     raw.ask(DeleteTopicsRequest(topic_names=(small.name,)), 5)
     raw.create_topic(small.name)
@@ -356,7 +354,7 @@ def test_the_configuration_of_the_deleted_topic_is_gone(raw):
 
 
 @pytest.mark.parametrize("counts", [(4_000, 4_000, 4_000), (1, 2**31 - 1)])
-def test_one_request_cannot_create_more_partitions_than_the_bound(raw, counts):
+def test_request_above_the_partition_limit_creates_nothing(raw, counts):
     topics = [creatable(partitions=count) for count in counts]
 
     results = create(raw, *topics)

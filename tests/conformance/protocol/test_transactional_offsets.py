@@ -1,4 +1,4 @@
-"""ListOffsets and DescribeProducers where there are transactions: what is stable, what is no record, what is open."""
+"""ListOffsets and DescribeProducers with transactions: the last stable offset, markers and open transactions."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def writer(broker, topic):
 
 @pytest.fixture
 def list_offset(raw, topic):
-    """(offset, timestamp) at a time."""
+    """Return a function that looks up a timestamp and returns (offset, timestamp)."""
 
     def ask(time, isolation=UNCOMMITTED):
         answer = raw.list_offset(topic, time, isolation_level=isolation)
@@ -34,7 +34,7 @@ def list_offset(raw, topic):
 # --- ListOffsets --------------------------------------------------------------------------------------------------
 
 
-def test_the_latest_offset_is_the_stable_one_for_a_committed_reader(list_offset, writer):
+def test_latest_offset_is_the_last_stable_offset_for_read_committed(list_offset, writer):
     writer.plain(b"a")
     writer.write(1, b"b")
     writer.write(2, b"c")
@@ -47,7 +47,7 @@ def test_the_latest_offset_is_the_stable_one_for_a_committed_reader(list_offset,
 
 
 @pytest.mark.parametrize("version", [2, 6, 7, 11])
-def test_it_is_so_in_every_version_with_an_isolation_level(raw, topic, writer, version):
+def test_isolation_level_is_honoured_in_every_version_that_has_it(raw, topic, writer, version):
     writer.write(1, b"a")
 
     offsets = [
@@ -58,8 +58,8 @@ def test_it_is_so_in_every_version_with_an_isolation_level(raw, topic, writer, v
     assert offsets == [1, 0]
 
 
-def test_a_search_by_time_finds_no_marker(list_offset, writer):
-    """Markers are younger than all records, and are passed over."""
+def test_timestamp_lookup_skips_markers(list_offset, writer):
+    """The markers have later timestamps than all records."""
     writer.write(1, b"a", timestamp_ms=SOME_TIME)
     writer.commit(1)
     writer.write(1, b"b", timestamp_ms=SOME_TIME + 10)
@@ -69,14 +69,14 @@ def test_a_search_by_time_finds_no_marker(list_offset, writer):
     assert list_offset(SOME_TIME + 11) == (-1, -1)
 
 
-def test_a_search_by_time_finds_aborted_records_as_kafka_does(list_offset, writer):
+def test_timestamp_lookup_finds_aborted_records_as_in_kafka(list_offset, writer):
     writer.write(1, b"a", timestamp_ms=SOME_TIME)
     writer.abort(1)
 
     assert list_offset(SOME_TIME, COMMITTED) == (0, SOME_TIME)
 
 
-def test_a_committed_reader_finds_nothing_by_time_behind_what_is_stable(list_offset, writer):
+def test_read_committed_timestamp_lookup_stops_at_the_last_stable_offset(list_offset, writer):
     writer.plain(b"a", timestamp_ms=SOME_TIME)
     writer.write(1, b"b", timestamp_ms=SOME_TIME + 10)
     writer.plain(b"c", timestamp_ms=SOME_TIME + 20)
@@ -86,7 +86,7 @@ def test_a_committed_reader_finds_nothing_by_time_behind_what_is_stable(list_off
     assert list_offset(SOME_TIME, COMMITTED) == (0, SOME_TIME)
 
 
-def test_the_latest_time_is_that_of_a_record_not_of_a_marker(list_offset, writer):
+def test_max_timestamp_ignores_markers(list_offset, writer):
     writer.write(1, b"a", timestamp_ms=SOME_TIME)
     writer.write(1, b"b", timestamp_ms=SOME_TIME + 20)
     writer.write(1, b"c", timestamp_ms=SOME_TIME + 10)
@@ -95,7 +95,7 @@ def test_the_latest_time_is_that_of_a_record_not_of_a_marker(list_offset, writer
     assert list_offset(MAX_TIMESTAMP) == (1, SOME_TIME + 20)
 
 
-def test_the_latest_time_of_a_committed_reader_is_of_what_is_stable(list_offset, writer):
+def test_read_committed_max_timestamp_considers_only_stable_records(list_offset, writer):
     writer.plain(b"a", timestamp_ms=SOME_TIME + 5)
     writer.plain(b"b", timestamp_ms=SOME_TIME)
     writer.write(1, b"c", timestamp_ms=SOME_TIME + 30)
@@ -104,7 +104,7 @@ def test_the_latest_time_of_a_committed_reader_is_of_what_is_stable(list_offset,
     assert list_offset(MAX_TIMESTAMP, COMMITTED) == (0, SOME_TIME + 5)
 
 
-def test_a_log_of_markers_has_no_times(list_offset, writer):
+def test_log_with_only_markers_has_no_timestamps(list_offset, writer):
     writer.abort(1)
 
     assert list_offset(MAX_TIMESTAMP) == (-1, -1)
@@ -112,7 +112,7 @@ def test_a_log_of_markers_has_no_times(list_offset, writer):
     assert list_offset(LATEST) == (1, -1)
 
 
-def test_records_that_were_undecided_when_they_were_deleted_are_not_waited_for(raw, topic, list_offset, writer):
+def test_deleting_records_of_an_open_transaction_moves_the_last_stable_offset(raw, topic, list_offset, writer):
     writer.write(1, b"a")
     writer.write(1, b"b")
     raw.delete_records(topic, 1)
@@ -141,7 +141,7 @@ def producers_of(raw, topic):
     ]
 
 
-def test_a_producer_is_shown_with_the_beginning_of_its_open_transaction(raw, topic, writer):
+def test_producer_is_described_with_the_start_of_its_open_transaction(raw, topic, writer):
     writer.plain(b"of nobody")
     writer.write(1, b"a", b"b")
     writer.write(2, b"c")
@@ -153,7 +153,7 @@ def test_a_producer_is_shown_with_the_beginning_of_its_open_transaction(raw, top
     assert producers_of(raw, topic) == [(1, 0, 2, -1, 1), (2, 0, 0, 5, -1)]
 
 
-def test_a_marker_of_a_new_epoch_shows_that_epoch_and_no_sequence(raw, topic, writer):
+def test_marker_with_a_new_epoch_updates_the_epoch_and_resets_the_sequence(raw, topic, writer):
     writer.write(1, b"a")
     writer.abort(1, epoch=1, coordinator_epoch=2)
     assert producers_of(raw, topic) == [(1, 1, -1, 2, -1)]
@@ -163,7 +163,7 @@ def test_a_marker_of_a_new_epoch_shows_that_epoch_and_no_sequence(raw, topic, wr
     assert producers_of(raw, topic) == [(1, 1, 0, 2, 2)]
 
 
-def test_a_marker_counts_as_a_sign_of_life(broker, raw, topic, writer):
+def test_marker_updates_the_last_timestamp_of_its_producer(broker, raw, topic, writer):
     before_ms = broker.clock.now_ms()
     writer.write(1, b"a", timestamp_ms=SOME_TIME)
     writer.commit(1)
@@ -174,7 +174,7 @@ def test_a_marker_counts_as_a_sign_of_life(broker, raw, topic, writer):
     assert producer.last_timestamp >= before_ms
 
 
-def test_the_coordinators_epoch_is_known_after_a_restart(tmp_path):
+def test_coordinator_epoch_survives_a_restart(tmp_path):
     with Broker(tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()

@@ -1,4 +1,4 @@
-"""DescribeTransactions, ListTransactions and WriteTxnMarkers: who looks at transactions, and ends one that hangs."""
+"""DescribeTransactions, ListTransactions and WriteTxnMarkers: inspecting transactions and ending hanging ones."""
 
 import pytest
 
@@ -30,7 +30,7 @@ LAST_COORDINATOR_EPOCH = 2**31 - 1
 
 @pytest.fixture(scope="module")
 def own():
-    """A broker whose transactions are those of the test: it lists all there are."""
+    """A dedicated broker, because the test lists all of its transactions."""
     with Broker(config={"in.memory": True}) as running:
         yield running
 
@@ -40,7 +40,7 @@ def listed(answer):
     return sorted((found.transactional_id, found.transaction_state) for found in answer.transaction_states)
 
 
-def test_a_transaction_is_described_with_its_partitions(raw):
+def test_transaction_is_described_with_its_partitions(raw):
     topic = raw.create_topic(partitions=3)
     producer = TransactionalProducer(raw, topic.name, timeout_ms=12_345)
     producer.init()
@@ -56,12 +56,12 @@ def test_a_transaction_is_described_with_its_partitions(raw):
     assert [(of.topic, of.partitions) for of in found.topics] == [(topic.name, (0, 2))]
 
 
-def test_an_id_that_is_not_there_and_an_empty_one_are_told(raw):
+def test_describe_rejects_an_unknown_or_empty_transactional_id(raw):
     assert ErrorCode(describe(raw, "nobody").error_code) is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
     assert ErrorCode(describe(raw, "").error_code) is ErrorCode.INVALID_REQUEST
 
 
-def test_topics_that_may_not_be_described_are_left_out():
+def test_describe_omits_topics_without_describe_permission():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker, RawClient(broker.port) as raw:
         open_one, secret = raw.create_topic("open"), raw.create_topic("secret")
@@ -99,18 +99,18 @@ def test_transactions_are_listed_by_state_producer_age_and_pattern(own):
 
 
 @pytest.mark.parametrize("pattern", ["(", "a{2,1}", "*", "(?=a)", r"\1", "x" * 10_000])
-def test_a_pattern_that_is_none_is_refused(raw, pattern):
+def test_invalid_pattern_is_rejected(raw, pattern):
     answer = list_transactions(raw, transactional_id_pattern=pattern)
 
     assert ErrorCode(answer.error_code) is ErrorCode.INVALID_REGULAR_EXPRESSION
 
 
-# --- markers past the coordinator ------------------------------------------------------------------------------------
+# --- markers that bypass the coordinator ----------------------------------------------------------------------------
 
 
 @pytest.fixture
 def hanging(raw, topic):
-    """A producer whose transaction is open in a partition."""
+    """A producer with an open transaction in one partition."""
     producer = TransactionalProducer(raw, topic.name)
     producer.init()
     assert producer.produce((topic, 0, b"hanging")) == [NONE]
@@ -120,7 +120,7 @@ def hanging(raw, topic):
 
 @pytest.mark.parametrize("version", range(3))
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_marker_ends_a_transaction_that_hangs(raw, topic, hanging, version, outcome):
+def test_marker_ends_a_hanging_transaction(raw, topic, hanging, version, outcome):
     assert write_marker(raw, topic, *hanging.identity, outcome, version=version) is NONE
 
     assert values(read_on(raw, topic)) == ([b"hanging"] if outcome is COMMIT else [])
@@ -128,7 +128,7 @@ def test_a_marker_ends_a_transaction_that_hangs(raw, topic, hanging, version, ou
     assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 3
 
 
-def test_a_marker_of_an_older_epoch_or_coordinator_is_refused(raw, topic, hanging):
+def test_marker_with_an_older_producer_or_coordinator_epoch_is_rejected(raw, topic, hanging):
     producer_id, epoch = hanging.identity
     assert write_marker(raw, topic, producer_id, epoch + 2, ABORT, coordinator_epoch=7) is NONE
 
@@ -140,8 +140,8 @@ def test_a_marker_of_an_older_epoch_or_coordinator_is_refused(raw, topic, hangin
     )
 
 
-def test_a_marker_of_a_coordinator_that_is_yet_to_come_shuts_the_present_one_out(raw, topic, hanging):
-    """As in Apache Kafka: whoever gives more than DescribeProducers tells has to end what comes by hand."""
+def test_marker_with_a_future_coordinator_epoch_fences_the_current_coordinator(raw, topic, hanging):
+    """As in Apache Kafka, later transactions in that partition must then be ended manually too."""
     assert write_marker(raw, topic, *hanging.identity, ABORT, coordinator_epoch=LAST_COORDINATOR_EPOCH) is NONE
     assert hanging.produce((topic, 0, b"shut out")) == [NONE]
     assert hanging.end(COMMIT) is NONE
@@ -157,16 +157,16 @@ def test_a_marker_of_a_coordinator_that_is_yet_to_come_shuts_the_present_one_out
     assert values(read_on(raw, topic)) == [b"shut out"]
 
 
-def test_from_transaction_version_2_on_a_marker_has_an_epoch_above_that_of_its_transaction(raw, topic, hanging):
+def test_version_2_marker_needs_a_higher_epoch_than_its_transaction(raw, topic, hanging):
     producer_id, epoch = hanging.identity
 
     assert write_marker(raw, topic, producer_id, epoch, COMMIT, tv=2) is ErrorCode.INVALID_PRODUCER_EPOCH
     assert write_marker(raw, topic, producer_id, epoch + 1, COMMIT, tv=2) is NONE
-    assert write_marker(raw, topic, producer_id, epoch + 1, COMMIT, tv=2) is NONE  # it may not have been answered
+    assert write_marker(raw, topic, producer_id, epoch + 1, COMMIT, tv=2) is NONE  # a retry after a lost response
     assert values(read_on(raw, topic)) == [b"hanging"]
 
 
-def test_a_marker_for_a_partition_that_is_not_there_is_told(raw, topic):
+def test_marker_for_an_unknown_partition_is_rejected(raw, topic):
     nowhere = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert write_marker(raw, topic, 1, 0, ABORT, partition=9) is nowhere
     assert write_marker(raw, Topic("nobody", None), 1, 0, ABORT) is nowhere
@@ -174,12 +174,12 @@ def test_a_marker_for_a_partition_that_is_not_there_is_told(raw, topic):
 
 
 @pytest.mark.parametrize(("producer_id", "epoch"), [(-1, 0), (-2, 0), (7, -1)])
-def test_a_marker_of_nobody_is_refused(raw, topic, producer_id, epoch):
+def test_marker_with_a_negative_producer_id_or_epoch_is_rejected(raw, topic, producer_id, epoch):
     assert write_marker(raw, topic, producer_id, epoch, ABORT) is ErrorCode.INVALID_REQUEST
     assert raw.list_offset(topic, -1).offset == 0
 
 
-def test_the_answer_has_one_result_for_each_producer(raw):
+def test_response_has_one_result_for_each_producer(raw):
     topic = raw.create_topic(partitions=2)
 
     def marker(producer_id, *partitions):
@@ -195,7 +195,7 @@ def test_the_answer_has_one_result_for_each_producer(raw):
     assert found == [(7, [(0, 0), (1, 0), (5, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)]), (9, [(1, 0)])]
 
 
-def test_who_may_neither_alter_the_cluster_nor_act_for_it_writes_no_marker():
+def test_write_txn_markers_needs_alter_or_cluster_action():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic("topic")

@@ -1,4 +1,4 @@
-"""A disk that refuses a step of a transaction: who is told, who tries again, and that nothing is half done."""
+"""A disk write fails at a step of a transaction: the returned errors, the retries, and that nothing is half done."""
 
 import errno
 
@@ -25,9 +25,9 @@ WRITES = ("write_at",)
 
 
 ON_FILES = pytest.mark.parametrize("faulty", ["files", "unsynced"], indirect=True)
-"""Where a round may be refused to one partition and stored in another."""
+"""Modes in which a group commit can fail for one partition and succeed for another."""
 ON_A_JOURNAL = pytest.mark.parametrize("faulty", ["journal"], indirect=True)
-"""Where what belongs together is refused together."""
+"""The mode in which related writes of a group commit fail together."""
 
 
 @pytest.fixture(params=["files", "unsynced", "journal"])
@@ -49,7 +49,7 @@ def topic(raw):
 
 @pytest.fixture
 def producer(raw, topic):
-    """A producer that has ended one transaction: everything is open and in use."""
+    """A producer that has committed one transaction, so that all partitions involved are open."""
     made = TransactionalProducer(raw, "mine")
     assert made.init() is NONE
     assert made.produce((topic, 0, b"first"), (topic, 1, b"first")) == [NONE, NONE]
@@ -69,7 +69,7 @@ def refusing(faulty, pattern, *, times=1, after=0):
 
 @ON_FILES
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_marker_that_the_disk_refuses_is_written_when_there_is_room(faulty, raw, topic, producer, outcome):
+def test_failed_marker_write_is_retried_until_it_succeeds(faulty, raw, topic, producer, outcome):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
     seen = [b"first", b"value"] if outcome is COMMIT else [b"first"]
 
@@ -88,9 +88,7 @@ def test_a_marker_that_the_disk_refuses_is_written_when_there_is_room(faulty, ra
 
 @ON_A_JOURNAL
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_an_end_whose_marker_the_disk_refuses_is_not_told_and_can_be_asked_for_again(
-    faulty, raw, topic, producer, outcome
-):
+def test_end_txn_fails_if_its_marker_write_fails_and_can_be_retried(faulty, raw, topic, producer, outcome):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
 
     with refusing(faulty, "*topic=topic-part=1/*.log", times=None):
@@ -108,7 +106,7 @@ def test_an_end_whose_marker_the_disk_refuses_is_not_told_and_can_be_asked_for_a
 
 
 @ON_A_JOURNAL
-def test_data_whose_transaction_could_not_be_noted_is_not_stored_and_its_resend_is_taken(faulty, raw, topic, producer):
+def test_produce_stores_nothing_if_the_state_write_fails_and_can_be_retried(faulty, raw, topic, producer):
     with refusing(faulty, f"{STATE}.log"):
         assert producer.produce((topic, 0, b"value")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
     assert raw.list_offset(topic, -1).offset == 2
@@ -121,7 +119,7 @@ def test_data_whose_transaction_could_not_be_noted_is_not_stored_and_its_resend_
 
 
 @ON_FILES
-def test_data_whose_transaction_could_not_be_noted_is_aborted_and_its_producer_fenced(faulty, raw, topic, producer):
+def test_data_is_aborted_and_its_producer_fenced_if_the_state_write_fails(faulty, raw, topic, producer):
     with refusing(faulty, f"{STATE}.log"):
         assert producer.produce((topic, 0, b"lost")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
 
@@ -140,7 +138,7 @@ def test_data_whose_transaction_could_not_be_noted_is_aborted_and_its_producer_f
 
 
 @ON_FILES
-def test_it_is_aborted_in_every_partition(faulty, raw, producer):
+def test_data_is_aborted_in_every_partition_if_the_state_write_fails(faulty, raw, producer):
     wide = raw.create_topic("wide", partitions=4)
 
     with refusing(faulty, f"{STATE}.log"):
@@ -153,7 +151,7 @@ def test_it_is_aborted_in_every_partition(faulty, raw, producer):
 
 
 @ON_FILES
-def test_while_it_cannot_be_aborted_either_its_resend_is_not_taken_for_a_duplicate(faulty, raw, topic, producer):
+def test_retry_is_not_acknowledged_as_a_duplicate_while_the_abort_fails(faulty, raw, topic, producer):
     assert producer.produce((topic, 0, b"value")) == [NONE]
 
     with refusing(faulty, f"{STATE}.log", times=3):
@@ -171,7 +169,7 @@ def test_while_it_cannot_be_aborted_either_its_resend_is_not_taken_for_a_duplica
     assert values(read_on(raw, topic)) == [b"first"]
 
 
-def test_an_outcome_that_could_not_be_noted_is_not_told_and_can_be_asked_for_again(faulty, raw, topic, producer):
+def test_end_txn_fails_if_the_prepare_write_fails_and_can_be_retried(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"))
 
     with refusing(faulty, f"{STATE}.log"):
@@ -183,7 +181,7 @@ def test_an_outcome_that_could_not_be_noted_is_not_told_and_can_be_asked_for_aga
     assert values(read_on(raw, topic)) == [b"first", b"value"]
 
 
-def test_markers_of_an_outcome_that_could_not_be_noted_are_not_tried_again(faulty, raw, topic, producer):
+def test_markers_are_not_retried_if_the_prepare_write_failed(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
 
     with refusing(faulty, f"{STATE}.log"):
@@ -198,10 +196,8 @@ def test_markers_of_an_outcome_that_could_not_be_noted_are_not_tried_again(fault
     assert values(read_on(raw, topic)) == [b"first"]
 
 
-def test_markers_of_an_outcome_that_could_not_be_noted_are_not_written_for_the_other_outcome(
-    faulty, raw, topic, producer
-):
-    """In version 1 of transactions both outcomes have the same producer id and epoch."""
+def test_markers_of_a_failed_commit_are_not_written_for_a_later_abort(faulty, raw, topic, producer):
+    """In transaction version 1, both outcomes have the same producer id and epoch."""
     assert producer.add((topic, 0), (topic, 1)) is not None
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"), version=WITHOUT_IMPLICIT_ADD)
 
@@ -216,7 +212,7 @@ def test_markers_of_an_outcome_that_could_not_be_noted_are_not_written_for_the_o
     assert raw.list_offset(topic, -1, partition=1, isolation_level=COMMITTED).offset == 4
 
 
-def test_an_end_that_could_not_be_noted_is_noted_later(faulty, raw, topic, producer):
+def test_failed_write_of_the_completion_is_retried(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"))
 
     with refusing(faulty, f"{STATE}.log", after=1):
@@ -240,7 +236,7 @@ def test_an_end_that_could_not_be_noted_is_noted_later(faulty, raw, topic, produ
         "txn.end.before_complete",
     ],
 )
-def test_whatever_fails_among_the_markers_is_tried_again(faulty, raw, topic, producer, point):
+def test_failure_at_any_marker_step_is_retried(faulty, raw, topic, producer, point):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
 
     with armed(point, OSError("ordered")) as order:
@@ -255,7 +251,7 @@ def test_whatever_fails_among_the_markers_is_tried_again(faulty, raw, topic, pro
     assert producer.end(COMMIT) is NONE
 
 
-def test_a_topic_that_is_gone_keeps_no_transaction_open(raw, topic, producer):
+def test_deleted_topic_does_not_keep_a_transaction_open(raw, topic, producer):
     doomed = raw.create_topic("doomed")
     assert producer.produce((topic, 0, b"value"), (doomed, 0, b"value")) == [NONE, NONE]
     assert raw.ask(DeleteTopicsRequest(topic_names=("doomed",), timeout_ms=10_000), 4).responses[0].error_code == 0

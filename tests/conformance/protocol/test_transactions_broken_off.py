@@ -1,4 +1,4 @@
-"""The end of a transaction while something beside it breaks: all its partitions show the outcome that was told."""
+"""If an internal error interrupts the end of a transaction, all its partitions still get the acknowledged outcome."""
 
 import pytest
 
@@ -17,7 +17,7 @@ WAYS = {"journal": {"commit.engine": "journal"}, "files": {"commit.engine": "fil
 
 
 class Scene:
-    """Two transactions of one coordinator, `mine` with a record in each of two partitions, `other` in the third."""
+    """Two open transactions on one coordinator shard: `mine` in partitions 0 and 1, and `other` in partition 2."""
 
     def __init__(self, faulty):
         self.faulty, self.raw = faulty, faulty.connect()
@@ -28,7 +28,7 @@ class Scene:
         assert self.other.produce((topic, 2, b"other")) == [NO_ERROR]
 
     def check(self, told, partitions=(0, 1)):
-        """Where a commit was not acknowledged and is not recorded either, the producer aborts."""
+        """Check that all partitions have the same outcome. A transaction that is still open is aborted first."""
         raw = self.mine.raw = self.faulty.connect()
         wait_until(lambda: describe(raw, "mine").transaction_state)
         if describe(raw, "mine").transaction_state == "Ongoing":
@@ -54,7 +54,7 @@ def scene(request):
 
 
 @pytest.mark.parametrize("at", [1, 2])
-def test_its_coordinator_breaks_over_one_of_two_ends_in_a_round(scene, at):
+def test_outcome_is_atomic_if_one_of_two_ends_in_a_group_commit_raises(scene, at):
     with armed("txn.end.before_prepare", RuntimeError("broken"), at=at):
         scene.raw.send_all((scene.mine.end_request(), 5), (scene.other.end_request(), 5))
         told, _ = scene.raw.receive().error_code, scene.raw.receive()
@@ -63,7 +63,7 @@ def test_its_coordinator_breaks_over_one_of_two_ends_in_a_round(scene, at):
 
 
 @pytest.mark.parametrize("broken", [("topic", 0), ("topic", 1), (TRANSACTION_STATE, 0)])
-def test_a_partition_cannot_give_its_part_of_the_round(scene, monkeypatch, broken):
+def test_outcome_is_atomic_if_a_partition_raises_during_the_group_commit(scene, monkeypatch, broken):
     take_write = PartitionLog.take_write
 
     def take_or_break(partition, *, now_ms):
@@ -80,7 +80,7 @@ def test_a_partition_cannot_give_its_part_of_the_round(scene, monkeypatch, broke
 
 
 @pytest.mark.parametrize("point", ["txn.marker.before", "txn.marker.after_some"])
-def test_its_coordinator_is_loaded_anew_while_markers_wait_for_another_try(scene, point):
+def test_outcome_is_atomic_if_the_shard_reloads_while_markers_await_a_retry(scene, point):
     with armed(point, RuntimeError("broken")) as order:
         told = scene.mine.end(COMMIT)
         wait_until(lambda: order.has_fired)
@@ -90,7 +90,7 @@ def test_its_coordinator_is_loaded_anew_while_markers_wait_for_another_try(scene
     scene.check(told)
 
 
-def test_an_abort_is_refused_and_decided_again_with_one_more_partition(scene):
+def test_abort_retried_after_a_failed_write_includes_a_partition_added_since(scene):
     with scene.faulty.files.fail("write_at", path_pattern=f"*{TRANSACTION_STATE}*.log"):
         told = scene.mine.end(ABORT)
     assert scene.mine.produce((scene.topic, 3, b"mine")) == [NO_ERROR]

@@ -1,4 +1,4 @@
-"""What producers ask the transaction coordinator, and by which code each version is refused."""
+"""Requests to the transaction coordinator, and the error code that each version gets."""
 
 import time
 
@@ -38,14 +38,14 @@ NOBODY = Topic("nobody", None)
 
 @pytest.fixture
 def producer(raw, topic):
-    """A producer whose transactional id nobody else has."""
+    """A producer with a unique transactional id."""
     made = TransactionalProducer(raw, topic.name)
     assert made.init() is NONE
     return made
 
 
 def fenced(raw, producer):
-    """The producer, after another one has taken its transactional id over."""
+    """Return the producer after another has taken over its transactional id."""
     assert TransactionalProducer(raw, producer.transactional_id).init() is NONE
     return producer
 
@@ -54,7 +54,7 @@ def fenced(raw, producer):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_who_takes_a_transactional_id_over_gets_its_producer_id_with_the_next_epoch(raw, topic, version):
+def test_takeover_gets_the_same_producer_id_and_the_next_epoch(raw, topic, version):
     producers = [TransactionalProducer(raw, topic.name) for _ in range(3)]
 
     assert [producer.init(version=version) for producer in producers] == [NONE] * 3
@@ -64,7 +64,7 @@ def test_who_takes_a_transactional_id_over_gets_its_producer_id_with_the_next_ep
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_who_goes_on_by_id_and_epoch_gets_the_next_epoch_and_the_same_when_it_asks_again(producer, version):
+def test_init_with_id_and_epoch_bumps_the_epoch_once_even_if_retried(producer, version):
     identity = producer.identity
     assert producer.init(version=version, keeps=True) is NONE
     assert producer.identity == (identity[0], 1)
@@ -79,14 +79,14 @@ def test_who_goes_on_by_id_and_epoch_gets_the_next_epoch_and_the_same_when_it_as
     ("version", "code"),
     [(3, ErrorCode.INVALID_PRODUCER_EPOCH), (4, ErrorCode.PRODUCER_FENCED), (5, ErrorCode.PRODUCER_FENCED)],
 )
-def test_who_was_fenced_cannot_go_on(raw, producer, version, code):
+def test_fenced_producer_cannot_bump_its_epoch(raw, producer, version, code):
     fenced(raw, producer)
 
     assert producer.init(version=version, keeps=True) is code
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_whoever_takes_over_an_open_transaction_is_sent_away_until_it_is_aborted(raw, topic, producer, version):
+def test_takeover_gets_concurrent_transactions_until_the_open_one_is_aborted(raw, topic, producer, version):
     assert producer.produce((topic, 0, b"open")) == [NONE]
     newer = TransactionalProducer(raw, topic.name)
 
@@ -95,13 +95,13 @@ def test_whoever_takes_over_an_open_transaction_is_sent_away_until_it_is_aborted
         pass
 
     assert error is NONE
-    assert newer.epoch > producer.epoch + 1  # one for the abort, one of its own
+    assert newer.epoch > producer.epoch + 1  # one bump for the abort and one for the takeover
     assert producer.end(COMMIT) is ErrorCode.PRODUCER_FENCED
 
 
 @pytest.mark.parametrize("version", range(6))
 @pytest.mark.parametrize("timeout_ms", [0, -1, 900_001])
-def test_a_timeout_out_of_range_is_refused(raw, topic, version, timeout_ms):
+def test_timeout_out_of_range_is_rejected(raw, topic, version, timeout_ms):
     asked = TransactionalProducer(raw, topic.name, timeout_ms=timeout_ms)
 
     assert asked.init(version=version) is ErrorCode.INVALID_TRANSACTION_TIMEOUT
@@ -128,16 +128,16 @@ def test_partitions_are_added_all_or_none(raw, topic, producer, version):
 
 @pytest.mark.parametrize("version", range(4))
 @pytest.mark.parametrize("name", [CONSUMER_OFFSETS, TRANSACTION_STATE])
-def test_a_topic_of_the_coordinators_is_not_added_by_clients(topic, producer, name, version):
-    assert producer.commit_offsets("group", topic, 1) is NONE  # so that both are there
+def test_clients_cannot_add_an_internal_topic(topic, producer, name, version):
+    assert producer.commit_offsets("group", topic, 1) is NONE  # creates both internal topics
 
     added = producer.add((Topic(name, None), 0), (topic, 0), version=version)
 
     assert added == [ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.OPERATION_NOT_ATTEMPTED]
 
 
-def test_nobody_gets_a_transaction_into_the_log_of_the_coordinator(raw, producer):
-    """Not even who poses as another broker, as an administrator, or as the client that may write there."""
+def test_transaction_state_topic_cannot_be_part_of_a_transaction(raw, producer):
+    """This also holds for the inter-broker request, for WriteTxnMarkers and for the admin client id."""
     own = Topic(TRANSACTION_STATE, None)
 
     assert producer.verify((own, 0), verify_only=False) == [ErrorCode.TOPIC_AUTHORIZATION_FAILED]
@@ -157,7 +157,7 @@ def test_nobody_gets_a_transaction_into_the_log_of_the_coordinator(raw, producer
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_who_was_fenced_adds_nothing(raw, topic, producer, version):
+def test_fenced_producer_cannot_add_or_end(raw, topic, producer, version):
     code = ErrorCode.INVALID_PRODUCER_EPOCH if version < 2 else ErrorCode.PRODUCER_FENCED
 
     assert fenced(raw, producer).add((topic, 0), version=version) == [code]
@@ -166,7 +166,7 @@ def test_who_was_fenced_adds_nothing(raw, topic, producer, version):
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_an_id_that_is_not_the_transactional_ids_adds_and_ends_nothing(topic, producer, version):
+def test_wrong_producer_id_cannot_add_or_end(topic, producer, version):
     producer.become(producer.producer_id + 1_000_000, 0)
     code = ErrorCode.INVALID_PRODUCER_ID_MAPPING
 
@@ -176,7 +176,7 @@ def test_an_id_that_is_not_the_transactional_ids_adds_and_ends_nothing(topic, pr
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_a_transactional_id_that_nobody_has_used_or_an_empty_one(raw, topic, version):
+def test_unknown_or_empty_transactional_id_cannot_add_or_end(raw, topic, version):
     unknown, empty = TransactionalProducer(raw, f"{topic.name}-new"), TransactionalProducer(raw, "")
     for nobody, code in ((unknown, ErrorCode.INVALID_PRODUCER_ID_MAPPING), (empty, ErrorCode.INVALID_REQUEST)):
         nobody.become(1, 0)
@@ -186,7 +186,7 @@ def test_a_transactional_id_that_nobody_has_used_or_an_empty_one(raw, topic, ver
 
 
 @pytest.mark.parametrize("version", [4, 5])
-def test_a_broker_verifies_each_partition(raw, producer, version):
+def test_inter_broker_request_verifies_each_partition(raw, producer, version):
     topic = raw.create_topic(partitions=2)
     assert producer.add((topic, 0)) == [NONE]
 
@@ -208,7 +208,7 @@ BEGINNINGS = {
 
 
 @pytest.mark.parametrize("request_name", BEGINNINGS)
-def test_the_coordinator_keeps_which_protocol_its_producer_speaks(broker, topic, producer, request_name):
+def test_coordinator_records_the_transaction_version_of_the_client(broker, topic, producer, request_name):
     begin, version = BEGINNINGS[request_name]
 
     assert begin(producer, topic) in (NONE, [NONE])
@@ -222,8 +222,8 @@ def test_the_coordinator_keeps_which_protocol_its_producer_speaks(broker, topic,
 
 @pytest.mark.parametrize("version", range(5))
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_up_to_version_4_an_end_can_be_repeated_and_not_turned_round(topic, producer, version, outcome):
-    assert producer.end(outcome, version=version) is ErrorCode.INVALID_TXN_STATE  # nothing has begun
+def test_end_txn_up_to_version_4_can_be_repeated_but_not_reversed(topic, producer, version, outcome):
+    assert producer.end(outcome, version=version) is ErrorCode.INVALID_TXN_STATE  # no transaction has begun
     producer.add((topic, 0))
     producer.produce((topic, 0, b"value"), version=11)
     assert producer.end(outcome, version=version) is NONE
@@ -237,7 +237,7 @@ def test_up_to_version_4_an_end_can_be_repeated_and_not_turned_round(topic, prod
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_from_version_5_on_the_answer_names_the_next_epoch_also_when_it_is_asked_for_again(topic, producer, outcome):
+def test_end_txn_version_5_returns_the_next_epoch_even_if_retried(topic, producer, outcome):
     producer_id = producer.producer_id
     producer.produce((topic, 0, b"value"))
     assert producer.end(outcome) is NONE
@@ -250,14 +250,14 @@ def test_from_version_5_on_the_answer_names_the_next_epoch_also_when_it_is_asked
     assert (error, producer.identity) == (NONE, (producer_id, 1))
 
 
-def test_from_version_5_on_nothing_can_be_aborted_and_not_committed(producer):
+def test_end_txn_version_5_can_abort_but_not_commit_an_empty_transaction(producer):
     assert producer.end(COMMIT) is ErrorCode.INVALID_TXN_STATE
     assert producer.end(ABORT) is NONE
     assert producer.epoch == 1
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_an_end_that_is_refused_names_no_producer(raw, topic, version):
+def test_rejected_end_txn_returns_no_producer_id_or_epoch(raw, topic, version):
     nobody = TransactionalProducer(raw, topic.name).become(1, 0)
 
     answer = raw.ask(nobody.end_request(COMMIT), version)
@@ -269,10 +269,10 @@ def test_an_end_that_is_refused_names_no_producer(raw, topic, version):
     )
 
 
-# --- who may, and whether there are transactions at all --------------------------------------------------------------
+# --- authorization and configuration --------------------------------------------------------------------------------
 
 
-def test_without_the_right_to_a_transactional_id_nothing_is_done():
+def test_every_request_needs_permission_on_the_transactional_id():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -292,7 +292,7 @@ def test_without_the_right_to_a_transactional_id_nothing_is_done():
         assert list_transactions(raw).transaction_states == ()
 
 
-def test_without_other_rights_that_part_is_refused():
+def test_topic_group_and_cluster_permissions_are_checked():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker, RawClient(broker.port) as raw:
         topic, other = raw.create_topic("topic"), raw.create_topic("other")
@@ -311,7 +311,7 @@ def test_without_other_rights_that_part_is_refused():
         assert producer.verify((other, 0)) == [ErrorCode.CLUSTER_AUTHORIZATION_FAILED]
 
 
-def test_where_transactions_are_turned_off_there_is_no_coordinator():
+def test_disabled_transactions_return_coordinator_not_available():
     with Broker(config={"in.memory": True, "transactions.enabled": False}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         producer = TransactionalProducer(raw, "mine")
@@ -330,7 +330,7 @@ def test_where_transactions_are_turned_off_there_is_no_coordinator():
         assert plain.error_code == 0
 
 
-def test_where_the_transaction_version_is_1_a_write_adds_no_partition():
+def test_produce_does_not_add_its_partition_in_transaction_version_1():
     with Broker(config={"in.memory": True, "transaction.version": 1}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         producer = TransactionalProducer(raw, "mine")
@@ -339,7 +339,7 @@ def test_where_the_transaction_version_is_1_a_write_adds_no_partition():
         assert producer.produce((topic, 0, b"value")) == [ErrorCode.TRANSACTION_ABORTABLE]
 
 
-def test_two_producers_of_one_transactional_id_never_both_commit(raw, topic, producer):
+def test_only_the_newer_of_two_producers_with_one_id_commits(raw, topic, producer):
     producer.produce((topic, 0, b"old"))
     newer = TransactionalProducer(raw, topic.name)
     while newer.init() is not NONE:

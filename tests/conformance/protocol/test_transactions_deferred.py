@@ -1,4 +1,4 @@
-"""Writes that wait for the coordinator of their transaction: how much of them a connection may have the broker keep."""
+"""Writes that are deferred until their transaction coordinator responds: per-connection limits and ordering."""
 
 from threading import Thread
 
@@ -24,7 +24,7 @@ LARGE, SMALL = 10_000, 1
 
 
 class Parked:
-    """A broker whose coordinator answers no write until it is let go; and a producer."""
+    """A producer, and a broker whose coordinator holds back all writes until `let_go` is called."""
 
     def __init__(self, broker):
         self.broker = broker
@@ -38,7 +38,7 @@ class Parked:
         self.coordinator.add_for_write = lambda *asked: self.kept.append(asked)
 
     def send(self, count, *, size, acks):
-        """Sends so many writes of so many bytes, as fast as the broker takes them."""
+        """Send `count` writes of `size` bytes from a thread, as fast as the broker reads them."""
         requests = [
             (self.producer.request((self.topic, 0, b"%04d" % number + bytes(size)), acks=acks), 12)
             for number in range(count)
@@ -57,13 +57,13 @@ class Parked:
         return self.broker.metrics().get(PRODUCED, 0)
 
     def settle(self):
-        """Waits until the connection is read no further."""
+        """Wait until the broker stops reading from the connection."""
         wait_until(lambda: self.pauses > self.pauses_before)
-        with RawClient(self.broker.port) as other:  # others are served, and it has had its turn
+        with RawClient(self.broker.port) as other:  # other clients are served; this also lets the event loop run
             other.create_topic("other")
 
     def let_go(self, error=NONE):
-        """What waits is let in, or refused; and so is what comes."""
+        """Admit the held writes, or reject them with `error`. Later writes are handled normally."""
 
         async def answer():
             kept, self.kept = self.kept, []
@@ -77,7 +77,7 @@ class Parked:
         self.broker._thread.call(answer)
 
     def written(self):
-        """What is in the topic once the transaction is committed."""
+        """Commit the transaction and return the record numbers in the topic."""
         assert self.producer.end(COMMIT) is NONE
         wait_until(lambda: state_of(self.raw, "mine") in ENDED)
         return [int(value[:4]) for value in values(read_on(self.raw, self.topic))]
@@ -97,9 +97,7 @@ def parked(monkeypatch):
 @pytest.mark.parametrize(
     ("size", "handled_max"), [(LARGE, BYTES_MAX // LARGE + 1), (SMALL, IN_FLIGHT_MAX)], ids=["bytes", "frames"]
 )
-def test_a_connection_is_read_no_further_than_the_bound_and_on_once_its_writes_have_gone(
-    parked, acks, size, handled_max
-):
+def test_connection_pauses_at_the_limit_and_resumes_once_its_writes_proceed(parked, acks, size, handled_max):
     count = 2 * handled_max + 3
     sending = parked.send(count, size=size, acks=acks)
     parked.settle()
@@ -114,7 +112,7 @@ def test_a_connection_is_read_no_further_than_the_bound_and_on_once_its_writes_h
     assert parked.written() == list(range(count))
 
 
-def test_what_is_answered_behind_writes_that_need_no_answer_comes_once_they_have_gone(parked):
+def test_response_waits_for_earlier_deferred_writes_with_acks_0(parked):
     parked.send(3, size=SMALL, acks=0).join()
     parked.raw.send(parked.producer.request((parked.topic, 0, b"0003")), 12)
     assert not parked.raw.has_answer()
@@ -126,7 +124,7 @@ def test_what_is_answered_behind_writes_that_need_no_answer_comes_once_they_have
 
 
 @pytest.mark.parametrize("acks", [0, -1])
-def test_writes_that_are_refused_are_kept_no_longer(parked, acks):
+def test_rejected_writes_no_longer_count_against_the_limit(parked, acks):
     parked.send(1, size=2 * BYTES_MAX, acks=acks).join()
     parked.settle()
 
@@ -142,7 +140,7 @@ def test_writes_that_are_refused_are_kept_no_longer(parked, acks):
 
 
 def begin_where_nothing_is_known_of_it(parked, monkeypatch):
-    """The producer has named its partition, which has records of others."""
+    """Add the partition to the transaction. It has records of another producer, but no state for this one."""
     with monkeypatch.context() as usual:
         usual.setattr(parked.coordinator, "add_for_write", parked.add_for_write)
         other = TransactionalProducer(parked.raw, "other")
@@ -157,7 +155,7 @@ def send_verified(parked, sequence):
     parked.raw.send(parked.producer.request((parked.topic, 0, b"%04d" % sequence)), WITHOUT_IMPLICIT_ADD)
 
 
-def test_a_batch_that_overtook_the_first_one_while_they_are_verified_is_out_of_order(parked, monkeypatch):
+def test_batch_that_overtakes_the_first_during_verification_is_out_of_order(parked, monkeypatch):
     begin_where_nothing_is_known_of_it(parked, monkeypatch)
     for sequence in (1, 0):
         send_verified(parked, sequence)
@@ -171,7 +169,7 @@ def test_a_batch_that_overtook_the_first_one_while_they_are_verified_is_out_of_o
 
 
 @pytest.mark.parametrize("error", [ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR])
-def test_a_first_batch_that_is_refused_for_now_is_not_overtaken_by_the_next(parked, monkeypatch, error):
+def test_first_batch_with_a_retriable_error_is_not_overtaken(parked, monkeypatch, error):
     begin_where_nothing_is_known_of_it(parked, monkeypatch)
     send_verified(parked, 0)
     wait_until(lambda: parked.kept)
@@ -185,7 +183,7 @@ def test_a_first_batch_that_is_refused_for_now_is_not_overtaken_by_the_next(park
     assert told == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NONE, NONE]
 
 
-def test_behind_a_first_batch_that_is_refused_for_good_the_next_may_begin_anywhere(parked, monkeypatch):
+def test_any_sequence_is_accepted_after_the_first_batch_fails_permanently(parked, monkeypatch):
     begin_where_nothing_is_known_of_it(parked, monkeypatch)
     send_verified(parked, 0)
     wait_until(lambda: parked.kept)
@@ -197,7 +195,7 @@ def test_behind_a_first_batch_that_is_refused_for_good_the_next_may_begin_anywhe
     assert produced(parked.raw.receive()) == [NONE]
 
 
-def test_a_write_that_breaks_ends_its_connection(parked, monkeypatch):
+def test_deferred_write_that_raises_closes_its_connection(parked, monkeypatch):
     def break_down(*args, **fields):
         raise ZeroDivisionError
 

@@ -1,6 +1,6 @@
-"""Seed 004: its end-to-end tests (Testing), life cycle, usage examples and isolation levels, a test a sentence or row.
+"""Transactions end to end: atomicity, the lifecycle, typical usage patterns and isolation levels.
 
-Its configuration, persistence, API and error tables are in the suites beside this one.
+Configuration, persistence and error codes are tested in `test_transactions_settings_and_errors.py`.
 """
 
 import uuid
@@ -48,13 +48,12 @@ def everything(raw, topic, partition=0):
     return values(read_on(raw, topic, partition=partition, isolation=UNCOMMITTED))
 
 
-# --- Testing: the end-to-end tests ----------------------------------------------------------------------------------
+# --- basic scenarios ------------------------------------------------------------------------------------------------
 
 
 @both
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
 def test_bulk_produce_is_all_or_nothing(raw, flow, outcome):
-    """Bulk produce + commit (all-or-nothing)."""
     topic = raw.create_topic(partitions=4)
     producer = open_producer(raw, topic.name)
     expected = [[b"%d" % number for number in range(index, BULK, 4)] for index in range(4)]
@@ -69,8 +68,7 @@ def test_bulk_produce_is_all_or_nothing(raw, flow, outcome):
 
 
 @both
-def test_an_abort_is_verified(raw, topic, producer, flow):
-    """Abort verification: nothing is left open, of the producer, of the coordinator, of the partition."""
+def test_abort_leaves_nothing_open_in_the_partition_or_the_coordinator(raw, topic, producer, flow):
     flow.write(producer, (topic, 0, b"value"))
     flow.finish(producer, ABORT)
 
@@ -80,8 +78,7 @@ def test_an_abort_is_verified(raw, topic, producer, flow):
 
 
 @both
-def test_a_transaction_timeout_aborts_by_itself(flow):
-    """Transaction timeout → automatic abort."""
+def test_timed_out_transaction_is_aborted_automatically(flow):
     with Broker(config={"in.memory": True}) as own, RawClient(own.port) as raw:
         topic = raw.create_topic()
         producer = open_producer(raw, "mine", timeout_ms=1_000)
@@ -96,8 +93,7 @@ def test_a_transaction_timeout_aborts_by_itself(flow):
 
 
 @both
-def test_transactions_at_once_on_one_partition(raw, topic, flow):
-    """Concurrent transactions on the same partition: two producer ids, both open, each with an end of its own."""
+def test_concurrent_transactions_in_one_partition_end_independently(raw, topic, flow):
     one, two = (open_producer(raw, f"{topic.name}-{number}") for number in range(2))
     for number in range(3):
         flow.write(one, (topic, 0, b"one %d" % number))
@@ -108,15 +104,14 @@ def test_transactions_at_once_on_one_partition(raw, topic, flow):
     assert one.producer_id != two.producer_id
 
     flow.finish(two, COMMIT)
-    assert visible(raw, topic) == []  # behind the first one
+    assert visible(raw, topic) == []  # blocked by the first producer's open transaction
     flow.finish(one, ABORT)
 
     assert visible(raw, topic) == [b"two 0", b"two 1", b"two 2"]
 
 
 @both
-def test_transactions_over_several_partitions_and_topics(raw, flow):
-    """Multi-partition / multi-topic transactions: six partitions of three topics."""
+def test_transaction_spans_several_partitions_and_topics(raw, flow):
     topics = [raw.create_topic(partitions=2) for _ in range(3)]
     places = list(product(topics, range(2)))
     producer = open_producer(raw, topics[0].name)
@@ -129,8 +124,7 @@ def test_transactions_over_several_partitions_and_topics(raw, flow):
     assert settle(raw, topics[0].name) == "CompleteCommit"
 
 
-def test_the_sequences_of_an_idempotent_producer_are_tracked(raw, topic, producer):
-    """Idempotent producer sequence tracking, with the seed's own numbers: 0-4, again, 5-9, then 20-24 for 10."""
+def test_sequence_tracking_detects_duplicates_gaps_and_old_epochs(raw, topic, producer):
     producer_id, epoch = producer.identity
 
     def send(first, count, epoch=epoch):
@@ -139,7 +133,7 @@ def test_the_sequences_of_an_idempotent_producer_are_tracked(raw, topic, produce
         return ErrorCode(found.error_code), found.base_offset
 
     assert send(0, 5) == (NONE, 0)
-    assert send(0, 5) == (NONE, 0)  # a duplicate: its first offset
+    assert send(0, 5) == (NONE, 0)  # a duplicate gets its original offset
     assert send(5, 5) == (NONE, 5)
     assert send(20, 5)[0] is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert send(0, 1, epoch + 1) == (NONE, 10)
@@ -148,7 +142,6 @@ def test_the_sequences_of_an_idempotent_producer_are_tracked(raw, topic, produce
 
 
 def test_sequences_are_tracked_for_each_producer(raw, topic):
-    """Sequence numbers per (producer_id, topic, partition): two producers side by side have 0 each."""
     producers = [open_producer(raw, f"{topic.name}-{number}") for number in range(2)]
 
     found = [raw.produce(topic, sequenced(each.producer_id, 0, b"first")) for each in producers * 2]
@@ -157,8 +150,7 @@ def test_sequences_are_tracked_for_each_producer(raw, topic):
 
 
 @both
-def test_read_committed_isolation(raw, topic, producer, flow):
-    """READ_COMMITTED isolation semantics."""
+def test_read_committed_hides_open_and_aborted_transactions(raw, topic, producer, flow):
     raw.produce(topic, batch_of(b"plain"))
     flow.write(producer, (topic, 0, b"dropped"))
     raw.produce(topic, batch_of(b"plain behind"))
@@ -173,8 +165,8 @@ def test_read_committed_isolation(raw, topic, producer, flow):
 
 
 @both
-def test_the_consume_transform_produce_pattern(raw, topic, group, flow):
-    """Consume-transform-produce pattern: offsets 150 and 200 are accepted once the group is part of it."""
+def test_consume_transform_produce_commits_offsets_with_the_output(raw, topic, group, flow):
+    """Offsets are accepted only once the group is part of the transaction."""
     target = raw.create_topic()
     producer = open_producer(raw, topic.name)
     assert producer.commit_offsets(group, topic, 150, version=3) is ErrorCode.INVALID_TXN_STATE
@@ -188,12 +180,11 @@ def test_the_consume_transform_produce_pattern(raw, topic, group, flow):
     assert fetch_offset(raw, group, topic).committed_offset == 200
 
 
-# --- Exactly-once semantics, life cycle -----------------------------------------------------------------------------
+# --- exactly-once semantics and lifecycle ---------------------------------------------------------------------------
 
 
 @both
-def test_every_message_of_a_transaction_is_seen_or_none_is(raw, flow):
-    """Either every message in a transaction is committed and visible to consumers, or none are: at every moment."""
+def test_records_of_a_transaction_are_all_visible_or_all_hidden(raw, flow):
     topic = raw.create_topic(partitions=3)
     producer = open_producer(raw, topic.name)
     for number in range(6):
@@ -203,8 +194,7 @@ def test_every_message_of_a_transaction_is_seen_or_none_is(raw, flow):
         flow.finish(producer, ABORT if number % 2 else COMMIT)
 
 
-def test_duplicate_writes_are_suppressed(raw, topic, producer):
-    """Sequence numbers detect and suppress duplicate writes: also inside a transaction, of five batches back."""
+def test_duplicate_writes_in_a_transaction_are_suppressed(raw, topic, producer):
     requests = [producer.request((topic, 0, b"%d" % number)) for number in range(5)]
 
     answers = [produced(raw.ask(request, 12)) for request in requests * 2]
@@ -219,10 +209,8 @@ def test_duplicate_writes_are_suppressed(raw, topic, producer):
     ("outcome", "path"),
     [(COMMIT, ["PrepareCommit", "CompleteCommit"]), (ABORT, ["PrepareAbort", "CompleteAbort"])],
 )
-def test_the_life_cycle(broker, raw, topic, flow, *, outcome, path):
-    """InitProducerId → Ongoing → produce, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit → EndTxn → Prepare →
-    Complete → (removed): the transaction is; its id stays until it expires.
-    """
+def test_transaction_moves_from_ongoing_through_prepare_to_complete(broker, raw, topic, flow, *, outcome, path):
+    """Completion clears the transaction's partitions. The transactional id remains until it expires."""
     producer = open_producer(raw, topic.name)
     seen = []
     for step in (
@@ -243,7 +231,7 @@ def test_the_life_cycle(broker, raw, topic, flow, *, outcome, path):
     assert describe(raw, topic.name).topics == ()
 
 
-# --- State machine --------------------------------------------------------------------------------------------------
+# --- state machine --------------------------------------------------------------------------------------------------
 
 S = TransactionState
 STATES = {
@@ -258,8 +246,8 @@ STATES = {
 
 
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.kafka_name)
-def test_the_table_of_states_allows_what_the_seeds_does(state):
-    """State Machine, row by row. In a complete state what may be added is the next transaction, as in Kafka."""
+def test_transition_table_allows_adding_and_ending_only_while_ongoing(state):
+    """As in Kafka, adding a partition in a complete state starts the next transaction."""
     can_add, can_end, is_terminal = STATES[state]
     follow = TRANSITIONS[state]
 
@@ -269,8 +257,7 @@ def test_the_table_of_states_allows_what_the_seeds_does(state):
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_prepared_transaction_takes_no_partition_and_no_other_end(broker, raw, topic, producer, outcome):
-    """PrepareCommit, PrepareAbort: cannot add partitions, cannot end, are not terminal."""
+def test_prepared_transaction_accepts_no_partition_and_no_other_outcome(broker, raw, topic, producer, outcome):
     flow = TV1
     flow.write(producer, (topic, 0, b"value"))
     with no_markers():
@@ -285,8 +272,7 @@ def test_a_prepared_transaction_takes_no_partition_and_no_other_end(broker, raw,
 
 @both
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_complete_transaction_takes_nothing_more(raw, topic, producer, flow, *, outcome):
-    """CompleteCommit, CompleteAbort: terminal: what comes behind is another transaction, and ends for itself."""
+def test_complete_transaction_is_final_and_the_next_one_is_independent(raw, topic, producer, flow, *, outcome):
     flow.write(producer, (topic, 0, b"first"))
     flow.finish(producer, outcome)
     assert flow.end(producer, not outcome) is (
@@ -302,18 +288,17 @@ def test_a_complete_transaction_takes_nothing_more(raw, topic, producer, flow, *
 
 @pytest.fixture
 def forgetful():
-    """A broker that forgets transactional ids after a minute, and aborts nothing for its time."""
+    """A broker that expires transactional ids after a minute and never times out a transaction."""
     config = {"in.memory": True, "transactional.id.expiration.ms": 60_000, "write_abort_markers": False}
     with Broker(config=config) as running:
         yield running
 
 
 AN_HOUR_MS = 3_600_001
-"""The check is hourly, as in Kafka; a connection does not last so long."""
+"""The expiry check runs hourly, as in Kafka. Idle connections are closed sooner, so the tests reconnect."""
 
 
-def test_a_dead_id_takes_nothing(forgetful):
-    """Dead: terminal; an id that has expired is no more, and its producer is answered 49."""
+def test_expired_transactional_id_returns_invalid_producer_id_mapping(forgetful):
     with RawClient(forgetful.port) as raw:
         topic = raw.create_topic(retention_ms=-1)
         producer = open_producer(raw, "mine")
@@ -333,8 +318,7 @@ def test_a_dead_id_takes_nothing(forgetful):
         assert visible(raw, topic) == [b"value"]
 
 
-def test_an_id_with_an_open_transaction_does_not_expire(forgetful):
-    """Only what has ended expires: an open transaction keeps its id."""
+def test_id_with_an_open_transaction_does_not_expire(forgetful):
     with RawClient(forgetful.port) as raw:
         topic = raw.create_topic(retention_ms=-1)
         producer = open_producer(raw, "mine")
@@ -351,12 +335,11 @@ def test_an_id_with_an_open_transaction_does_not_expire(forgetful):
         assert visible(raw, topic) == [b"value"]
 
 
-# --- Usage examples -------------------------------------------------------------------------------------------------
+# --- usage patterns -------------------------------------------------------------------------------------------------
 
 
 @both
-def test_the_example_of_a_single_partition(raw, flow):
-    """Single-Partition Transaction: begin with 60,000 ms, register ("orders", 0), produce, commit."""
+def test_explicitly_added_partition_commits(raw, flow):
     orders = raw.create_topic()
     producer = open_producer(raw, f"{orders.name}-my-txn", timeout_ms=60_000)
     assert producer.add((orders, 0)) == [NONE]
@@ -367,8 +350,7 @@ def test_the_example_of_a_single_partition(raw, flow):
 
 
 @both
-def test_the_example_of_several_topics(raw, flow):
-    """Multi-Partition / Multi-Topic: orders 0 and 1, audit-log 0; all-or-nothing commit."""
+def test_explicitly_added_partitions_of_two_topics_commit_together(raw, flow):
     orders, audit_log = raw.create_topic(partitions=2), raw.create_topic()
     places = [(orders, 0), (orders, 1), (audit_log, 0)]
     producer = open_producer(raw, f"{orders.name}-my-txn")
@@ -379,8 +361,7 @@ def test_the_example_of_several_topics(raw, flow):
     assert [visible(raw, *place) for place in places] == [[b"value"]] * 3
 
 
-def test_the_example_of_consume_transform_produce(raw, group):
-    """Consume-Transform-Produce: its five steps, with offset 150 of input-topic."""
+def test_consume_transform_produce_works_with_explicit_adds(raw, group):
     source, target = raw.create_topic(), raw.create_topic()
     producer = open_producer(raw, f"{source.name}-ctp-txn")
     assert producer.add((target, 0)) == [NONE]
@@ -393,11 +374,10 @@ def test_the_example_of_consume_transform_produce(raw, group):
     assert (visible(raw, target), fetch_offset(raw, group, source).committed_offset) == ([b"out"], 150)
 
 
-# --- Isolation levels -----------------------------------------------------------------------------------------------
+# --- isolation levels -----------------------------------------------------------------------------------------------
 
 
-def test_who_reads_uncommitted_sees_everything(raw, topic, producer):
-    """READ_UNCOMMITTED, 0: consumer sees all messages including in-flight transaction data."""
+def test_read_uncommitted_sees_records_of_an_open_transaction(raw, topic, producer):
     producer.produce((topic, 0, b"in flight"))
 
     found = raw.fetch(topic, 0, isolation_level=0)
@@ -406,8 +386,7 @@ def test_who_reads_uncommitted_sees_everything(raw, topic, producer):
     assert not found.aborted_transactions
 
 
-def test_who_reads_committed_sees_what_is_below_the_last_stable_offset(raw, topic, producer):
-    """READ_COMMITTED, 1: consumer only sees data up to the Last Stable Offset."""
+def test_read_committed_sees_only_records_below_the_last_stable_offset(raw, topic, producer):
     raw.produce(topic, batch_of(b"below"))
     producer.produce((topic, 0, b"in flight"))
 
@@ -417,10 +396,8 @@ def test_who_reads_committed_sees_what_is_below_the_last_stable_offset(raw, topi
 
 
 @both
-def test_the_last_stable_offset_is_the_least_first_offset_of_what_is_open(raw, topic, flow):
-    """The LSO is the minimum base offset of any ongoing transaction on a partition; without one it is the high
-    watermark.
-    """
+def test_last_stable_offset_is_the_first_offset_of_the_oldest_open_transaction(raw, topic, flow):
+    """Without an open transaction, it equals the high watermark."""
     assert ends(raw, topic) == (0, 0)
     raw.produce(topic, batch_of(b"plain"))
     assert ends(raw, topic) == (1, 1)
@@ -435,8 +412,7 @@ def test_the_last_stable_offset_is_the_least_first_offset_of_what_is_open(raw, t
         assert ends(raw, topic) == then
 
 
-def test_answers_name_the_aborted_transactions(raw, topic, producer):
-    """Fetch responses include an aborted_transactions list so that READ_COMMITTED consumers can filter."""
+def test_fetch_responses_list_the_aborted_transactions(raw, topic, producer):
     aborted = []
     for number in range(4):
         offset = ends(raw, topic)[1]
@@ -453,11 +429,10 @@ def test_answers_name_the_aborted_transactions(raw, topic, producer):
     assert visible(raw, topic) == [b"0", b"2"]
 
 
-# --- Performance considerations, as far as they can be seen ---------------------------------------------------------
+# --- independence and fencing ---------------------------------------------------------------------------------------
 
 
 def test_adding_partitions_to_one_transaction_does_not_block_another(broker, raw, topic, producer):
-    """Different transactional IDs operate independently; adding partitions to one does not block another."""
     other_topic = raw.create_topic()
     other = open_producer(raw, f"{topic.name}-other")
     producer.produce((topic, 0, b"held"))
@@ -473,8 +448,8 @@ def test_adding_partitions_to_one_transaction_does_not_block_another(broker, raw
 
 
 @both
-def test_a_zombie_is_fenced_by_the_epoch(raw, topic, flow):
-    """Epoch fencing: bumps fence zombie producers: everywhere, also where the new one has never written."""
+def test_zombie_is_fenced_in_every_partition(raw, topic, flow):
+    """This includes partitions that the successor has never written to."""
     places = [(made, 0) for made in (topic, raw.create_topic(), raw.create_topic())]
     zombie = open_producer(raw, topic.name)
     flow.write(zombie, (*places[0], b"zombie"))
@@ -485,7 +460,7 @@ def test_a_zombie_is_fenced_by_the_epoch(raw, topic, flow):
     assert zombie.add_offsets("group") is ErrorCode.PRODUCER_FENCED
     assert zombie.commit_offsets("group", topic, 1) is ErrorCode.INVALID_PRODUCER_EPOCH
     assert [flow.end(zombie, outcome) for outcome in (COMMIT, ABORT)] == [ErrorCode.PRODUCER_FENCED] * 2
-    assert zombie.init(keeps=True) is ErrorCode.CONCURRENT_TRANSACTIONS  # as in Kafka: it aborts what is open
+    assert zombie.init(keeps=True) is ErrorCode.CONCURRENT_TRANSACTIONS  # as in Kafka, this aborts the open transaction
     last = open_producer(raw, topic.name)
     flow.write(last, (*places[2], b"last"))
     flow.finish(last)
@@ -493,10 +468,8 @@ def test_a_zombie_is_fenced_by_the_epoch(raw, topic, flow):
     assert [visible(raw, *place) for place in places] == [[], [], [b"last"]]
 
 
-def test_who_comes_with_the_id_of_an_open_transaction_does_not_rejoin_it(raw, topic, producer):
-    """The seed's own system lets a second begin rejoin the open transaction with its id and epoch: two producers with
-    one identity. Here, as in Kafka, the second aborts it and has a higher epoch.
-    """
+def test_second_producer_aborts_an_open_transaction_instead_of_joining_it(raw, topic, producer):
+    """Joining would give two producers one identity. As in Kafka, the second producer gets a higher epoch."""
     producer.produce((topic, 0, b"first"))
 
     second = TransactionalProducer(raw, topic.name)

@@ -1,7 +1,6 @@
-"""Seed 001: its fault tests (故障测试), error scenarios (错误场景) and phase 6 (持久化), a test a sentence.
+"""Transactions under failures: producer crashes, coordinator restarts, network partitions and competing producers.
 
-The seed keeps transactions in Raft; here a broker dies and comes back over its data directory, which is what a
-failover is on one node.
+On a single node, a coordinator failover is a restart of the broker on its data directory.
 """
 
 import contextlib
@@ -38,13 +37,13 @@ both = pytest.mark.parametrize("flow", FLOWS, ids=repr)
 
 @pytest.fixture
 def own(tmp_path):
-    """A broker on a disk, for tests that kill it."""
+    """A dedicated broker on disk, for tests that kill it."""
     with Broker(tmp_path) as running:
         yield running
 
 
 class Crashes:
-    """Kills the broker and starts it again, and gives the producer a connection to the new one."""
+    """Kills and restarts the broker, and reconnects the given producers."""
 
     def __init__(self, broker):
         self._broker = broker
@@ -76,12 +75,11 @@ def crashes(own):
     made.close()
 
 
-# --- 生产者崩溃 -------------------------------------------------------------------------------------------------------
+# --- producer crashes -----------------------------------------------------------------------------------------------
 
 
 @both
-def test_a_producer_that_crashed_is_recovered_by_its_transactional_id(raw, topic, connect, flow):
-    """生产者崩溃: 使用 transactional.id 恢复, Epoch 递增; 生产者崩溃恢复."""
+def test_crashed_producer_is_recovered_by_its_transactional_id(raw, topic, connect, flow):
     crashed_raw = connect()
     crashed = open_producer(crashed_raw, topic.name)
     flow.write(crashed, (topic, 0, b"half of it"))
@@ -97,8 +95,7 @@ def test_a_producer_that_crashed_is_recovered_by_its_transactional_id(raw, topic
 
 
 @both
-def test_a_producer_that_crashed_behind_its_commit_request_has_committed(raw, topic, connect, flow):
-    """生产者崩溃恢复, where the answer was lost: what was asked for is done, whoever asks."""
+def test_commit_holds_if_the_producer_crashes_before_reading_the_response(raw, topic, connect, flow):
     crashed_raw = connect()
     crashed = open_producer(crashed_raw, topic.name)
     flow.write(crashed, (topic, 0, b"whole"))
@@ -111,8 +108,7 @@ def test_a_producer_that_crashed_behind_its_commit_request_has_committed(raw, to
     assert visible(raw, topic) == [b"whole"]
 
 
-def test_a_producer_that_lost_the_answer_to_its_end_asks_again(raw, topic):
-    """生产者崩溃恢复: the same end once more, by the epoch it had: the same answer, and one marker."""
+def test_retried_end_txn_gets_the_same_response_and_writes_one_marker(raw, topic):
     producer = open_producer(raw, topic.name)
     before = producer.identity
     producer.produce((topic, 0, b"value"))
@@ -125,13 +121,13 @@ def test_a_producer_that_lost_the_answer_to_its_end_asks_again(raw, topic):
     assert ends(raw, topic) == (2, 2)
 
 
-# --- Coordinator 故障 -------------------------------------------------------------------------------------------------
+# --- coordinator failures -------------------------------------------------------------------------------------------
 
 
 @both
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_a_transaction_that_was_open_goes_on_over_a_failover(crashes, flow, outcome):
-    """Coordinator 故障: 恢复状态; Leader 故障转移; 事务恢复: what was written before counts with what comes after."""
+def test_open_transaction_continues_after_a_failover(crashes, flow, outcome):
+    """Writes from before and after the failover share one outcome."""
     raw = crashes.connect()
     topic = raw.create_topic(partitions=2)
     producer = open_producer(raw, "mine")
@@ -152,8 +148,8 @@ def test_a_transaction_that_was_open_goes_on_over_a_failover(crashes, flow, outc
 
 @both
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_an_outcome_that_was_decided_is_carried_out_by_the_next_coordinator(own, crashes, flow, outcome):
-    """崩溃恢复 (Phase 4): killed between the two phases: prepared is final, never turned into an abort."""
+def test_prepared_outcome_is_completed_after_a_failover(own, crashes, flow, outcome):
+    """The broker is killed between the two phases. A prepared commit never turns into an abort."""
     raw = crashes.connect()
     topic = raw.create_topic(partitions=2)
     producer = open_producer(raw, "mine")
@@ -169,8 +165,7 @@ def test_an_outcome_that_was_decided_is_carried_out_by_the_next_coordinator(own,
 
 
 @pytest.mark.parametrize("step", ["txn.marker.after_some", "txn.marker.after_all", "txn.end.before_complete"])
-def test_markers_that_were_half_way_are_completed_by_the_next_coordinator(own, crashes, step):
-    """崩溃恢复, 部分失败处理: killed among the markers: no partition is left out, and readers see one outcome."""
+def test_partly_written_markers_are_completed_after_a_failover(own, crashes, step):
     raw = crashes.connect()
     topic = raw.create_topic(partitions=3)
     producer = open_producer(raw, "mine")
@@ -188,8 +183,8 @@ def test_markers_that_were_half_way_are_completed_by_the_next_coordinator(own, c
     assert [stable == end for stable, end in (ends(raw, topic, index) for index in range(3))] == [True] * 3
 
 
-def test_no_producer_id_is_given_twice_over_restarts(own, crashes):
-    """PID 一致性; PID 生成器, 保证唯一性: also after a kill, also those that nobody used."""
+def test_producer_ids_are_unique_across_kills(own, crashes):
+    """This includes ids that were allocated but never used."""
     raw = crashes.connect()
     given = []
     for number in range(4):
@@ -201,8 +196,7 @@ def test_no_producer_id_is_given_twice_over_restarts(own, crashes):
     assert len(set(given)) == len(given) == 84
 
 
-def test_what_the_coordinator_knows_is_there_after_a_restart(crashes):
-    """持久化事务元数据: ids, producer ids, epochs, states."""
+def test_coordinator_state_survives_a_restart(crashes):
     raw = crashes.connect()
     topic = raw.create_topic()
     for number in range(5):
@@ -218,8 +212,7 @@ def test_what_the_coordinator_knows_is_there_after_a_restart(crashes):
 
 
 @both
-def test_a_retry_over_a_failover_is_no_duplicate(crashes, flow):
-    """支持幂等性和崩溃恢复: a batch that is sent again to the next broker is there once."""
+def test_batch_retried_after_a_failover_is_stored_once(crashes, flow):
     raw = crashes.connect()
     topic = raw.create_topic()
     producer = open_producer(raw, "mine")
@@ -234,31 +227,27 @@ def test_a_retry_over_a_failover_is_no_duplicate(crashes, flow):
     assert visible(raw, topic) == [b"once"]
 
 
-# --- 网络分区和僵尸生产者 -------------------------------------------------------------------------------------
+# --- network partitions and zombie producers ------------------------------------------------------------------------
 
 
 @pytest.fixture
 def network():
-    """A broker, and a network to it that can be cut: what is advertised is the way through it."""
+    """A broker behind a proxy that can be cut. The broker advertises the proxy's address."""
     with TcpProxy() as proxy, Broker(config={"in.memory": True, "advertised": proxy.address}) as broker:
         proxy.target_port = broker.port
         yield proxy, broker
 
 
 def wait_for_timeout(broker, raw, transactional_id):
-    """Lets the time of an open transaction pass, and waits until it is aborted."""
+    """Advance the clock past the transaction timeout and wait for the abort."""
     broker.clock.advance_ms(90_000)
     while state_of(raw, transactional_id) != "CompleteAbort":
         pass
 
 
 @both
-def test_behind_a_network_partition_a_producer_is_a_zombie(network, flow):
-    """网络分区: 使用 Epoch 检测僵尸生产者; 网络分区和僵尸生产者.
-
-    Cut off for longer than its timeout, with a batch and a commit under way, which arrive late: both are refused, and
-    nothing of the transaction is ever seen.
-    """
+def test_producer_cut_off_beyond_its_timeout_is_fenced(network, flow):
+    """A batch and a commit arrive late. Both are rejected, and no record of the transaction becomes visible."""
     proxy, broker = network
     with RawClient(proxy.port) as cut_off, RawClient(broker.port) as raw:
         topic = raw.create_topic(partitions=2)
@@ -281,8 +270,8 @@ def test_behind_a_network_partition_a_producer_is_a_zombie(network, flow):
 
 
 @both
-def test_behind_a_network_partition_another_producer_has_taken_over(network, flow):
-    """网络分区和僵尸生产者: before the time is up: the next one with the id goes on at once, and alone."""
+def test_producer_cut_off_during_a_takeover_is_fenced(network, flow):
+    """The successor does not have to wait for the transaction timeout."""
     proxy, broker = network
     with RawClient(proxy.port) as cut_off, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -300,8 +289,7 @@ def test_behind_a_network_partition_another_producer_has_taken_over(network, flo
         assert visible(raw, topic) == [b"successor"]
 
 
-def test_a_cut_shorter_than_the_timeout_costs_nothing(network):
-    """网络分区, healed in time: what was under way arrives, and the transaction goes on."""
+def test_transaction_survives_a_cut_shorter_than_its_timeout(network):
     proxy, broker = network
     with RawClient(proxy.port) as cut_off, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -321,8 +309,7 @@ def test_a_cut_shorter_than_the_timeout_costs_nothing(network):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("client", [ConfluentTransactions, KafkaPythonTransactions, AiokafkaTransactions])
-def test_real_clients_behind_a_network_partition_are_fenced(network, client):
-    """网络分区和僵尸生产者, with real clients: nothing of the transaction appears, and a new instance goes on."""
+def test_real_client_cut_off_beyond_its_timeout_is_fenced(network, client):
     proxy, broker = network
     with RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -346,7 +333,7 @@ def test_real_clients_behind_a_network_partition_are_fenced(network, client):
 
 @contextlib.contextmanager
 def closing(producer):
-    """Closes a producer; some do not like to end in the middle of something."""
+    """Close a producer afterwards. Errors are ignored, because some clients raise them in mid-transaction."""
     try:
         yield producer
     finally:
@@ -354,12 +341,11 @@ def closing(producer):
             producer.close()
 
 
-# --- 并发事务冲突 -----------------------------------------------------------------------------------------------------
+# --- concurrent producers -------------------------------------------------------------------------------------------
 
 
 @both
-def test_of_two_instances_only_the_last_one_commits(raw, topic, flow):
-    """并发事务冲突: whichever order two instances of one id begin, write and end in."""
+def test_only_the_last_of_two_instances_commits_in_any_order(raw, topic, flow):
     for number, late in enumerate(itertools.product([False, True], repeat=2)):
         writes_late, ends_late = late
         transactional_id = f"{topic.name}-{number}"
@@ -379,8 +365,7 @@ def test_of_two_instances_only_the_last_one_commits(raw, topic, flow):
 
 
 @both
-def test_transactions_of_many_ids_at_once_in_one_partition(raw, topic, connect, flow):
-    """并发事务冲突: several transactional ids in the same partitions do not disturb each other."""
+def test_concurrent_transactions_of_many_ids_share_a_partition(raw, topic, connect, flow):
     producers = [open_producer(connect(), f"{topic.name}-{number}") for number in range(8)]
     for batch in range(3):
         for number, producer in enumerate(producers):
@@ -394,12 +379,11 @@ def test_transactions_of_many_ids_at_once_in_one_partition(raw, topic, connect, 
     assert visible(raw, topic) == [b"%d.%d" % (number, batch) for batch in range(3) for number in kept]
 
 
-# --- Phase 6, with a process that is really killed --------------------------------------------------------------------
+# --- a broker process that is killed with SIGKILL -------------------------------------------------------------------
 
 
 @both
-def test_a_committed_transaction_outlives_the_process(tmp_path, flow):
-    """事务持久化: a commit that was told is there after SIGKILL, an open transaction is not seen."""
+def test_committed_transaction_survives_sigkill_and_an_open_one_stays_hidden(tmp_path, flow):
     served = ServedBroker(tmp_path / "data", log=tmp_path / "broker.log")
     with served:
         with RawClient(served.port) as raw:

@@ -1,6 +1,7 @@
-"""Seed 001: its concepts, the tests of its phases 2 to 5, and its integration tests (测试策略), a test a sentence.
+"""The transaction lifecycle, API by API: InitProducerId, AddPartitionsToTxn, EndTxn and transactional offsets.
 
-Its states, structures, errors and faults are in the suites beside this one.
+States and error codes are tested in `test_transactions_state_machine.py`, and failures in
+`test_transactions_failure_scenarios.py`.
 """
 
 import uuid
@@ -42,18 +43,17 @@ def committed_offset(raw, group, topic, partition=0):
 
 
 def without_id(raw, **fields):
-    """The producer id and epoch of a producer that is only idempotent."""
+    """Return the id and epoch of a new idempotent, non-transactional producer."""
     answer = raw.ask(InitProducerIdRequest(transactional_id=None, **fields), 5)
     assert answer.error_code == 0
     return answer.producer_id, answer.producer_epoch
 
 
-# --- 概述, 核心概念 -------------------------------------------------------------------------------------------
+# --- core concepts --------------------------------------------------------------------------------------------------
 
 
 @both
-def test_a_set_of_messages_succeeds_or_fails_as_a_whole(raw, flow):
-    """确保一组消息要么全部成功, 要么全部失败."""
+def test_records_in_several_partitions_commit_or_abort_together(raw, flow):
     topics = [raw.create_topic(partitions=2) for _ in range(2)]
     places = list(product(topics, range(2)))
     producer = open_producer(raw, topics[0].name)
@@ -65,8 +65,7 @@ def test_a_set_of_messages_succeeds_or_fails_as_a_whole(raw, flow):
     assert [visible(raw, *place) for place in places] == [[b"kept"]] * 4
 
 
-def test_every_transactional_producer_has_its_own_transactional_id(raw, topic):
-    """每个事务生产者有一个唯一的 `transactional.id`: two of them do not know of each other."""
+def test_producers_with_different_transactional_ids_are_independent(raw, topic):
     one, two = open_producer(raw, f"{topic.name}-1"), open_producer(raw, f"{topic.name}-2")
     one.produce((topic, 0, b"one"))
     two.produce((topic, 0, b"two"))
@@ -78,8 +77,7 @@ def test_every_transactional_producer_has_its_own_transactional_id(raw, topic):
     assert visible(raw, topic) == [b"one"]
 
 
-def test_the_transactional_id_identifies_a_producer_and_restores_its_state(raw, topic, producer):
-    """用于识别和恢复生产者状态: who comes with the id gets its producer id, and what was left open is settled."""
+def test_reinitialising_keeps_the_producer_id_and_aborts_the_open_transaction(raw, topic, producer):
     producer.produce((topic, 0, b"left open"))
 
     recovered = open_producer(raw, topic.name)
@@ -90,8 +88,7 @@ def test_the_transactional_id_identifies_a_producer_and_restores_its_state(raw, 
 
 
 @both
-def test_it_supports_idempotence(raw, topic, producer, flow):
-    """支持幂等性: a batch that is sent again is there once."""
+def test_retried_transactional_batch_is_stored_once(raw, topic, producer, flow):
     producer.add((topic, 0))
     request = producer.request((topic, 0, b"once"))
 
@@ -101,8 +98,7 @@ def test_it_supports_idempotence(raw, topic, producer, flow):
     assert (answers, visible(raw, topic)) == ([[NONE]] * 3, [b"once"])
 
 
-def test_the_coordinator_gives_out_unique_producer_ids_of_64_bits(raw, topic):
-    """由 Transaction Coordinator 分配的唯一 64 位整数: with and without a transactional id."""
+def test_producer_ids_are_unique_64_bit_integers(raw, topic):
     given = [without_id(raw)[0] for _ in range(5)]
     given += [open_producer(raw, f"{topic.name}-{number}").producer_id for number in range(5)]
 
@@ -110,16 +106,14 @@ def test_the_coordinator_gives_out_unique_producer_ids_of_64_bits(raw, topic):
     assert all(0 <= producer_id < 2**63 for producer_id in given)
 
 
-def test_the_epoch_goes_up_with_every_initialisation_or_recovery(raw, topic):
-    """每次生产者初始化或恢复时, Epoch 递增; Epoch: 生产者的版本号."""
+def test_epoch_increases_with_every_initialisation(raw, topic):
     epochs = [open_producer(raw, topic.name).epoch for _ in range(4)]
 
     assert epochs == [0, 1, 2, 3]
 
 
 @pytest.mark.slow
-def test_the_epoch_has_16_bits_and_then_there_is_a_new_producer_id(raw, topic):
-    """Epoch: 生产者的版本号 (16 位). Behind the last one the producer goes on with another producer id, from 0."""
+def test_exhausted_16_bit_epoch_switches_to_a_new_producer_id(raw, topic):
     producer = open_producer(raw, topic.name)
     old = producer.producer_id
     epochs = [producer.epoch]
@@ -130,15 +124,14 @@ def test_the_epoch_has_16_bits_and_then_there_is_a_new_producer_id(raw, topic):
         epochs += [answer.producer_epoch for answer in answers if answer.producer_id == old]
         producer.become(answers[-1].producer_id, answers[-1].producer_epoch)
 
-    assert epochs == list(range(32_767))  # 32767 is for markers only
+    assert epochs == list(range(32_767))  # 32767 is reserved for markers
 
 
 def _take_over(transactional_id):
     return InitProducerIdRequest(transactional_id=transactional_id, transaction_timeout_ms=60_000)
 
 
-def test_the_epoch_detects_a_zombie(raw, topic, producer):
-    """Epoch 用于检测僵尸生产者: from the moment the next one has its epoch, also where it has written nothing."""
+def test_zombie_is_fenced_before_its_successor_writes(raw, topic, producer):
     assert open_producer(raw, topic.name).epoch == 1
 
     assert producer.produce((topic, 0, b"zombie")) == [ErrorCode.INVALID_PRODUCER_EPOCH]
@@ -146,8 +139,7 @@ def test_the_epoch_detects_a_zombie(raw, topic, producer):
     assert ends(raw, topic) == (0, 0)
 
 
-def test_sequence_numbers_grow_one_by_one(raw, topic, producer):
-    """每个消息有一个单调递增的序列号; 用于检测重复消息和顺序."""
+def test_sequence_numbers_detect_gaps_and_duplicates(raw, topic, producer):
     first, second, third = (producer.request((topic, 0, *names)) for names in ([b"1"], [b"2", b"3"], [b"4"]))
 
     assert produced(raw.ask(first, 12)) == [NONE]
@@ -158,22 +150,20 @@ def test_sequence_numbers_grow_one_by_one(raw, topic, producer):
     assert visible(raw, topic) == [b"1", b"2", b"3", b"4"]
 
 
-def test_sequences_are_kept_by_partition_producer_and_epoch(raw, topic):
-    """按 `(topicPartition, pid, epoch)` 分组: each of them begins at 0 for itself."""
+def test_sequences_start_at_0_for_each_partition_producer_and_epoch(raw, topic):
     places = [(made, index) for made in (raw.create_topic(partitions=2), raw.create_topic()) for index in (0,)]
     places.append((places[0][0], 1))
     producers = [open_producer(raw, f"{topic.name}-{number}") for number in range(2)]
     for producer in producers:
         assert producer.produce(*[(*place, b"a", b"b") for place in places]) == [NONE] * 3
-        TV2.finish(producer)  # the next one has another epoch, and its sequences begin at 0 again
+        TV2.finish(producer)  # the next transaction has a new epoch, so its sequences start at 0
         assert producer.produce(*[(*place, b"c") for place in places]) == [NONE] * 3
         TV2.finish(producer)
 
     assert [visible(raw, *place) for place in places] == [[b"a", b"b", b"c"] * 2] * 3
 
 
-def test_the_transaction_log_is_the_internal_topic(raw, topic, producer):
-    """存储事务日志到内部 `__transaction_state` 主题: a record for each change of state."""
+def test_transaction_state_topic_has_a_record_for_each_state_change(raw, topic, producer):
     log = Topic(TRANSACTION_STATE, None)
     before = raw.list_offset(log, -1).offset
     producer.produce((topic, 0, b"value"))
@@ -186,13 +176,12 @@ def test_the_transaction_log_is_the_internal_topic(raw, topic, producer):
 
 
 _STATUS = 2 + 8 + 2 + 4
-"""Where the state stands in the value: behind version, producer id, epoch and timeout."""
+"""The position of the state in a record's value: after the version, producer id, epoch and timeout."""
 
 
 @both
 @pytest.mark.parametrize(("outcome", "control_type"), [(COMMIT, ControlType.COMMIT), (ABORT, ControlType.ABORT)])
-def test_a_marker_is_written_to_every_partition_of_the_transaction(raw, flow, outcome, control_type):
-    """`COMMIT` 标记, `ABORT` 标记: 写入到所有参与事务的分区, and into no other one."""
+def test_marker_is_written_to_exactly_the_partitions_of_the_transaction(raw, flow, outcome, control_type):
     topic = raw.create_topic(partitions=4)
     producer = open_producer(raw, topic.name)
     flow.write(producer, *[(topic, index, b"value") for index in range(3)])
@@ -207,12 +196,11 @@ def test_a_marker_is_written_to_every_partition_of_the_transaction(raw, flow, ou
         assert header.producer_id == producer.producer_id
 
 
-# --- Phase 2: InitProducerId ----------------------------------------------------------------------------------------
+# --- InitProducerId -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_a_new_producer_is_initialised(raw, topic, version):
-    """新生产者初始化: epoch 0 of an id that nobody has; null = 仅幂等性."""
+def test_new_producer_gets_epoch_0_with_or_without_a_transactional_id(raw, topic, version):
     producer = open_producer(raw, topic.name, version=version)
     assert (producer.epoch, state_of(raw, topic.name)) == (0, "Empty")
 
@@ -222,8 +210,7 @@ def test_a_new_producer_is_initialised(raw, topic, version):
     assert answer.producer_id != producer.producer_id
 
 
-def test_producers_without_an_id_get_one_each_and_the_same_id_is_one_producer(raw, topic):
-    """The seed's own system: null twice is two ids at epoch 0; one id twice one producer id, epochs 0 and 1."""
+def test_producer_id_is_reused_only_for_the_same_transactional_id(raw, topic):
     assert without_id(raw)[0] != without_id(raw)[0]
     first, second = open_producer(raw, topic.name), open_producer(raw, topic.name)
     assert (first.identity, second.identity) == ((first.producer_id, 0), (first.producer_id, 1))
@@ -232,8 +219,7 @@ def test_producers_without_an_id_get_one_each_and_the_same_id_is_one_producer(ra
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_a_producer_recovers_by_its_id_and_epoch(raw, producer, version):
-    """生产者恢复: 当前 PID, 当前 Epoch (恢复时使用): it goes on with the next epoch; who has lost them gets none."""
+def test_producer_bumps_its_own_epoch_until_it_is_fenced(raw, producer, version):
     identity = producer.identity
 
     assert producer.init(version=version, keeps=True) is NONE
@@ -244,8 +230,7 @@ def test_a_producer_recovers_by_its_id_and_epoch(raw, producer, version):
     assert producer.init(version=version, keeps=True) is fenced
 
 
-def test_producer_ids_are_given_out_side_by_side(connect, topic):
-    """并发 PID 分配: over ten connections at once, no id twice; of one transactional id, no epoch twice."""
+def test_concurrent_requests_get_unique_producer_ids_and_epochs(connect, topic):
     clients = [connect() for _ in range(10)]
     requests = [(InitProducerIdRequest(transactional_id=None), 5), (_take_over(topic.name), 5)]
     for client in clients:
@@ -259,12 +244,11 @@ def test_producer_ids_are_given_out_side_by_side(connect, topic):
     assert len({answer.producer_id for answer in answers}) == 501
 
 
-# --- Phase 3: AddPartitionsToTxn ------------------------------------------------------------------------------------
+# --- AddPartitionsToTxn ---------------------------------------------------------------------------------------------
 
 
 @both
-def test_a_transaction_of_one_partition(raw, topic, producer, flow):
-    """单分区事务."""
+def test_single_partition_transaction_is_visible_after_the_commit(raw, topic, producer, flow):
     assert flow.write(producer, (topic, 0, b"a", b"b")) == [NONE]
     assert state_of(raw, topic.name) == "Ongoing"
     assert visible(raw, topic) == []
@@ -275,8 +259,7 @@ def test_a_transaction_of_one_partition(raw, topic, producer, flow):
 
 
 @both
-def test_a_transaction_of_several_partitions(raw, flow):
-    """多分区事务: they are all listed, and all become visible."""
+def test_multi_partition_transaction_lists_and_commits_all_partitions(raw, flow):
     topics = [raw.create_topic(partitions=3) for _ in range(2)]
     places = list(product(topics, range(3)))
     producer = open_producer(raw, topics[0].name)
@@ -290,8 +273,7 @@ def test_a_transaction_of_several_partitions(raw, flow):
 
 
 @both
-def test_partitions_are_added_as_the_transaction_goes_on(raw, flow):
-    """动态添加分区: 事务中动态添加新分区; 第一次向分区发送事务消息."""
+def test_partitions_can_be_added_during_a_transaction(raw, flow):
     topic = raw.create_topic(partitions=3)
     producer = open_producer(raw, topic.name)
 
@@ -304,8 +286,7 @@ def test_partitions_are_added_as_the_transaction_goes_on(raw, flow):
     assert [visible(raw, topic, index) for index in range(3)] == [[b"0"], [b"1"], [b"2"]]
 
 
-def test_who_has_another_producer_id_adds_no_partition(raw, producer):
-    """The seed's own system: several topics are added; with a wrong producer id each partition is answered 49."""
+def test_add_partitions_with_the_wrong_producer_id_is_rejected(raw, producer):
     topics = [raw.create_topic(partitions=2) for _ in range(2)]
     places = list(product(topics, range(2)))
     assert producer.add(*places) == [NONE] * 4
@@ -315,12 +296,11 @@ def test_who_has_another_producer_id_adds_no_partition(raw, producer):
     assert producer.add(*places) == [MAPPING] * 4
 
 
-# --- Phase 4: EndTxn and two phases ---------------------------------------------------------------------------------
+# --- EndTxn and two-phase commit ------------------------------------------------------------------------------------
 
 
 @both
-def test_a_commit_succeeds(raw, topic, producer, flow):
-    """成功提交事务."""
+def test_commit_makes_the_records_visible(raw, topic, producer, flow):
     flow.write(producer, (topic, 0, b"value"))
     assert flow.end(producer, COMMIT) is NONE
 
@@ -329,8 +309,7 @@ def test_a_commit_succeeds(raw, topic, producer, flow):
 
 
 @both
-def test_a_transaction_is_aborted(raw, topic, producer, flow):
-    """事务中止: 事务失败, 中止所有消息."""
+def test_abort_hides_the_records_from_read_committed(raw, topic, producer, flow):
     flow.write(producer, (topic, 0, b"value"))
     assert flow.end(producer, ABORT) is NONE
 
@@ -340,8 +319,7 @@ def test_a_transaction_is_aborted(raw, topic, producer, flow):
 
 
 @both
-def test_who_has_another_producer_id_ends_nothing(raw, topic, producer, flow):
-    """The seed's own system: EndTxn with a wrong producer id is answered 49; the transaction stays open."""
+def test_end_txn_with_the_wrong_producer_id_leaves_the_transaction_open(raw, topic, producer, flow):
     flow.write(producer, (topic, 0, b"value"))
     other = TransactionalProducer(raw, topic.name).become(producer.producer_id + 10**6, producer.epoch)
 
@@ -350,8 +328,7 @@ def test_who_has_another_producer_id_ends_nothing(raw, topic, producer, flow):
 
 
 @both
-def test_after_a_part_has_failed_the_rest_is_aborted(raw, flow):
-    """部分失败处理: one partition is refused, the others hold their records; an abort takes them all."""
+def test_abort_after_a_partly_failed_produce_hides_the_stored_part(raw, flow):
     topic = raw.create_topic(partitions=2)
     producer = open_producer(raw, topic.name)
     producer.add((topic, 0), (topic, 1))
@@ -364,8 +341,7 @@ def test_after_a_part_has_failed_the_rest_is_aborted(raw, flow):
     assert [visible(raw, topic, index) for index in range(2)] == [[], []]
 
 
-def test_after_a_partition_could_not_be_added_none_was(raw, topic, producer):
-    """部分失败处理, of AddPartitionsToTxn: one partition that is not there, and none is added."""
+def test_add_partitions_with_an_unknown_partition_adds_none(raw, topic, producer):
     errors = producer.add((topic, 0), (topic, 1))
 
     assert errors == [ErrorCode.OPERATION_NOT_ATTEMPTED, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
@@ -373,8 +349,7 @@ def test_after_a_partition_could_not_be_added_none_was(raw, topic, producer):
 
 
 @both
-def test_a_consumer_filters_what_was_aborted(raw, topic, flow):
-    """消费者过滤逻辑: between committed and plain records, with several producers at once."""
+def test_consumer_filters_aborted_records_of_interleaved_producers(raw, topic, flow):
     one, two = open_producer(raw, f"{topic.name}-1"), open_producer(raw, f"{topic.name}-2")
     flow.write(one, (topic, 0, b"1 dropped"))
     flow.write(two, (topic, 0, b"2 kept"))
@@ -391,8 +366,7 @@ def test_a_consumer_filters_what_was_aborted(raw, topic, flow):
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_the_metadata_of_a_transaction_is_cleared_behind_its_end(raw, topic, producer, outcome):
-    """清理: 移除事务元数据: no partition is left in it, and it is open no more."""
+def test_ended_transaction_has_no_partitions(raw, topic, producer, outcome):
     producer.produce((topic, 0, b"value"))
     TV2.finish(producer, outcome)
 
@@ -400,12 +374,12 @@ def test_the_metadata_of_a_transaction_is_cleared_behind_its_end(raw, topic, pro
     assert producer.verify((topic, 0)) == [ErrorCode.TRANSACTION_ABORTABLE]
 
 
-# --- Phase 5: AddOffsetsToTxn and TxnOffsetCommit -------------------------------------------------------------------
+# --- AddOffsetsToTxn and TxnOffsetCommit ----------------------------------------------------------------------------
 
 
 @both
 def test_consume_transform_produce_is_exactly_once(raw, flow, group):
-    """Exactly-Once 消费-处理-生产流程: half-way aborted attempts are done again from the committed offset."""
+    """Every second attempt is aborted and redone from the committed offset."""
     source, target = raw.create_topic(), raw.create_topic()
     feeder, worker = open_producer(raw, f"{source.name}-feeder"), open_producer(raw, source.name)
     flow.write(feeder, (source, 0, *[b"%d" % number for number in range(9)]))
@@ -425,8 +399,7 @@ def test_consume_transform_produce_is_exactly_once(raw, flow, group):
 
 @both
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_offsets_and_messages_are_one(raw, topic, group, flow, outcome):
-    """Offset 提交和消息生产原子性: neither shows before the end, both show with a commit, neither with an abort."""
+def test_offsets_and_records_commit_atomically(raw, topic, group, flow, outcome):
     target, producer = raw.create_topic(), open_producer(raw, topic.name)
     flow.write(producer, (target, 0, b"value"))
     flow.move(producer, group, topic, 7)
@@ -438,8 +411,7 @@ def test_offsets_and_messages_are_one(raw, topic, group, flow, outcome):
     assert found == ((7, [b"value"]) if outcome is COMMIT else (-1, []))
 
 
-def test_who_has_another_producer_id_moves_no_offset(raw, topic, producer, group):
-    """The seed's own system: AddOffsetsToTxn and TxnOffsetCommit with a wrong producer id or id are answered 49."""
+def test_offset_commit_with_the_wrong_producer_id_is_rejected(raw, topic, producer, group):
     assert producer.add_offsets(group) is NONE
     assert producer.commit_offsets(group, topic, 1, version=3) is NONE
     wrong = TransactionalProducer(raw, topic.name).become(producer.producer_id + 10**6, producer.epoch)
@@ -453,8 +425,7 @@ def test_who_has_another_producer_id_moves_no_offset(raw, topic, producer, group
     assert committed_offset(raw, group, topic) == 1
 
 
-def test_markers_are_written_for_many_partitions_and_refused_for_those_that_are_not_there(raw, producer):
-    """The seed's own system: WriteTxnMarkers commits, aborts; a topic that is not there is answered 3."""
+def test_write_txn_markers_commits_aborts_and_rejects_an_unknown_topic(raw, producer):
     topic = raw.create_topic(partitions=2)
     producer.produce((topic, 0, b"kept"), (topic, 1, b"dropped"))
 
@@ -466,12 +437,11 @@ def test_markers_are_written_for_many_partitions_and_refused_for_those_that_are_
     assert [visible(raw, topic, index) for index in range(2)] == [[b"kept"], []]
 
 
-# --- 集成测试 ------------------------------------------------------------------------------------------------
+# --- complete flows -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", range(4))
-def test_the_whole_flow_in_every_old_version(raw, topic, version, group):
-    """完整事务流程 (InitProducerId → AddPartitions → Produce → EndTxn); 协议版本: v0+ of each."""
+def test_whole_flow_works_in_every_old_version(raw, topic, version, group):
     producer = open_producer(raw, topic.name, version=version)
     for outcome in (COMMIT, ABORT, COMMIT):
         while (added := producer.add((topic, 0), version=version)) != [NONE]:
@@ -486,8 +456,7 @@ def test_the_whole_flow_in_every_old_version(raw, topic, version, group):
 
 
 @both
-def test_a_transaction_that_is_open_for_too_long_is_aborted(broker, raw, topic, flow):
-    """事务超时和中止; 超时检测; 事务超时: 自动中止, 清理元数据."""
+def test_transaction_is_aborted_after_its_timeout(broker, raw, topic, flow):
     producer = open_producer(raw, topic.name, timeout_ms=5_000)
     flow.write(producer, (topic, 0, b"slow"))
     broker.clock.advance_ms(4_000)
@@ -505,8 +474,7 @@ def test_a_transaction_that_is_open_for_too_long_is_aborted(broker, raw, topic, 
     }
 
 
-def test_after_a_timeout_a_producer_is_initialised_again(broker, raw, topic):
-    """事务超时后重新初始化 (InitProducerId, 使用场景): and what it writes from then on counts."""
+def test_producer_can_reinitialise_after_a_timeout(broker, raw, topic):
     producer = open_producer(raw, topic.name, timeout_ms=5_000)
     producer.produce((topic, 0, b"slow"))
     broker.clock.advance_ms(20_000)

@@ -1,6 +1,6 @@
-"""A client that sends several requests of one transactional id before any is answered: they act in their order.
+"""Pipelined requests of one transactional id take effect in the order in which they were sent.
 
-In the protocol whose epoch stays the same over transactions, where nothing else tells one from the next.
+The tests use transaction version 1. Its epoch does not change between transactions, so only the order separates them.
 """
 
 from itertools import product
@@ -33,9 +33,9 @@ def raw(request, tmp_path, patient_parking):
 
 
 class Model:
-    """One request after the other, each once all of the one before is done.
+    """The expected results if each request waits until the previous one is complete.
 
-    An end that repeats the one before comes back before its markers are written, or behind them: both are told apart.
+    A repeated EndTxn may be handled before or after the markers are written, so it has two valid results.
     """
 
     def __init__(self):
@@ -76,7 +76,7 @@ def error_of(response):
 
 
 @pytest.mark.parametrize("outcomes", list(product((COMMIT, ABORT), repeat=4)), ids=str)
-def test_what_is_written_is_part_of_the_transaction_that_it_was_sent_in_or_refused(raw, outcomes):
+def test_pipelined_write_joins_its_own_transaction_or_is_rejected(raw, outcomes):
     topic = raw.create_topic("topic", partitions=2)
     producer = TransactionalProducer(raw, "mine")
     assert producer.init() is NONE
@@ -103,7 +103,7 @@ def test_what_is_written_is_part_of_the_transaction_that_it_was_sent_in_or_refus
 
 
 @pytest.mark.parametrize("length", [1, 2, 3, 4])
-def test_they_act_as_if_each_had_waited_for_the_one_before(raw, length):
+def test_pipelined_requests_behave_like_sequential_ones(raw, length):
     topic = raw.create_topic("topic", partitions=2)
     for number, steps in enumerate(product((ADD, COMMIT, ABORT), repeat=length)):
         producer = TransactionalProducer(raw, f"{length}-{number}")

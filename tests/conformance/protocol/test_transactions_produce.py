@@ -1,4 +1,4 @@
-"""Produce in transactions: what the coordinator lets in, what it refuses by which code in which version."""
+"""Transactional Produce: the writes that the coordinator admits, and the error code for each version."""
 
 import pytest
 
@@ -14,19 +14,19 @@ pytestmark = [pytest.mark.usefixtures("patient_parking"), pytest.mark.both_engin
 
 @pytest.fixture
 def producer(raw, topic):
-    """A producer whose transactional id nobody else has."""
+    """A producer with a unique transactional id."""
     made = TransactionalProducer(raw, topic.name)
     assert made.init() is ErrorCode.NONE
     return made
 
 
 def read_committed(raw, topic):
-    """The values that a reader of committed records sees."""
+    """Return the values that a read_committed consumer sees."""
     return values(read_on(raw, topic))
 
 
 @pytest.mark.parametrize("version", [12, 13])
-def test_a_write_makes_its_partition_part_of_the_transaction(raw, topic, producer, version):
+def test_write_adds_its_partition_to_the_transaction(raw, topic, producer, version):
     assert producer.produce((topic, 0, b"one"), version=version) == [ErrorCode.NONE]
     assert producer.produce((topic, 0, b"two"), version=version) == [ErrorCode.NONE]
     assert read_committed(raw, topic) == []
@@ -37,7 +37,7 @@ def test_a_write_makes_its_partition_part_of_the_transaction(raw, topic, produce
     assert read_committed(raw, topic) == [b"one", b"two"]
 
 
-def test_what_is_aborted_is_named_to_readers(raw, topic, producer):
+def test_aborted_transaction_is_listed_in_fetch_responses(raw, topic, producer):
     aborted = (producer.producer_id, 0)
     producer.produce((topic, 0, b"one"))
     assert producer.end(ABORT) is ErrorCode.NONE
@@ -64,7 +64,7 @@ def test_up_to_version_11_partitions_must_be_added_first(raw, topic, producer, v
 
 
 @pytest.mark.parametrize("version", [3, 11, 12, 13])
-def test_a_fenced_producer_is_told_of_its_epoch(raw, topic, producer, version):
+def test_fenced_producer_gets_invalid_producer_epoch(raw, topic, producer, version):
     newer = TransactionalProducer(raw, producer.transactional_id)
     assert newer.init() is ErrorCode.NONE
 
@@ -72,14 +72,14 @@ def test_a_fenced_producer_is_told_of_its_epoch(raw, topic, producer, version):
 
 
 @pytest.mark.parametrize("version", [3, 11, 12, 13])
-def test_the_id_of_another_producer_is_refused(topic, producer, version):
+def test_wrong_producer_id_is_rejected(topic, producer, version):
     producer.become(producer.producer_id + 1_000_000, 0)
 
     assert producer.produce((topic, 0, b"value"), version=version) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
 
 
 @pytest.mark.parametrize("version", [3, 12])
-def test_a_request_with_transactional_batches_of_two_producers_is_refused_as_a_whole(raw, topic, producer, version):
+def test_request_with_batches_of_two_producers_is_rejected_as_a_whole(raw, topic, producer, version):
     producer.add((topic, 0))
     two = producer.request((topic, 0, b"one"), (topic, 0, b"two"))
     other = sequenced(producer.producer_id + 1, 0, b"two", is_transactional=True)
@@ -94,7 +94,7 @@ def test_a_request_with_transactional_batches_of_two_producers_is_refused_as_a_w
 
 
 @pytest.mark.parametrize("version", [3, 12])
-def test_batches_without_a_transaction_go_their_own_way_in_the_same_request(raw, version):
+def test_non_transactional_batch_in_the_same_request_is_stable_immediately(raw, version):
     topic = raw.create_topic(partitions=2)
     producer = TransactionalProducer(raw, topic.name)
     producer.init()
@@ -114,7 +114,7 @@ def test_batches_without_a_transaction_go_their_own_way_in_the_same_request(raw,
     assert raw.list_offset(topic, -1, partition=1, isolation_level=COMMITTED).offset == 1
 
 
-def test_the_partitions_of_a_request_have_their_own_outcomes(raw):
+def test_each_partition_gets_its_own_result(raw):
     topic = raw.create_topic(partitions=3)
     producer = TransactionalProducer(raw, topic.name)
     producer.init()
@@ -125,7 +125,7 @@ def test_the_partitions_of_a_request_have_their_own_outcomes(raw):
     assert producer.end(COMMIT) is ErrorCode.NONE
 
 
-def test_with_acks_0_it_is_part_of_the_transaction_too(raw, topic, producer):
+def test_write_with_acks_0_is_part_of_the_transaction(raw, topic, producer):
     raw.send(producer.request((topic, 0, b"quiet"), acks=0), 12, is_answered=False)
     assert producer.produce((topic, 0, b"loud")) == [ErrorCode.NONE]
     assert producer.end(COMMIT) is ErrorCode.NONE
@@ -134,7 +134,7 @@ def test_with_acks_0_it_is_part_of_the_transaction_too(raw, topic, producer):
     assert read_committed(raw, topic) == [b"quiet", b"loud"]
 
 
-def test_with_acks_0_a_refusal_closes_the_connection(connect, topic, producer):
+def test_rejected_write_with_acks_0_closes_the_connection(connect, topic, producer):
     quiet = connect()
     producer.become(producer.producer_id, producer.epoch + 1)
     quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, is_answered=False)
@@ -142,9 +142,7 @@ def test_with_acks_0_a_refusal_closes_the_connection(connect, topic, producer):
     assert quiet.is_closed()
 
 
-def test_batches_that_are_sent_without_waiting_stay_in_order_behind_the_end_of_the_transaction_before(
-    raw, topic, producer
-):
+def test_batches_pipelined_after_end_txn_keep_their_order(raw, topic, producer):
     producer.produce((topic, 0, b"before"))
     end = producer.end_request(COMMIT)
     next_one = TransactionalProducer(raw, topic.name).become(producer.producer_id, producer.epoch + 1)
@@ -154,7 +152,7 @@ def test_batches_that_are_sent_without_waiting_stay_in_order_behind_the_end_of_t
 
     assert raw.receive().error_code == 0
     answers = [produced(raw.receive()) for _ in requests]
-    # Where the disk is so slow that one has waited for too long, none overtakes it, and they are sent once more.
+    # On a slow disk a batch may time out. No later batch may overtake it, and the rejected ones are retried.
     refused = [request for request, answer in zip(requests, answers, strict=True) if answer != [ErrorCode.NONE]]
     assert refused == requests[5 - len(refused) :]
     assert [sent_until_taken(raw, request) for request in refused] == [[ErrorCode.NONE]] * len(refused)
@@ -163,7 +161,7 @@ def test_batches_that_are_sent_without_waiting_stay_in_order_behind_the_end_of_t
     assert read_committed(raw, topic) == [b"before", b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_a_batch_that_comes_again_is_answered_with_its_first_offset(raw, topic, producer):
+def test_retried_batch_gets_its_original_offset(raw, topic, producer):
     request = producer.request((topic, 0, b"once"))
 
     answers = [raw.ask(request, 12).responses[0].partition_responses[0] for _ in range(2)]
@@ -172,7 +170,7 @@ def test_a_batch_that_comes_again_is_answered_with_its_first_offset(raw, topic, 
     assert raw.fetch(topic, 0).high_watermark == 1
 
 
-def test_a_batch_out_of_sequence_is_refused_and_the_transaction_stays_open(topic, producer):
+def test_out_of_order_batch_is_rejected_and_the_transaction_stays_open(topic, producer):
     producer.produce((topic, 0, b"one"))
     producer.request((topic, 0, b"lost"))
 
@@ -180,7 +178,7 @@ def test_a_batch_out_of_sequence_is_refused_and_the_transaction_stays_open(topic
     assert producer.end(ABORT) is ErrorCode.NONE
 
 
-def test_a_batch_outside_the_transaction_of_its_producer_is_refused(raw, topic, producer):
+def test_non_transactional_batch_during_a_transaction_is_rejected(raw, topic, producer):
     producer.produce((topic, 0, b"inside"))
 
     outside = raw.produce(topic, sequenced(producer.producer_id, 1, b"outside", epoch=producer.epoch))
@@ -188,8 +186,8 @@ def test_a_batch_outside_the_transaction_of_its_producer_is_refused(raw, topic, 
     assert ErrorCode(outside.error_code) is ErrorCode.INVALID_TXN_STATE
 
 
-def test_with_an_epoch_for_each_transaction_the_first_batch_that_is_seen_must_be_the_first(raw, topic, producer):
-    """A later one that overtakes it must not be kept (KIP-890); without, any first sequence is taken (KIP-360)."""
+def test_first_batch_must_have_sequence_0_only_in_transaction_version_2(raw, topic, producer):
+    """Version 2 rejects a batch that overtakes the first (KIP-890). Version 1 accepts any sequence (KIP-360)."""
     assert raw.produce(topic, batch_of(b"the log is not empty")).error_code == ErrorCode.NONE
     producer.skip_to(topic, 0, sequence=5)
 
@@ -198,8 +196,8 @@ def test_with_an_epoch_for_each_transaction_the_first_batch_that_is_seen_must_be
     assert producer.produce((topic, 0, b"what came before is forgotten"), version=11) == [ErrorCode.NONE]
 
 
-def test_what_is_sent_behind_the_end_without_waiting_is_no_part_of_what_ends(raw, topic, producer):
-    """Not even while what ends is still on its way to the disk."""
+def test_request_pipelined_after_end_txn_belongs_to_the_next_transaction(raw, topic, producer):
+    """This holds even while the ending transaction is not yet durable."""
     assert producer.add((topic, 0)) == [ErrorCode.NONE]
     first = producer.request((topic, 0, b"first"))
     end = producer.end_request(COMMIT)

@@ -1,4 +1,7 @@
-"""What becomes of transactions when a broker starts again, when their time is over, and when a test fences them."""
+"""Transactions after a broker restart, after their timeout, and after a test fences their producer.
+
+An orphan is a transaction that is open in a partition but unknown to its coordinator.
+"""
 
 import asyncio
 import json
@@ -38,9 +41,9 @@ ID = "mine"
 
 @pytest.fixture
 def broker(request, tmp_path):
-    """A broker; on files where versions are to be taken away: there each round of a partition is one.
+    """A broker. Tests that delete versions get the `files` engine, where each group commit is one version.
 
-    A round of a journal is there for all partitions or for none: it leaves no orphan, but may find one.
+    The commit journal stores a group commit for all partitions or none, so it creates no orphans, but it may find some.
     """
     config = {"commit.engine": "files"} if "restart_on_either" in request.fixturenames else {}
     with Broker(data_dir=tmp_path, config=config) as running:
@@ -49,7 +52,7 @@ def broker(request, tmp_path):
 
 @pytest.fixture(params=["files", "journal"])
 def restart_on_either(request, broker):
-    """Starts a broker again that ran on files, on either engine."""
+    """Return a function that restarts a broker that used the `files` engine, with either engine."""
 
     def restart():
         broker._config = replace(broker._config, commit_engine=request.param)
@@ -60,7 +63,7 @@ def restart_on_either(request, broker):
 
 @pytest.fixture
 def ask(broker):
-    """Does something over a connection of its own, and gives what came of it: the broker may be another one by now."""
+    """Return a function that calls `work` with a new connection, because the broker may have restarted."""
 
     def do(work):
         with RawClient(broker.port) as raw:
@@ -70,7 +73,7 @@ def ask(broker):
 
 
 def begin(raw, *, timeout_ms=60_000):
-    """A topic, and a producer that has a value in it in an open transaction."""
+    """Return a topic, and a producer with an open transaction that has one record in it."""
     topic = raw.create_topic("topic", partitions=2)
     producer = TransactionalProducer(raw, ID, timeout_ms=timeout_ms)
     assert producer.init() is NONE
@@ -79,7 +82,7 @@ def begin(raw, *, timeout_ms=60_000):
 
 
 def over(raw, producer):
-    """The producer, over another connection."""
+    """Switch the producer to another connection."""
     producer.raw = raw
     return producer
 
@@ -90,11 +93,11 @@ def until_not_open(raw, transactional_id=ID):
     return state
 
 
-# --- a start ---------------------------------------------------------------------------------------------------------
+# --- restarts -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
-def test_an_open_transaction_outlives_a_crash_and_is_ended_by_its_producer(broker, ask, outcome):
+def test_open_transaction_survives_a_crash_and_is_ended_by_its_producer(broker, ask, outcome):
     topic, producer = ask(begin)
     broker.kill()
     broker.restart()
@@ -108,9 +111,7 @@ def test_an_open_transaction_outlives_a_crash_and_is_ended_by_its_producer(broke
         assert values(read_on(raw, topic)) == ([b"value", b"more"] if outcome is COMMIT else [])
 
 
-def test_a_transaction_that_its_coordinator_never_came_to_know_of_is_aborted_and_its_resend_is_fenced(
-    broker, ask, restart_on_either
-):
+def test_orphan_is_aborted_and_its_retry_is_fenced(broker, ask, restart_on_either):
     topic, producer = ask(begin)
     broker.kill()
     forget(broker, TRANSACTION_STATE, versions=1)
@@ -118,7 +119,7 @@ def test_a_transaction_that_its_coordinator_never_came_to_know_of_is_aborted_and
 
     with RawClient(broker.port) as raw:
         assert read_on(raw, topic) == []
-        assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2  # behind the marker
+        assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2  # after the marker
         over(raw, producer)
         producer.become(-1, -1).become(0, 0)
         assert producer.produce((topic, 0, b"value")) == [ErrorCode.INVALID_PRODUCER_EPOCH]
@@ -131,7 +132,7 @@ def test_a_transaction_that_its_coordinator_never_came_to_know_of_is_aborted_and
         assert values(read_on(raw, topic)) == [b"again"]
 
 
-def test_a_transaction_whose_producer_nobody_knows_is_aborted(broker, ask, restart_on_either):
+def test_orphan_of_an_unknown_producer_is_aborted(broker, ask, restart_on_either):
     topic, producer = ask(begin)
     broker.kill()
     forget(broker, TRANSACTION_STATE, versions=2)
@@ -144,9 +145,7 @@ def test_a_transaction_whose_producer_nobody_knows_is_aborted(broker, ask, resta
         assert over(raw, producer).produce((topic, 0, b"more")) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
 
 
-def test_offsets_of_a_transaction_that_its_coordinator_never_came_to_know_of_are_dropped(
-    broker, ask, restart_on_either
-):
+def test_pending_offsets_of_an_orphan_are_dropped(broker, ask, restart_on_either):
     with RawClient(broker.port) as raw:
         topic = raw.create_topic("topic")
         producer = TransactionalProducer(raw, ID)
@@ -165,7 +164,7 @@ def test_offsets_of_a_transaction_that_its_coordinator_never_came_to_know_of_are
         assert producer.commit_offsets("group", topic, 7) is ErrorCode.INVALID_PRODUCER_EPOCH
 
 
-def test_an_orphan_is_aborted_in_every_partition_that_it_is_open_in(broker, ask, restart_on_either):
+def test_orphan_is_aborted_in_all_of_its_partitions(broker, ask, restart_on_either):
     with RawClient(broker.port) as raw:
         topic, producer = begin(raw)
         assert producer.produce((topic, 1, b"value")) == [NONE]
@@ -178,9 +177,7 @@ def test_an_orphan_is_aborted_in_every_partition_that_it_is_open_in(broker, ask,
             assert raw.list_offset(topic, -1, partition=partition, isolation_level=COMMITTED).offset == 2
 
 
-def test_orphans_in_many_partitions_that_are_opened_at_once_are_all_aborted(
-    broker, ask, restart_on_either, monkeypatch
-):
+def test_orphans_in_concurrently_opened_partitions_are_all_aborted(broker, ask, restart_on_either, monkeypatch):
     with RawClient(broker.port) as raw:
         topic = raw.create_topic("topic", partitions=5)
         producer = TransactionalProducer(raw, ID)
@@ -214,8 +211,8 @@ def test_orphans_in_many_partitions_that_are_opened_at_once_are_all_aborted(
             assert raw.list_offset(topic, -1, partition=index, isolation_level=COMMITTED).offset == 2
 
 
-def test_a_partition_is_not_used_before_its_orphans_are_aborted(broker, ask, restart_on_either, monkeypatch):
-    """Its coordinator refuses that at first. A resend would be taken for a duplicate of what is part of nothing."""
+def test_partition_is_not_served_until_its_orphans_are_aborted(broker, ask, restart_on_either, monkeypatch):
+    """The coordinator rejects the abort twice. Meanwhile, a retry must not be acknowledged as a duplicate."""
     topic, producer = ask(begin)
     broker.kill()
     forget(broker, TRANSACTION_STATE, versions=1)
@@ -235,8 +232,8 @@ def test_a_partition_is_not_used_before_its_orphans_are_aborted(broker, ask, res
         assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2
 
 
-def test_an_orphan_that_its_partition_lets_nobody_abort_keeps_it_from_nobody_else(broker, ask, restart_on_either):
-    """Somebody has written a marker there by hand, of a coordinator that is yet to come."""
+def test_orphan_that_cannot_be_aborted_does_not_block_other_writers(broker, ask, restart_on_either):
+    """A manually written marker with a future coordinator epoch has fenced the coordinator from the partition."""
     with RawClient(broker.port) as raw:
         topic, producer = begin(raw)
         assert write_marker(raw, topic, *producer.identity, ABORT, coordinator_epoch=2**31 - 1) is NONE
@@ -256,16 +253,16 @@ def test_an_orphan_that_its_partition_lets_nobody_abort_keeps_it_from_nobody_els
         assert values(read_on(raw, topic)) == [b"value"]
 
 
-# --- time ------------------------------------------------------------------------------------------------------------
+# --- timeouts -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(broker, ask, is_restarted):
+def test_timed_out_transaction_is_aborted_and_its_producer_fenced(broker, ask, is_restarted):
     topic, producer = ask(lambda raw: begin(raw, timeout_ms=5_000))
     if is_restarted:
         broker.kill()
         broker.restart()
-        while broker.metrics()["exactlog_transactional_ids"] == 0:  # nobody asks: its time is watched all the same
+        while broker.metrics()["exactlog_transactional_ids"] == 0:  # the shard loads without any request
             pass
     broker.clock.advance_ms(4_000)
     with RawClient(broker.port) as raw:
@@ -281,7 +278,7 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(br
     assert broker.metrics()["exactlog_transactions_timed_out_total"] == 1
 
 
-def test_a_transactional_id_that_is_not_used_is_forgotten(broker, ask):
+def test_unused_transactional_id_expires(broker, ask):
     topic, producer = ask(begin)
     ask(lambda raw: over(raw, producer).end(COMMIT))
     ask(until_not_open)
@@ -293,10 +290,10 @@ def test_a_transactional_id_that_is_not_used_is_forgotten(broker, ask):
         assert over(raw, producer).produce((topic, 0, b"value")) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
 
 
-# --- faults and what can be seen -------------------------------------------------------------------------------------
+# --- fault injection and observability ------------------------------------------------------------------------------
 
 
-def test_a_producer_can_be_fenced(broker, ask):
+def test_fence_fault_aborts_the_transaction_and_fences_its_producer(broker, ask):
     topic, producer = ask(begin)
 
     broker.faults.fence(ID)
@@ -307,7 +304,7 @@ def test_a_producer_can_be_fenced(broker, ask):
         assert read_on(raw, topic) == []
 
 
-def test_a_transactional_id_that_is_not_there_cannot_be_fenced(broker):
+def test_fence_fault_rejects_an_unknown_transactional_id(broker):
     with pytest.raises(KafkaError) as refused:
         broker.faults.fence("nobody")
 
@@ -319,7 +316,7 @@ def exported(broker):
     return {found["transactional_id"]: found for found in json.loads(path.read_text())["transactions"]}
 
 
-def test_a_readable_copy_is_written_within_a_second_and_at_the_end(broker, ask):
+def test_export_is_written_every_second_and_at_shutdown(broker, ask):
     _, producer = ask(begin)
     broker.clock.advance_ms(1_000)
     path = Path(broker.data_dir) / "transactions" / "transactions.json"
@@ -356,7 +353,7 @@ def test_metrics_count_transactions(broker, ask):
     assert metrics["exactlog_transactions_aborted_total"] == 1
 
 
-def test_topics_of_the_coordinators_are_made_when_they_are_needed(broker, ask):
+def test_internal_topics_are_created_on_first_use(broker, ask):
     assert not (Path(broker.data_dir) / f"topic={TRANSACTION_STATE}-part=0").exists()
 
     ask(begin)

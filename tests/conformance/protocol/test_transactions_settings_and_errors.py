@@ -1,7 +1,4 @@
-"""Seed 004: its configuration (TransactionTimeoutConfig), persistence, APIs and error codes, a test a row or sentence.
-
-Where ours is otherwise than the seed, docs/compatibility.md says why.
-"""
+"""Transaction timeout settings, the `transactions.json` export, served API versions and error codes."""
 
 import json
 import subprocess
@@ -43,7 +40,7 @@ DAY_MS = 86_400_000
 
 @pytest.fixture
 def configured():
-    """Starts a broker with some of the configuration, and gives it with a connection."""
+    """Return a function that starts a broker with extra settings, and returns it with a connection."""
     started = []
 
     def start(**config):
@@ -58,7 +55,7 @@ def configured():
         broker.stop()
 
 
-# --- TransactionTimeoutConfig ---------------------------------------------------------------------------------------
+# --- timeout settings -----------------------------------------------------------------------------------------------
 
 FIELDS = {
     "check_interval_ms": 10_000,
@@ -70,8 +67,7 @@ FIELDS = {
 
 
 @pytest.mark.parametrize("name", FIELDS)
-def test_a_field_has_the_seeds_name_and_default(name):
-    """TransactionTimeoutConfig: Field, Default; each can be set by the seed's name."""
+def test_timeout_setting_has_its_default_and_can_be_overridden(name):
     key = find_broker_config_key(name)
     other = "false" if FIELDS[name] is True else "1500"
 
@@ -79,8 +75,7 @@ def test_a_field_has_the_seeds_name_and_default(name):
     assert getattr(load_config(overrides=[(name, other)]), key.attribute) == (other == "1500" and 1_500)
 
 
-def test_the_longest_timeout_has_kafkas_name_too():
-    """max_timeout_ms is Kafka's transaction.max.timeout.ms: one value; two different ones are an error."""
+def test_max_timeout_has_kafkas_name_as_an_alias_and_conflicts_are_rejected():
     for name in ("max_timeout_ms", "transaction.max.timeout.ms"):
         assert load_config(overrides=[(name, "60000")]).transaction_max_timeout_ms == 60_000
     with pytest.raises(ConfigError, match=r"transaction\.max\.timeout\.ms"):
@@ -88,22 +83,19 @@ def test_the_longest_timeout_has_kafkas_name_too():
 
 
 @pytest.mark.parametrize(("asked_ms", "given_ms"), [(1, 1_000), (999, 1_000), (1_000, 1_000), (60_000, 60_000)])
-def test_a_timeout_below_the_least_is_raised_to_it(raw, topic, asked_ms, given_ms):
-    """min_timeout_ms: minimum allowed client timeout; under both policies."""
+def test_timeout_below_the_minimum_is_raised_to_it(raw, topic, asked_ms, given_ms):
     open_producer(raw, topic.name, timeout_ms=asked_ms)
 
     assert describe(raw, topic.name).transaction_timeout_ms == given_ms
 
 
-def test_a_timeout_above_the_greatest_is_refused(raw, topic):
-    """max_timeout_ms: maximum allowed client timeout (15 min): by Kafka's rule error 50, and no id is made."""
+def test_timeout_above_the_maximum_is_rejected_and_creates_no_id(raw, topic):
     assert TransactionalProducer(raw, topic.name, timeout_ms=900_001).init() is ErrorCode.INVALID_TRANSACTION_TIMEOUT
     assert ErrorCode(describe(raw, topic.name).error_code) is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
     assert TransactionalProducer(raw, topic.name, timeout_ms=900_000).init() is NONE
 
 
-def test_with_the_policy_clamp_every_timeout_is_clamped(configured):
-    """Client-requested timeouts are clamped to `[min_timeout_ms, max_timeout_ms]`."""
+def test_clamp_policy_limits_every_timeout_to_the_allowed_range(configured):
     _, raw = configured(timeout_policy="clamp", min_timeout_ms=2_000, max_timeout_ms=50_000)
 
     asked = [-(2**31), -1, 0, 1, 1_999, 2_000, 2_001, 49_999, 50_000, 50_001, 2**31 - 1]
@@ -115,8 +107,7 @@ def test_with_the_policy_clamp_every_timeout_is_clamped(configured):
     assert given == [2_000] * 6 + [2_001, 49_999] + [50_000] * 3
 
 
-def test_the_checker_runs_as_often_as_it_is_told(configured):
-    """check_interval_ms: how often the timeout checker runs (ms)."""
+def test_timeouts_are_checked_every_check_interval(configured):
     broker, raw = configured(check_interval_ms=300_000)
     topic = raw.create_topic()
     producer = open_producer(raw, "mine", timeout_ms=1_000)
@@ -130,8 +121,7 @@ def test_the_checker_runs_as_often_as_it_is_told(configured):
 
 
 @both
-def test_what_times_out_is_ended_by_abort_markers(configured, flow):
-    """write_abort_markers, true: write ABORT control records for timed-out transactions, in every partition."""
+def test_timed_out_transaction_gets_an_abort_marker_in_every_partition(configured, flow):
     broker, raw = configured()
     topic = raw.create_topic(partitions=2)
     producer = open_producer(raw, "mine", timeout_ms=1_000)
@@ -142,8 +132,7 @@ def test_what_times_out_is_ended_by_abort_markers(configured, flow):
     assert [(visible(raw, topic, index), ends(raw, topic, index)) for index in range(2)] == [([], (2, 2))] * 2
 
 
-def test_without_abort_markers_nothing_times_out(configured):
-    """write_abort_markers, false: there is no abort without markers; the transaction stays open, and can be ended."""
+def test_transaction_never_times_out_if_write_abort_markers_is_false(configured):
     broker, raw = configured(write_abort_markers=False)
     topic = raw.create_topic()
     producer = open_producer(raw, "mine", timeout_ms=1_000)
@@ -157,9 +146,10 @@ def test_without_abort_markers_nothing_times_out(configured):
 
 
 @pytest.mark.parametrize("is_fenced", [True, False])
-def test_whoever_timed_out_is_fenced_if_that_is_asked_for(configured, is_fenced):
-    """fence_on_timeout: bump producer epoch on timeout (prevent zombies). In no case does it commit the rest of what
-    was aborted; without the switch, and always with KIP-890, it may go on by its id and epoch (KIP-360).
+def test_fence_on_timeout_decides_whether_the_producer_can_bump_its_epoch(configured, is_fenced):
+    """The producer can never commit the rest of the aborted transaction.
+
+    If the setting is off, and always with KIP-890, it may continue with its id and epoch (KIP-360).
     """
     broker, raw = configured(fence_on_timeout=is_fenced, **{"transaction.version": 1})
     topic = raw.create_topic()
@@ -174,7 +164,7 @@ def test_whoever_timed_out_is_fenced_if_that_is_asked_for(configured, is_fenced)
     assert visible(raw, topic) == []
 
 
-# --- Persistence ----------------------------------------------------------------------------------------------------
+# --- the export -----------------------------------------------------------------------------------------------------
 
 
 def export_of(directory):
@@ -182,13 +172,12 @@ def export_of(directory):
 
 
 def wait_for_export(directory, is_expected):
-    """Waits for an export that has something in it; it is whole whenever it is read."""
+    """Wait until the export satisfies `is_expected`. Every read must find a complete file."""
     path = directory / "transactions" / "transactions.json"
     wait_until(lambda: path.exists() and is_expected(export_of(directory)["transactions"]))
 
 
-def test_the_state_is_saved_to_transactions_json(tmp_path):
-    """The coordinator saves state to `<data_dir>/transactions/transactions.json`: readable, within a second."""
+def test_state_is_exported_to_transactions_json_within_a_second(tmp_path):
     with Broker(tmp_path) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic("orders", partitions=2)
         producer = open_producer(raw, "my-txn", timeout_ms=60_000)
@@ -207,8 +196,8 @@ def test_the_state_is_saved_to_transactions_json(tmp_path):
 
 
 @pytest.mark.parametrize("content", [None, b"", b"{", b"[]", b'{"transactions": [{"transactional_id": "ghost"}]}'])
-def test_the_export_is_never_read(tmp_path, content):
-    """The seed's own system does not start with a damaged one; ours is a copy: gone or damaged, nothing changes."""
+def test_missing_or_corrupt_export_does_not_affect_startup(tmp_path, content):
+    """The export is only a copy, and the broker never reads it."""
     with Broker(tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()
@@ -229,7 +218,7 @@ def test_the_export_is_never_read(tmp_path, content):
 
 
 def counted(files, **config):
-    """A broker over files that note what is done to them."""
+    """Return a broker on a filesystem that records its operations."""
     return Broker(make_node=lambda given, clock: Node(given, clock=clock, filesystem=files), **config)
 
 
@@ -237,8 +226,7 @@ def of_export(files):
     return [found for found in list(files.operations) if "/transactions" in found.path]
 
 
-def test_the_export_is_replaced_whole_and_costs_no_commit_anything(tmp_path):
-    """After every mutation, in the seed: each call costs the whole file. Here many share one, renamed into place."""
+def test_export_is_replaced_atomically_in_batches_and_never_synced(tmp_path):
     files = CountingFilesystem(OsFilesystem())
     with counted(files, data_dir=tmp_path) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -250,13 +238,12 @@ def test_the_export_is_replaced_whole_and_costs_no_commit_anything(tmp_path):
 
     renamed = [operation.path for operation in found if operation.name == "rename"]
     assert set(renamed) == {f"{tmp_path}/transactions/transactions.json"}
-    assert 0 < len(renamed) < 20  # of 60 changes
+    assert 0 < len(renamed) < 20  # for 60 state changes
     assert not [each for each in found if each.name in {"write_at", "create"} and each.path == renamed[0]]
     assert not [each for each in found if each.name in {"sync", "sync_data", "sync_directory"}]
 
 
-def test_in_memory_there_is_no_export():
-    """In-memory mode skips all I/O: counted by a file system: nothing of an export, and nothing is synced."""
+def test_in_memory_broker_writes_no_export():
     files = CountingFilesystem(MemoryFilesystem())
     with counted(files, config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -267,7 +254,7 @@ def test_in_memory_there_is_no_export():
         assert visible(raw, topic) == [b"value"]
 
     assert of_export(files) == []
-    assert files.operations  # it has counted
+    assert files.operations  # the filesystem did record operations
 
 
 IN_MEMORY = """
@@ -292,14 +279,14 @@ print(json.dumps(events))
 """
 
 
-def test_in_memory_no_file_is_touched():
-    """In-memory mode skips all I/O: the interpreter itself is asked which files the process opens, makes or renames."""
+def test_in_memory_broker_touches_no_file():
+    """An audit hook records every file that the process opens, creates or renames."""
     ran = subprocess.run([sys.executable, "-c", IN_MEMORY], capture_output=True, check=True, text=True)
 
     assert json.loads(ran.stdout) == []
 
 
-# --- Kafka protocol APIs --------------------------------------------------------------------------------------------
+# --- served APIs ----------------------------------------------------------------------------------------------------
 
 SEED_APIS = {
     22: ("InitProducerId", 0, 4),
@@ -315,8 +302,7 @@ SEED_APIS = {
 
 
 @pytest.mark.parametrize("key", SEED_APIS)
-def test_an_api_is_served_in_the_versions_of_the_seed(raw, key):
-    """Kafka Protocol APIs: key, name, version range; ours go as far as Kafka's do today."""
+def test_transaction_api_is_served_in_at_least_these_versions(raw, key):
     name, lowest, highest = SEED_APIS[key]
     request = APIS[ApiKey.API_VERSIONS].request(client_software_name="raw", client_software_version="1")
     served = {each.api_key: each for each in raw.ask(request, 3).api_keys}[key]
@@ -326,18 +312,16 @@ def test_an_api_is_served_in_the_versions_of_the_seed(raw, key):
     assert served.max_version >= highest
 
 
-# --- Error codes ----------------------------------------------------------------------------------------------------
+# --- error codes ----------------------------------------------------------------------------------------------------
 
 
-def test_0_none(raw, topic):
-    """0 NONE: success."""
+def test_successful_requests_return_0(raw, topic):
     producer = open_producer(raw, topic.name)
 
     assert [int(code) for code in (*producer.produce((topic, 0, b"value")), producer.end(COMMIT))] == [0, 0]
 
 
-def test_3_unknown_topic_or_partition(raw, topic):
-    """3 UNKNOWN_TOPIC_OR_PARTITION: topic or partition does not exist."""
+def test_missing_partition_returns_3_unknown_topic_or_partition(raw, topic):
     producer = open_producer(raw, topic.name)
 
     for place in (topic, 1), (topic, -1), (Topic("nobody", None), 0):
@@ -347,8 +331,7 @@ def test_3_unknown_topic_or_partition(raw, topic):
     assert int(producer.commit_offsets("group", topic, 1, partition=7)) == 3
 
 
-def test_15_coordinator_not_available(configured):
-    """15 COORDINATOR_NOT_AVAILABLE: transaction coordinator is disabled."""
+def test_disabled_transactions_return_15_coordinator_not_available(configured):
     _, raw = configured(**{"transactions.enabled": False})
     topic = raw.create_topic()
     producer = TransactionalProducer(raw, "mine").become(1, 0)
@@ -358,8 +341,7 @@ def test_15_coordinator_not_available(configured):
     assert describe(raw, "mine").error_code == 15
 
 
-def test_47_invalid_producer_epoch(raw, topic):
-    """47 INVALID_PRODUCER_EPOCH: producer epoch doesn't match (fenced); the seed's own: epoch 99, on each partition."""
+def test_wrong_epoch_returns_47_invalid_producer_epoch(raw, topic):
     producer = open_producer(raw, topic.name)
     producer.become(producer.producer_id, 99)
 
@@ -368,8 +350,7 @@ def test_47_invalid_producer_epoch(raw, topic):
     assert int(producer.end(COMMIT, version=1)) == 47
 
 
-def test_48_invalid_txn_state(raw, topic):
-    """48 INVALID_TXN_STATE: operation not valid for current transaction state."""
+def test_request_outside_a_transaction_returns_48_invalid_txn_state(raw, topic):
     producer = open_producer(raw, topic.name)
 
     assert int(producer.end(COMMIT)) == 48
@@ -377,8 +358,7 @@ def test_48_invalid_txn_state(raw, topic):
     assert int(producer.commit_offsets("group", topic, 150, version=3)) == 48
 
 
-def test_49_invalid_producer_id_mapping(raw, topic):
-    """49 INVALID_PRODUCER_ID_MAPPING: producer ID doesn't match transaction."""
+def test_wrong_producer_id_returns_49_invalid_producer_id_mapping(raw, topic):
     producer = open_producer(raw, topic.name).become(2**40, 0)
 
     assert [int(code) for code in producer.add((topic, 0))] == [49]
@@ -386,8 +366,7 @@ def test_49_invalid_producer_id_mapping(raw, topic):
     assert int(producer.commit_offsets("group", topic, 1)) == 49
 
 
-def test_51_concurrent_transactions(broker, raw, topic):
-    """51 CONCURRENT_TRANSACTIONS: another transaction is in progress."""
+def test_prepared_transaction_returns_51_concurrent_transactions(broker, raw, topic):
     producer = open_producer(raw, topic.name)
     producer.produce((topic, 0, b"value"))
     with no_markers():
@@ -399,15 +378,13 @@ def test_51_concurrent_transactions(broker, raw, topic):
     assert codes == [51, 51]
 
 
-def test_52_transaction_coordinator_fenced(raw, topic):
-    """52 TRANSACTION_COORDINATOR_FENCED: coordinator epoch mismatch."""
+def test_old_coordinator_epoch_returns_52_transaction_coordinator_fenced(raw, topic):
     assert write_marker(raw, topic, 2**40, 1, ABORT, coordinator_epoch=5) is NONE
 
     assert int(write_marker(raw, topic, 2**40, 2, ABORT, coordinator_epoch=4)) == 52
 
 
-def test_53_transactional_id_authorization_failed():
-    """53 TRANSACTIONAL_ID_AUTHORIZATION_FAILED: ACL denied."""
+def test_denied_id_returns_53_transactional_id_authorization_failed():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as own, RawClient(own.port) as raw:
         topic = raw.create_topic()
@@ -421,8 +398,7 @@ def test_53_transactional_id_authorization_failed():
         assert ends(raw, topic) == (0, 0)
 
 
-def test_90_producer_fenced(raw, topic):
-    """90 PRODUCER_FENCED: producer was fenced by a new instance."""
+def test_replaced_producer_gets_90_producer_fenced(raw, topic):
     producer = open_producer(raw, topic.name)
     open_producer(raw, topic.name)
 
@@ -431,11 +407,10 @@ def test_90_producer_fenced(raw, topic):
     assert [int(code) for code in codes] == [90] * 3
 
 
-# --- Comparison with Apache Kafka, what is said of the seed's own ---------------------------------------------------
+# --- limits ---------------------------------------------------------------------------------------------------------
 
 
-def test_the_partitions_of_a_transaction_are_bounded_by_the_configuration(configured):
-    """Max partitions/txn: Configurable."""
+def test_partitions_of_a_transaction_are_limited_by_the_configuration(configured):
     _, raw = configured(**{"transaction.partitions.max": 2})
     topic = raw.create_topic(partitions=3)
     producer = open_producer(raw, "mine")

@@ -1,7 +1,4 @@
-"""Seed 001: its state machine, its structures (数据结构), its requests and its error codes, a test a sentence or row.
-
-Where Kafka is otherwise than the seed, Kafka holds: docs/compatibility.md lists it.
-"""
+"""The transaction state machine, its stored structures, its requests and its error codes."""
 
 import struct
 
@@ -41,7 +38,7 @@ def producer(raw, topic):
     return open_producer(raw, topic.name)
 
 
-# --- 事务状态机 -------------------------------------------------------------------------------------------------------
+# --- state machine --------------------------------------------------------------------------------------------------
 
 
 @both
@@ -52,8 +49,7 @@ def producer(raw, topic):
         (ABORT, ["Empty", "Ongoing", "PrepareAbort", "CompleteAbort", "Empty"]),
     ],
 )
-def test_a_transaction_goes_through_the_states_of_the_drawing(broker, raw, topic, producer, *, flow, outcome, path):
-    """Empty → Ongoing → PrepareCommit / PrepareAbort → CompleteCommit / CompleteAbort → Empty (清理)."""
+def test_transaction_passes_through_every_state_in_order(broker, raw, topic, producer, *, flow, outcome, path):
     seen = [state_of(raw, topic.name)]
     flow.write(producer, (topic, 0, b"value"))
     seen.append(state_of(raw, topic.name))
@@ -68,16 +64,14 @@ def test_a_transaction_goes_through_the_states_of_the_drawing(broker, raw, topic
     assert seen == path
 
 
-def test_in_empty_no_transaction_is_under_way(raw, topic, producer):
-    """Empty: 初始状态, 没有进行中的事务."""
+def test_empty_state_has_no_transaction_to_commit(raw, topic, producer):
     found = describe(raw, topic.name)
 
     assert (found.transaction_state, found.transaction_start_time_ms, found.topics) == ("Empty", -1, ())
     assert producer.end(COMMIT) is ErrorCode.INVALID_TXN_STATE
 
 
-def test_in_ongoing_the_producer_is_sending(raw, topic, producer):
-    """Ongoing: 事务进行中, 生产者正在发送消息: more and more, and readers of committed records see none."""
+def test_ongoing_state_accepts_writes_and_hides_them(raw, topic, producer):
     for number in range(3):
         assert producer.produce((topic, 0, b"%d" % number)) == [NONE]
 
@@ -87,8 +81,7 @@ def test_in_ongoing_the_producer_is_sending(raw, topic, producer):
 
 @both
 @pytest.mark.parametrize(("outcome", "name"), [(COMMIT, "PrepareCommit"), (ABORT, "PrepareAbort")])
-def test_in_a_prepared_state_the_outcome_is_final_and_not_seen_yet(broker, raw, topic, flow, *, outcome, name):
-    """PrepareCommit: 准备提交, 等待所有分区确认. PrepareAbort: 准备中止, 清理事务."""
+def test_prepared_outcome_is_final_but_not_yet_visible(broker, raw, topic, flow, *, outcome, name):
     producer = open_producer(raw, topic.name)
     before = producer.identity
     flow.write(producer, (topic, 0, b"value"))
@@ -96,7 +89,7 @@ def test_in_a_prepared_state_the_outcome_is_final_and_not_seen_yet(broker, raw, 
         assert flow.end(producer, outcome) is NONE
         assert (state_of(raw, topic.name), ends(raw, topic)) == (name, (0, 1))
         other_way = TransactionalProducer(raw, topic.name).become(*before)
-        is_fenced = flow is TV2 and outcome is ABORT  # KAFKA-20785: it may have been aborted for its time
+        is_fenced = flow is TV2 and outcome is ABORT  # KAFKA-20785: the abort may have been a timeout
         expected = ErrorCode.PRODUCER_FENCED if is_fenced else ErrorCode.INVALID_TXN_STATE
         assert flow.end(other_way, not outcome) is expected
         assert TransactionalProducer(raw, topic.name).init() is ErrorCode.CONCURRENT_TRANSACTIONS
@@ -108,8 +101,7 @@ def test_in_a_prepared_state_the_outcome_is_final_and_not_seen_yet(broker, raw, 
 
 @both
 @pytest.mark.parametrize(("outcome", "name"), [(COMMIT, "CompleteCommit"), (ABORT, "CompleteAbort")])
-def test_in_a_complete_state_every_marker_is_written(raw, topic, producer, *, flow, outcome, name):
-    """CompleteCommit: 提交完成, 写入 COMMIT 标记. CompleteAbort: 中止完成, 写入 ABORT 标记."""
+def test_complete_state_means_that_every_marker_is_written(raw, topic, producer, *, flow, outcome, name):
     flow.write(producer, (topic, 0, b"value"))
     flow.finish(producer, outcome)
 
@@ -117,8 +109,8 @@ def test_in_a_complete_state_every_marker_is_written(raw, topic, producer, *, fl
     assert ends(raw, topic) == (2, 2)
 
 
-def test_behind_a_complete_state_the_next_transaction_begins(raw, topic, producer):
-    """The drawing leads back to Empty (清理); Kafka, and ours, from there on to Ongoing without a new Empty."""
+def test_next_transaction_begins_directly_from_a_complete_state(raw, topic, producer):
+    """As in Kafka, the state goes to Ongoing without passing through Empty."""
     for number in range(3):
         assert TV2.write(producer, (topic, 0, b"%d" % number)) == [NONE]
         assert state_of(raw, topic.name) == "Ongoing"
@@ -127,19 +119,18 @@ def test_behind_a_complete_state_the_next_transaction_begins(raw, topic, produce
     assert visible(raw, topic) == [b"0", b"1", b"2"]
 
 
-# --- 数据结构 ---------------------------------------------------------------------------------------------------------
+# --- data structures ------------------------------------------------------------------------------------------------
 
 
-def test_the_states_have_the_numbers_of_the_seed():
-    """TransactionState: iota, in the order of the seed; Kafka's Dead and PrepareEpochFence follow."""
+def test_states_have_kafkas_names_and_numbers():
+    """Dead and PrepareEpochFence follow these six."""
     seed = ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"]
 
     assert [state.kafka_name for state in TransactionState][:6] == seed
     assert [int(state) for state in TransactionState][:6] == list(range(6))
 
 
-def test_the_arrows_of_the_drawing_are_in_the_table():
-    """The drawing of 事务状态机, arrow by arrow."""
+def test_transition_table_has_the_commit_and_abort_paths():
     arrows = [
         (S.EMPTY, S.ONGOING),
         (S.ONGOING, S.PREPARE_COMMIT),
@@ -155,8 +146,7 @@ def test_the_arrows_of_the_drawing_are_in_the_table():
     assert TRANSITIONS[S.PREPARE_ABORT] == {S.COMPLETE_ABORT}
 
 
-def test_the_metadata_of_a_transaction_can_be_looked_at(raw):
-    """TransactionMetadata: id, producer id, epoch, state, timeout, start time, partitions by topic."""
+def test_describe_transactions_returns_the_transaction_metadata(raw):
     topic = raw.create_topic(partitions=3)
     producer = open_producer(raw, topic.name, timeout_ms=12_345)
     producer.add((topic, 0), (topic, 2))
@@ -169,8 +159,7 @@ def test_the_metadata_of_a_transaction_can_be_looked_at(raw):
     assert [(of.topic, of.partitions) for of in found.topics] == [(topic.name, (0, 2))]
 
 
-def test_the_metadata_of_a_producer_can_be_looked_at(broker, raw, topic, producer):
-    """ProducerIDMetadata: producer id, epoch, last timestamp, the last sequence in each partition."""
+def test_describe_producers_returns_the_producer_metadata(broker, raw, topic, producer):
     now_ms = broker.clock.now_ms()
     producer.produce((topic, 0, b"a", b"b", b"c"))
     asked = DescribeProducersTopic(name=topic.name, partition_indexes=(0,))
@@ -184,24 +173,22 @@ def test_the_metadata_of_a_producer_can_be_looked_at(broker, raw, topic, produce
 
 
 @pytest.mark.parametrize(("outcome", "kafka_type"), [(ABORT, 0), (COMMIT, 1)])
-def test_a_control_record_has_a_type_a_version_and_the_coordinators_epoch(raw, topic, producer, outcome, kafka_type):
-    """ControlRecord: type, version, coordinator epoch. The seed has COMMIT = 0 and ABORT = 1: Kafka's are the other
-    way round, and clients read Kafka's.
-    """
+def test_control_record_has_a_type_a_version_and_the_coordinator_epoch(raw, topic, producer, outcome, kafka_type):
+    """The types are Kafka's, because clients read them: ABORT is 0 and COMMIT is 1."""
     producer.produce((topic, 0, b"value"))
     TV2.finish(producer, outcome)
 
     _, (header, (marker,)) = all_batches(raw, topic)
 
     assert (header.is_control, header.is_transactional, header.base_sequence) == (True, True, -1)
-    assert (header.producer_id, header.producer_epoch) == producer.identity  # of the next transaction: KIP-890
+    assert (header.producer_id, header.producer_epoch) == producer.identity  # the next transaction's epoch (KIP-890)
     assert struct.unpack(">hh", marker.key) == (0, kafka_type)
     version, coordinator_epoch = struct.unpack(">hi", marker.value)
     assert (version, coordinator_epoch >= 0) == (0, True)
     assert (ControlType.ABORT, ControlType.COMMIT) == (0, 1)
 
 
-# --- Kafka Transaction APIs -----------------------------------------------------------------------------------------
+# --- requests -------------------------------------------------------------------------------------------------------
 
 REQUESTS = {
     22: ("InitProducerId", ["transactional_id", "transaction_timeout_ms", "producer_id", "producer_epoch"]),
@@ -218,8 +205,7 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize("key", REQUESTS)
-def test_requests_and_answers_have_the_fields_of_the_seed(key):
-    """请求结构, 响应结构: every field of the seed is there, under the same API key (22, 25, 26, 28)."""
+def test_requests_and_responses_have_kafkas_fields(key):
     name, fields = REQUESTS[key]
     found = APIS[ApiKey(key)]
 
@@ -228,8 +214,7 @@ def test_requests_and_answers_have_the_fields_of_the_seed(key):
     assert set(ANSWERS[key]) <= set(found.response.__struct_fields__)
 
 
-def test_add_partitions_to_txn_has_the_fields_of_the_seed(raw, producer):
-    """AddPartitionsToTxn (24): topics with their partitions; the answer mirrors them, with a code for each."""
+def test_add_partitions_to_txn_accepts_several_topics_and_partitions(raw, producer):
     one, two = raw.create_topic(partitions=2), raw.create_topic()
 
     assert producer.add((two, 0), (one, 1), (one, 0)) == [NONE] * 3
@@ -241,8 +226,7 @@ def test_add_partitions_to_txn_has_the_fields_of_the_seed(raw, producer):
 
 
 @pytest.mark.parametrize("key", [22, 24, 25, 26, 28])
-def test_the_oldest_version_of_every_api_is_served(raw, key):
-    """协议版本: InitProducerId, AddPartitionsToTxn, EndTxn, AddOffsetsToTxn, TxnOffsetCommit: v0+."""
+def test_every_transaction_api_is_served_from_version_0(raw, key):
     versions = {each.api_key: each for each in raw.ask(_api_versions(), 3).api_keys}
 
     assert versions[key].min_version == 0
@@ -252,11 +236,10 @@ def _api_versions():
     return APIS[ApiKey.API_VERSIONS].request(client_software_name="raw", client_software_version="1")
 
 
-# --- 常见错误码 -------------------------------------------------------------------------------------------------------
+# --- error codes ----------------------------------------------------------------------------------------------------
 
 
-def test_45_a_sequence_that_does_not_follow(raw, topic, producer):
-    """45 OutOfOrderSequenceNumber 序列号不连续; 序列号跳跃: 拒绝消息, 返回错误."""
+def test_sequence_gap_returns_45_out_of_order_sequence_number(raw, topic, producer):
     producer.produce((topic, 0, b"0"))
     producer.request((topic, 0, b"1"))
 
@@ -264,8 +247,8 @@ def test_45_a_sequence_that_does_not_follow(raw, topic, producer):
     assert ends(raw, topic) == (0, 1)
 
 
-def test_46_a_sequence_that_was_there_before_is_answered_as_the_first_time(raw, topic, producer):
-    """46 DuplicateSequenceNumber 重复序列号: in the protocol, and Kafka answers success with the first offset."""
+def test_duplicate_returns_its_original_offset_instead_of_46(raw, topic, producer):
+    """The protocol defines DUPLICATE_SEQUENCE_NUMBER (46), but Kafka responds with success."""
     request = producer.request((topic, 0, b"once"))
 
     answers = [raw.ask(request, 12) for _ in range(2)]
@@ -275,8 +258,8 @@ def test_46_a_sequence_that_was_there_before_is_answered_as_the_first_time(raw, 
     assert (int(ErrorCode.DUPLICATE_SEQUENCE_NUMBER), ends(raw, topic)) == (46, (0, 1))
 
 
-def test_47_an_epoch_that_is_over(raw, topic, producer):
-    """47 InvalidProducerEpoch Epoch 过期: of Produce always, of the coordinator in old versions (else 90)."""
+def test_old_epoch_returns_47_or_90_depending_on_the_version(raw, topic, producer):
+    """Produce always returns INVALID_PRODUCER_EPOCH. The coordinator returns PRODUCER_FENCED from version 2."""
     open_producer(raw, topic.name)
 
     assert [int(code) for code in producer.produce((topic, 0, b"late"))] == [47]
@@ -284,16 +267,14 @@ def test_47_an_epoch_that_is_over(raw, topic, producer):
     assert [int(producer.add_offsets("group", version=version)) for version in range(5)] == [47, 47, 90, 90, 90]
 
 
-def test_48_a_state_that_does_not_allow_it(raw, topic, producer):
-    """48 InvalidTxnState 事务状态无效: an end without a beginning, data outside the transaction."""
+def test_request_outside_a_transaction_returns_48_invalid_txn_state(raw, topic, producer):
     assert [int(producer.end(COMMIT, version=version)) for version in range(6)] == [48] * 6
     assert [int(producer.end(ABORT, version=version)) for version in range(5)] == [48] * 5
     assert [int(code) for code in producer.produce((topic, 0, b"unannounced"), version=10)] == [48]
     assert int(producer.commit_offsets("group", topic, 1, version=3)) == 48
 
 
-def test_49_a_producer_id_that_is_not_the_ids(raw, topic, producer):
-    """49 InvalidProducerIDMapping PID 映射无效: another producer's, or of an id that nobody has."""
+def test_mismatched_ids_return_49_invalid_producer_id_mapping(raw, topic, producer):
     other = open_producer(raw, f"{topic.name}-other")
     for wrong in (
         TransactionalProducer(raw, topic.name).become(*other.identity),
@@ -305,14 +286,12 @@ def test_49_a_producer_id_that_is_not_the_ids(raw, topic, producer):
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1, -(2**31), 900_001, 2**31 - 1])
-def test_50_a_timeout_that_is_not_valid(raw, topic, timeout_ms):
-    """50 InvalidTransactionTimeout 超时参数无效."""
+def test_invalid_timeout_returns_50_invalid_transaction_timeout(raw, topic, timeout_ms):
     assert int(TransactionalProducer(raw, topic.name, timeout_ms=timeout_ms).init()) == 50
     assert BrokerConfig().transaction_max_timeout_ms == 900_000
 
 
-def test_51_a_transaction_that_is_not_over_yet(broker, raw, topic, producer):
-    """51 ConcurrentTransactions 并发事务冲突."""
+def test_prepared_transaction_returns_51_concurrent_transactions(broker, raw, topic, producer):
     producer.produce((topic, 0, b"value"))
     with no_markers():
         producer.end(COMMIT)
@@ -325,8 +304,7 @@ def test_51_a_transaction_that_is_not_over_yet(broker, raw, topic, producer):
     assert codes == [51] * 5
 
 
-def test_52_a_coordinator_that_is_no_more(raw, topic, producer):
-    """52 TransactionCoordinatorFenced Coordinator 被隔离: a marker of an older coordinator's epoch changes nothing."""
+def test_marker_of_an_old_coordinator_returns_52_and_changes_nothing(raw, topic, producer):
     producer.produce((topic, 0, b"value"))
     producer_id, epoch = producer.identity
     assert write_marker(raw, topic, producer_id, epoch + 1, ABORT, coordinator_epoch=1_000) is NONE
@@ -337,11 +315,11 @@ def test_52_a_coordinator_that_is_no_more(raw, topic, producer):
     assert (int(refused), ends(raw, topic)) == (52, before)
 
 
-# --- 优化策略, as far as they can be seen ----------------------------------------------------------------------------
+# --- concurrency and validation -------------------------------------------------------------------------------------
 
 
 def test_transactional_ids_do_not_wait_for_each_other(broker, raw, topic, producer):
-    """并发: 多事务并行处理: while the markers of one wait, another begins, ends and is complete."""
+    """While one transaction waits for its markers, another can begin and write."""
     other_topic = raw.create_topic()
     producer.produce((topic, 0, b"waits"))
     with no_markers():
@@ -356,8 +334,7 @@ def test_transactional_ids_do_not_wait_for_each_other(broker, raw, topic, produc
     assert settle(raw, topic.name) == "CompleteCommit"
 
 
-def test_a_batch_without_a_transaction_does_not_get_into_one(raw, topic, producer):
-    """PID/Epoch 验证, Sequence Number 验证 (分区): the same producer outside its transaction is refused."""
+def test_non_transactional_batch_during_a_transaction_is_rejected(raw, topic, producer):
     producer.produce((topic, 0, b"inside"))
 
     outside = raw.produce(topic, sequenced(producer.producer_id, 1, b"outside", epoch=producer.epoch))
@@ -365,8 +342,8 @@ def test_a_batch_without_a_transaction_does_not_get_into_one(raw, topic, produce
     assert ErrorCode(outside.error_code) is ErrorCode.INVALID_TXN_STATE
 
 
-def test_an_epoch_of_the_coordinator_grows_with_every_start(tmp_path):
-    """ControlRecord.CoordinatorEpoch: so that the markers of a coordinator that is no more are known."""
+def test_coordinator_epoch_increases_with_every_restart(tmp_path):
+    """This lets partitions recognise the markers of an earlier coordinator."""
     epochs = []
     with Broker(tmp_path) as broker:
         for _ in range(3):

@@ -1,4 +1,4 @@
-"""TxnOffsetCommit: a group's offsets that count with the transaction, and who may write them, in every version."""
+"""TxnOffsetCommit in every version: group offsets that commit with a transaction, and who may write them."""
 
 import itertools
 
@@ -54,7 +54,7 @@ def producer(raw, topic):
 
 
 def offsets_request(producer, group_id, topic, *parts, version=5, **fields):
-    """Each part is (partition, offset) or (partition, offset, text)."""
+    """Build a request. Each part is (partition, offset) or (partition, offset, metadata)."""
     partitions = tuple(
         TxnOffsetCommitRequestPartition(
             partition_index=index, committed_offset=offset, committed_metadata=text[0] if text else ""
@@ -81,16 +81,16 @@ def commit_offsets(raw, producer, group_id, topic, *parts, version=5, **fields):
 
 
 def offset_of(raw, group_id, topic, **fields):
-    """What is told of partition 0: the error, the offset."""
+    """Return the error code and committed offset of partition 0."""
     found = fetch_offset(raw, group_id, topic, **fields)
     return ErrorCode(found.error_code), found.committed_offset
 
 
-# --- pending, and its end ---------------------------------------------------------------------------------------
+# --- pending offsets ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_offsets_count_once_the_transaction_commits(raw, topic, group_id, producer, version):
+def test_offsets_take_effect_when_the_transaction_commits(raw, topic, group_id, producer, version):
     if version < ADDS_GROUP_SINCE:
         assert producer.add_offsets(group_id) is NONE
     assert commit_offsets(raw, producer, group_id, topic, (0, 42, "text"), version=version) == [NONE]
@@ -99,12 +99,12 @@ def test_offsets_count_once_the_transaction_commits(raw, topic, group_id, produc
     assert producer.end(COMMIT) is NONE
 
     found = fetch_offset(raw, group_id, topic, require_stable=True)
-    while found.error_code == ErrorCode.UNSTABLE_OFFSET_COMMIT:  # the answer leaves before the markers are there
+    while found.error_code == ErrorCode.UNSTABLE_OFFSET_COMMIT:  # EndTxn responds before the markers are written
         found = fetch_offset(raw, group_id, topic, require_stable=True)
     assert (found.committed_offset, found.metadata) == (42, "text")
 
 
-def test_offsets_of_an_aborted_transaction_were_never_there(raw, topic, group_id, producer):
+def test_offsets_of_an_aborted_transaction_are_dropped(raw, topic, group_id, producer):
     commit(raw, group_id, topic, 5)
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     producer.end(ABORT)
@@ -114,7 +114,7 @@ def test_offsets_of_an_aborted_transaction_were_never_there(raw, topic, group_id
 
 
 @pytest.mark.parametrize("version", range(11))
-def test_who_asks_for_stable_offsets_is_told_where_there_are_none(raw, topic, group_id, producer, version):
+def test_require_stable_returns_unstable_offset_commit_for_a_pending_offset(raw, topic, group_id, producer, version):
     commit(raw, group_id, topic, 5)
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     is_asked = version >= STABLE_SINCE
@@ -123,7 +123,7 @@ def test_who_asks_for_stable_offsets_is_told_where_there_are_none(raw, topic, gr
     assert offset_of(raw, group_id, topic, version=version) == (NONE, 5)
 
 
-def test_who_asks_for_all_offsets_is_told_which_are_not_stable(raw, topic, group_id, producer):
+def test_fetch_of_all_offsets_marks_the_unstable_ones(raw, topic, group_id, producer):
     commit(raw, group_id, topic, 5)
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     group = OffsetFetchRequestGroup(group_id=group_id, topics=None)
@@ -146,7 +146,7 @@ def test_only_the_partitions_of_the_transaction_are_unstable(raw, group_id, prod
     ]
 
 
-def test_a_plain_commit_in_between_wins(raw, topic, group_id, producer):
+def test_later_non_transactional_commit_wins(raw, topic, group_id, producer):
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     commit(raw, group_id, topic, 5)
     producer.end(COMMIT)
@@ -155,7 +155,7 @@ def test_a_plain_commit_in_between_wins(raw, topic, group_id, producer):
     assert offset_of(raw, group_id, topic) == (NONE, 5)
 
 
-def test_pending_offsets_survive_a_restart_and_count_after_it(tmp_path):
+def test_pending_offsets_survive_a_restart_and_can_be_committed(tmp_path):
     with Broker(tmp_path) as broker:
         with RawClient(broker.port) as raw:
             topic = raw.create_topic()
@@ -186,8 +186,8 @@ def test_pending_offsets_survive_a_restart_and_count_after_it(tmp_path):
         (4, ErrorCode.TRANSACTION_ABORTABLE),
     ],
 )
-def test_a_group_that_is_not_part_of_the_transaction_is_refused(raw, topic, producer, version, expected):
-    """As AddOffsetsToTxn would have it."""
+def test_group_that_is_not_part_of_the_transaction_is_rejected(raw, topic, producer, version, expected):
+    """Before version 5, the client must add the group with AddOffsetsToTxn."""
     group_id = f"{topic.name}-readers"
     assert producer.add((topic, 0)) == [NONE]
     assert commit_offsets(raw, producer, group_id, topic, (0, 42), version=version) == [expected]
@@ -195,20 +195,20 @@ def test_a_group_that_is_not_part_of_the_transaction_is_refused(raw, topic, prod
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_producer_that_was_fenced_is_refused(raw, topic, group_id, producer, version):
+def test_fenced_producer_is_rejected(raw, topic, group_id, producer, version):
     assert TransactionalProducer(raw, producer.transactional_id).init() is NONE
     refused = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
     assert refused == [ErrorCode.INVALID_PRODUCER_EPOCH]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_producer_of_another_id_is_refused(raw, topic, group_id, producer, version):
+def test_wrong_producer_id_is_rejected(raw, topic, group_id, producer, version):
     producer.become(producer.producer_id + 1_000_000, 0)
     refused = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
     assert refused == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
 
 
-def test_a_fenced_producer_whose_offsets_were_dropped_brings_none_back(raw, topic, group_id, producer):
+def test_fenced_producer_cannot_restore_its_dropped_offsets(raw, topic, group_id, producer):
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     successor = TransactionalProducer(raw, producer.transactional_id)
     while successor.init() is ErrorCode.CONCURRENT_TRANSACTIONS:
@@ -218,7 +218,7 @@ def test_a_fenced_producer_whose_offsets_were_dropped_brings_none_back(raw, topi
     assert commit_offsets(raw, successor, group_id, topic, (0, 44)) == [NONE]
 
 
-def test_transactions_that_follow_each_other_at_once_keep_their_order(raw, topic, group_id, producer):
+def test_back_to_back_transactions_keep_their_order(raw, topic, group_id, producer):
     for number in range(20):
         assert commit_offsets(raw, producer, group_id, topic, (0, number)) == [NONE]
         assert producer.end(COMMIT if number % 3 else ABORT) is NONE
@@ -230,7 +230,7 @@ def test_transactions_that_follow_each_other_at_once_keep_their_order(raw, topic
 # --- the group --------------------------------------------------------------------------------------------------
 
 
-def test_only_members_of_the_generation_commit_for_it(raw, connect, topic, group_id, producer):
+def test_only_members_of_the_current_generation_can_commit(raw, connect, topic, group_id, producer):
     member = Member(connect(), group_id)
     form_group(member)
     right = {"generation_id_or_member_epoch": member.generation_id, "member_id": member.member_id}
@@ -246,19 +246,19 @@ def test_only_members_of_the_generation_commit_for_it(raw, connect, topic, group
 @pytest.mark.parametrize(
     ("version", "expected"), [(3, ErrorCode.ILLEGAL_GENERATION), (6, ErrorCode.GROUP_ID_NOT_FOUND)]
 )
-def test_a_generation_of_no_group_is_refused(raw, topic, producer, version, expected):
+def test_generation_of_an_unknown_group_is_rejected(raw, topic, producer, version, expected):
     group_id = f"{topic.name}-readers"
     producer.add_offsets(group_id)
     fields = {"generation_id_or_member_epoch": 3, "member_id": "m"}
     assert commit_offsets(raw, producer, group_id, topic, (0, 42), version=version, **fields) == [expected]
 
 
-def test_a_group_has_a_name(raw, topic, producer):
+def test_empty_group_id_is_rejected(raw, topic, producer):
     assert commit_offsets(raw, producer, "", topic, (0, 42)) == [ErrorCode.INVALID_GROUP_ID]
 
 
 def test_each_partition_has_its_own_error(raw, topic, group_id, producer):
-    """B061 (franz-go 60b88eaa), one of six: offsets in an unknown partition were taken."""
+    """franz-go 60b88eaa: offsets for an unknown partition were accepted."""
     parts = ((0, 42), (1, 43), (0, 44, "x" * 4_097))
     errors = commit_offsets(raw, producer, group_id, topic, *parts)
     assert errors == [NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OFFSET_METADATA_TOO_LARGE]
@@ -266,12 +266,12 @@ def test_each_partition_has_its_own_error(raw, topic, group_id, producer):
     assert commit_offsets(raw, producer, group_id, nowhere, (0, 1)) == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
 
 
-def test_a_topic_id_that_is_not_known_is_refused(raw, topic, group_id, producer):
+def test_unknown_topic_id_is_rejected(raw, topic, group_id, producer):
     nowhere = Topic(topic.name, type(topic.topic_id)(int=7))
     assert commit_offsets(raw, producer, group_id, nowhere, (0, 1), version=6) == [ErrorCode.UNKNOWN_TOPIC_ID]
 
 
-def test_an_operator_can_take_pending_offsets_away(raw, topic, group_id, producer):
+def test_deleting_the_offset_or_the_group_drops_pending_offsets(raw, topic, group_id, producer):
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     assert delete_offset(raw, group_id, topic) is NONE
     assert offset_of(raw, group_id, topic, require_stable=True) == (NONE, -1)
@@ -282,7 +282,7 @@ def test_an_operator_can_take_pending_offsets_away(raw, topic, group_id, produce
     assert describe(raw, group_id).group_state == "Dead"
 
 
-def test_offsets_that_are_pending_in_a_deleted_topic_go_with_it(raw, group_id, producer):
+def test_deleting_a_topic_drops_its_pending_offsets(raw, group_id, producer):
     topic = raw.create_topic()
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     raw.ask(DeleteTopicsRequest(topics=(DeleteTopicState(name=topic.name),)), 6)
@@ -293,7 +293,7 @@ def test_offsets_that_are_pending_in_a_deleted_topic_go_with_it(raw, group_id, p
     assert offset_of(raw, group_id, again) == (NONE, -1)
 
 
-# --- who may ----------------------------------------------------------------------------------------------------
+# --- authorization --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -304,7 +304,7 @@ def test_offsets_that_are_pending_in_a_deleted_topic_go_with_it(raw, group_id, p
         (Operation.READ, ResourceType.TOPIC, ErrorCode.TOPIC_AUTHORIZATION_FAILED),
     ],
 )
-def test_who_may_not_is_refused(operation, resource, expected):
+def test_missing_permission_is_rejected(operation, resource, expected):
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
@@ -315,10 +315,10 @@ def test_who_may_not_is_refused(operation, resource, expected):
             assert commit_offsets(raw, producer, "g", topic, (0, 42), version=version) == [expected]
 
 
-# --- a coordinator that is away ---------------------------------------------------------------------------------
+# --- an unavailable coordinator -------------------------------------------------------------------------------------
 
 
-def test_a_coordinator_that_is_away_says_so():
+def test_resigned_coordinator_returns_not_coordinator():
     with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
         topic = raw.create_topic()
         producer = TransactionalProducer(raw, "t")
