@@ -288,7 +288,7 @@ def copy_live(source, target):
         try:
             shutil.copy(source / name, target / name)
         except FileNotFoundError:
-            assert "/." in name, "only a temporary file may have gone"
+            assert "/." in name, "only a temporary file may disappear"
 
 
 class Load:

@@ -189,7 +189,7 @@ class Life:
             assert is_there or partition.high_watermark == len(model.acknowledged)
             if model.under_way:
                 there.add(is_there)
-        assert len(there) <= 1 or not self.was_atomic, "a part of a round is there"
+        assert len(there) <= 1 or not self.was_atomic, "a group commit survived only in part"
         return there
 
     def check_all(self, partitions):

@@ -75,7 +75,7 @@ class Expectation:
         state = reopened(left)
         assert state[1] == self.producers
         assert committed(ROOT, NAME, filesystem=left) == found
-        assert not [name for name in left.list_names(DIRECTORY) if name.startswith(".")], "leftovers are swept"
+        assert not [name for name in left.list_names(DIRECTORY) if name.startswith(".")], "temporary files are removed"
         compact(left)
         assert committed(ROOT, NAME, filesystem=left) == self.after
         assert damage_of(left) == []

@@ -290,7 +290,7 @@ def check(content, client, **mode):
         assert settings_of(partition) == config.overrides
         state, start, end = state_of(partition), partition.log_start_offset, partition.high_watermark
         assert start in (client.log_start, client.start_under_way)
-        assert end in (client.acknowledged, client.acknowledged + client.under_way), "a group is whole or absent"
+        assert end in (client.acknowledged, client.acknowledged + client.under_way), "a write group is whole or absent"
         assert values_of(partition, start) == [b"%06d" % number for number in range(start, end)]
         opened = copy_of(disk.filesystem)
     assert [record.value for record in TableReader(opened, DIRECTORY).read(start)] == [
@@ -307,7 +307,9 @@ def check(content, client, **mode):
         try:
             assert state_of(disk.open()) == state
         except DamageError:
-            assert len(checkpoints) >= 2, "only behind two checkpoints may anything go that a full replay needs"
+            assert len(checkpoints) >= 2, (
+                "files that a full replay needs may be deleted only once two checkpoints exist"
+            )
 
 
 def steps_of(script, client=None, content=None, **options):

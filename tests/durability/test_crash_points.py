@@ -127,7 +127,7 @@ def test_acknowledged_records_exist_once_after_a_kill_at_any_operation(flush_mod
         assert life.crash_at(step)
         found = check_reopened(life, life.filesystem.after_kill(), at_least=life.acknowledged)
         if flush_mode is FlushMode.COMMIT:
-            assert is_between_groups(found, life), "a group is there whole or not at all"
+            assert is_between_groups(found, life), "a write group is whole or absent"
         life.disk.close()
 
 

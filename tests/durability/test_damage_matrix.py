@@ -262,7 +262,7 @@ def check(written, target, damage, caplog):
         found = state_of(partition)
         if not is_synced and damage not in SWAPS:
             values = values_of(partition, partition.log_start_offset)
-            assert values == written.values[: len(values)], "nothing that was not written"
+            assert values == written.values[: len(values)], "the log is a prefix of the written records"
     if found == written.state:
         return
     assert "dropping" in caplog.text or "truncating" in caplog.text
@@ -284,7 +284,7 @@ def check(written, target, damage, caplog):
 )
 def test_corrupt_file_is_recovered_like_a_full_replay_or_rejected_with_a_hint(layout, target, flush_mode, caplog):
     written = LOGS[layout, flush_mode]
-    assert TARGETS[target](written.files), "there must be something to damage"
+    assert TARGETS[target](written.files), "the target file must exist"
     is_document = not re.search("segment|index", target)
     for damage in [*DAMAGES, *SWAPS, *(DAMAGES_OF_DOCUMENTS if is_document else ())]:
         caplog.clear()

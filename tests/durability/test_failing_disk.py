@@ -41,7 +41,7 @@ def test_full_disk_blocks_writers_but_not_readers_and_loses_nothing(faulty):
 
         found = consume(faulty.broker.bootstrap_servers, TOPIC, partitions=PARTITIONS)
         load.check(found)
-        assert sum(map(len, found.values())) >= known >= 500 * times, "reads go on"
+        assert sum(map(len, found.values())) >= known >= 500 * times, "reads still work"
         faulty.files.capacity_bytes = None
     load.finish()
 

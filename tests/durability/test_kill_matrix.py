@@ -140,7 +140,7 @@ def check_lives(tmp_path, how, deaths, *, seed, after_crash=None, **fields):
         system = DyingSystem(broker, transaction_version=1 + seed % 2, after_crash=after_crash or look)
         run(workload(seed, **fields), system, tmp_path / "history.jsonl")
         system.close()
-        assert unknown == [], "somebody ends every transaction that a start finds open"
+        assert unknown == [], "the coordinator knows every transaction that is open after a restart"
         assert broker.unsettled() == []
         assert broker.damage() == []
     report = check.history(tmp_path / "history.jsonl")

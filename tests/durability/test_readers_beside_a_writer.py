@@ -39,8 +39,8 @@ def test_concurrent_reader_sees_whole_versions_that_only_grow(tmp_path, flush_mo
                 state = reader.load_state()
                 assert state.version >= before
                 records = [(record.offset, record.value) for record in reader.read(0, state.next_offset)]
-                assert [offset for offset, _ in records] == list(range(state.next_offset)), "whole versions"
-                assert records[: len(seen)] == seen, "each state is a beginning of the next"
+                assert [offset for offset, _ in records] == list(range(state.next_offset)), "versions are whole"
+                assert records[: len(seen)] == seen, "each state is a prefix of the next"
                 before, seen = state.version, records
                 if flush_mode == "commit" and looks % 10 == 0:
                     published = {name.name for name in (directory / "_delta_log").iterdir()}

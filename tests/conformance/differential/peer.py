@@ -260,7 +260,7 @@ class Peer:
         """Poll until `is_so()` is true, so that background work is not compared while it is in progress."""
         deadline = time.monotonic() + LEADER_WAIT_SECONDS
         while not is_so():
-            assert time.monotonic() < deadline, "it never comes to that"
+            assert time.monotonic() < deadline, "timed out waiting for the condition"
             time.sleep(POLL_SECONDS)
 
     def wait_for_config(self, topic, name, value):

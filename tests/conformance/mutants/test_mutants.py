@@ -47,7 +47,7 @@ def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
             engine=mutant.engine,
         )
         kinds = {str(kind) for kind in report.kinds}
-        assert not misfits(caplog), "the mutant does not fit the broker any more"
+        assert not misfits(caplog), "the mutant no longer matches the function that it replaces"
         if not hits:
             assert not kinds, report
         elif kinds & mutant.kinds:

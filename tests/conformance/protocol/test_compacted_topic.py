@@ -53,7 +53,7 @@ def topics_of(raw):
 def test_idempotent_producer_continues_with_its_next_sequence(served):
     _, raw, topic = served
     again = raw.produce(topic, record_of(RECORDS - 1, **sequence_of(RECORDS - 1)))
-    assert (again.error_code, again.base_offset) == (0, RECORDS - 1), "a resend is recognised"
+    assert (again.error_code, again.base_offset) == (0, RECORDS - 1), "a retry is recognised as a duplicate"
     gap = raw.produce(topic, record_of(RECORDS, **sequence_of(RECORDS + 5)))
     assert gap.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     following = raw.produce(topic, record_of(RECORDS, **sequence_of(RECORDS)))

@@ -100,7 +100,7 @@ def test_broker_config_is_returned_under_its_node_id(raw, version):
     of_this_one, of_all = describe(raw, (BROKER, "1"), (BROKER, ""), version=version)
 
     assert settings_of(of_this_one)["flush.mode"].value == "commit"
-    assert settings_of(of_all) == {}, "nothing was set for all brokers"
+    assert settings_of(of_all) == {}, "no cluster-wide default is set"
 
 
 def test_each_resource_gets_its_own_result(raw, topic):

@@ -74,7 +74,7 @@ def test_offset_commit_fails_on_a_full_disk_and_the_group_continues(tmp_path):
         with faults.armed("storage.round.before_write", OSError(28, "No space left on device")):
             assert member.commit(topic, 2) is AWAY
         assert fetch_offset(raw, "readers", topic).committed_offset == 1
-        assert member.heartbeat() is ErrorCode.NONE, "it is in the last generation that was written"
+        assert member.heartbeat() is ErrorCode.NONE, "the member is in the last generation that was stored"
         assert member.commit(topic, 3) is ErrorCode.NONE
         assert fetch_offset(raw, "readers", topic).committed_offset == 3
 

@@ -81,7 +81,7 @@ def test_first_join_returns_member_id_required_with_a_new_id(member, version):
     refused = first.receive_join()
 
     assert refused.error_code == ErrorCode.MEMBER_ID_REQUIRED
-    assert refused.member_id.startswith("raw-"), "it begins with the client id"
+    assert refused.member_id.startswith("raw-"), "the member id starts with the client id"
     assert refused.generation_id == -1
 
 
@@ -195,7 +195,7 @@ def test_restarted_static_member_rejoins_without_a_rebalance(member, connect, gr
     assert again.member_id != second.member_id
     assert again.sync().error_code == ErrorCode.NONE
     assert first.heartbeat() is ErrorCode.NONE
-    assert second.heartbeat() is ErrorCode.FENCED_INSTANCE_ID, "B117: never two with one instance id"
+    assert second.heartbeat() is ErrorCode.FENCED_INSTANCE_ID, "an instance id has only one member"
 
 
 def test_static_member_is_removed_by_its_instance_id(member):
@@ -292,7 +292,7 @@ def test_rebalance_waits_no_longer_than_its_timeout(broker, member):
     first, second = member(), member()
     form_group(first)
     second.ask_to_join()
-    assert not second.raw.has_answer(), "the first has its time to come, too"
+    assert not second.raw.has_answer(), "the first member still has time to rejoin"
     broker.clock.advance_ms(REBALANCE_TIMEOUT_MS + 1)
     joined = second.receive_join()
     assert joined.error_code == ErrorCode.NONE

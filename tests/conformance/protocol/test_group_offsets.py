@@ -204,7 +204,7 @@ def test_acknowledged_offsets_and_membership_survive_a_restart(tmp_path, ends):
             assert (found.committed_offset, found.metadata) == (19, "19")
             assert set(list_groups(raw)) == {"readers"}
             member.raw = raw
-            assert member.heartbeat() is ErrorCode.NONE, "a member goes on where it was"
+            assert member.heartbeat() is ErrorCode.NONE, "the member is still in its generation"
             assert member.commit(topic, 20) is ErrorCode.NONE
 
 

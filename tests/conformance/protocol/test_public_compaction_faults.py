@@ -100,7 +100,7 @@ def test_abort_markers_of_two_producers_do_not_supersede_each_other(compacted):
         writer.fill()
         aborted_before = read_on(raw, topic, isolation=COMMITTED)
 
-    assert compacted.compact().records_removed == 2, "the aborted ones"
+    assert compacted.compact().records_removed == 2, "the two aborted records"
 
     with compacted.served() as (_, raw, topic):
         assert read_on(raw, topic) == aborted_before
@@ -157,7 +157,7 @@ def test_transaction_across_segments_stays_atomic_through_compactions(compacted)
         send(producer, topic, b"a", b"first", sequence=0)
         writer.fill()
 
-    assert compacted.compact().records_removed == 1, "of the segments before the undecided offset, and no other"
+    assert compacted.compact().records_removed == 1, "only segments before the open transaction are compacted"
     with compacted.served() as (writer, raw, topic):
         assert (b"a", b"old") in list(keyed(raw, topic))
         assert b"first" in values(read_on(raw, topic, isolation=UNCOMMITTED))
@@ -233,8 +233,8 @@ def test_reader_advances_over_empty_batches_and_gaps(compacted, isolation):
         for start in range(end):
             data = raw.fetch(topic, start, isolation_level=isolation, max_bytes=1)
             headers = [header for _, header in iter_headers(data.records)]
-            assert headers[-1].next_offset > start, "an answer below the end takes its reader on"
-            assert headers[0].record_count > 0, "and begins with a record, or a marker"
+            assert headers[-1].next_offset > start, "a fetch below the log end advances the reader"
+            assert headers[0].record_count > 0, "the response starts with a record or a marker"
         found = values(read_on(raw, topic, isolation=isolation, max_bytes=1))
         assert found[0] == b"last"
         assert aborted_of(raw.fetch(topic, 0, isolation_level=COMMITTED, max_bytes=1 << 20)) != []

@@ -135,7 +135,9 @@ def test_recreated_topic_starts_empty_and_old_files_are_deleted_later(broker, cl
     assert len(list(deleted.iterdir())) == 1
 
     refused = client.produce(new, sequenced(7, 1, b"of the old topic's producer"))
-    assert refused.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "its state went with its topic"
+    assert refused.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, (
+        "the producer state was deleted with the old topic"
+    )
     assert client.produce(new, sequenced(7, 0, b"new")).base_offset == 0
     assert offsets_and_values(client.fetch(new, 0).records) == [(0, b"new")]
     broker.clock.advance_ms(10_001)

@@ -103,7 +103,9 @@ def test_metadata_auto_creates_consumer_offsets_but_not_transaction_state():
             if name == "__consumer_offsets":
                 assert found == (ErrorCode.NONE, 1), "offsets.topic.num.partitions, not num.partitions"
             else:
-                assert found == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, 0), "nobody is there to make it"
+                assert found == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, 0), (
+                    "Metadata does not create the transaction state topic"
+                )
 
 
 def test_consumer_offsets_topic_cannot_grow_or_be_deleted(raw):

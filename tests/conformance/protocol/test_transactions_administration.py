@@ -149,7 +149,9 @@ def test_marker_with_a_future_coordinator_epoch_fences_the_current_coordinator(r
         pass
 
     assert values(read_on(raw, topic)) == []
-    assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2, "what was committed hangs there"
+    assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2, (
+        "the committed transaction hangs in the partition"
+    )
 
     fenced = write_marker(raw, topic, *hanging.identity, COMMIT, coordinator_epoch=LAST_COORDINATOR_EPOCH - 1)
     assert fenced is ErrorCode.TRANSACTION_COORDINATOR_FENCED

@@ -103,7 +103,7 @@ def test_connection_pauses_at_the_limit_and_resumes_once_its_writes_proceed(park
     parked.settle()
 
     assert parked.handled <= handled_max
-    assert len(parked.kept) == 1, "the others queue behind it"
+    assert len(parked.kept) == 1, "the other writes queue behind the first"
 
     parked.let_go()
     sending.join()

@@ -246,7 +246,7 @@ def test_orphan_that_cannot_be_aborted_does_not_block_other_writers(broker, ask,
         other = TransactionalProducer(raw, "other")
         assert other.init() is NONE
         assert other.produce((topic, 0, b"value")) == [NONE]
-        assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2, "only by hand is it ended"
+        assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2, "only a manual marker ends it"
         assert write_marker(raw, topic, *producer.identity, ABORT, coordinator_epoch=2**31 - 1) is NONE
         assert other.end(COMMIT) is NONE
         until_not_open(raw, "other")

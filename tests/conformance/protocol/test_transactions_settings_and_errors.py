@@ -288,7 +288,7 @@ def test_in_memory_broker_touches_no_file():
 
 # --- served APIs ----------------------------------------------------------------------------------------------------
 
-SEED_APIS = {
+TRANSACTION_APIS = {
     22: ("InitProducerId", 0, 4),
     24: ("AddPartitionsToTxn", 0, 4),
     25: ("AddOffsetsToTxn", 0, 3),
@@ -301,9 +301,9 @@ SEED_APIS = {
 }
 
 
-@pytest.mark.parametrize("key", SEED_APIS)
+@pytest.mark.parametrize("key", TRANSACTION_APIS)
 def test_transaction_api_is_served_in_at_least_these_versions(raw, key):
-    name, lowest, highest = SEED_APIS[key]
+    name, lowest, highest = TRANSACTION_APIS[key]
     request = APIS[ApiKey.API_VERSIONS].request(client_software_name="raw", client_software_version="1")
     served = {each.api_key: each for each in raw.ask(request, 3).api_keys}[key]
 

@@ -124,7 +124,7 @@ def test_next_transaction_begins_directly_from_a_complete_state(raw, topic, prod
 
 def test_states_have_kafkas_names_and_numbers():
     """Dead and PrepareEpochFence follow these six."""
-    seed = ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"]
+    names = ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"]
 
     assert [state.kafka_name for state in TransactionState][:6] == seed
     assert [int(state) for state in TransactionState][:6] == list(range(6))

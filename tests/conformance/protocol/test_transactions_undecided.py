@@ -236,7 +236,7 @@ def test_other_producers_can_write_to_the_partition(world):
         assert other.init() is NONE
         assert other.produce((world.topic, 0, b"other")) == [NONE]
         assert other.end(COMMIT) is NONE
-        assert values(read_on(raw, world.topic)) == [], "they wait behind the one that is undecided"
+        assert values(read_on(raw, world.topic)) == [], "they are blocked by the undecided transaction"
 
 
 async def test_undecided_transaction_is_listed_as_hanging(world):
