@@ -222,8 +222,8 @@ def forget_producers(patch, hit):
         recovered.producers = ProducerStates([replace(entry, batches=()) for entry in entries])
 
     on_recovery(patch, change)
-    patch.setattr(producer_state, "_judge_unknown_producer", lambda header, sequence_max: None)
-    patch.setattr(producer_state, "_judge_sequence", lambda header, entry: None)
+    patch.setattr(producer_state, "_check_unknown_producer", lambda header, sequence_max: None)
+    patch.setattr(producer_state, "_check_sequence", lambda header, entry: None)
 
 
 @mutant("a restart loses the last version", "lost-write", "high-watermark-back", "replay-differs", crashes=2)

@@ -209,8 +209,8 @@ def let_fenced_write(patch, hit):
         return is_current
 
     wrap(patch, adding, "is_current_epoch", make)
-    patch.setattr(producer_state, "_judge_epoch", lambda header, entry: None)
-    patch.setattr(producer_state, "_judge_sequence", lambda header, entry: None)
+    patch.setattr(producer_state, "_check_epoch", lambda header, entry: None)
+    patch.setattr(producer_state, "_check_sequence", lambda header, entry: None)
 
 
 @mutant("a fenced producer may commit", "fenced-commit")
@@ -262,7 +262,7 @@ def append_duplicates(patch, hit):
         return is_resend
 
     wrap(patch, producer_state, "_is_resend", make)
-    patch.setattr(producer_state, "_judge_sequence", lambda header, entry: None)
+    patch.setattr(producer_state, "_check_sequence", lambda header, entry: None)
 
 
 @mutant("a duplicate batch is answered with another offset", "wrong-offset")
