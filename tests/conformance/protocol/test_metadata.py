@@ -35,18 +35,18 @@ def test_broker_and_topic_are_described_in_every_version(broker, raw, version):
 
     response = raw.ask(by_name(topic.name), version)
 
-    (broker,) = response.brokers
-    assert (broker.host, broker.port) == ("127.0.0.1", broker.port)
+    (node,) = response.brokers
+    assert (node.host, node.port) == ("127.0.0.1", broker.port)
     (described,) = response.topics
     assert (described.error_code, described.name, described.is_internal) == (0, topic.name, False)
     assert [part.partition_index for part in described.partitions] == [0, 1, 2]
     for part in described.partitions:
         assert part.error_code == 0
-        assert part.leader_id == broker.node_id
-        assert part.replica_nodes == part.isr_nodes == (broker.node_id,)
+        assert part.leader_id == node.node_id
+        assert part.replica_nodes == part.isr_nodes == (node.node_id,)
         assert part.offline_replicas == ()
     assert described.topic_id == (topic.topic_id if version >= 10 else ZERO_UUID)
-    assert response.controller_id == (broker.node_id if version >= 1 else -1)
+    assert response.controller_id == (node.node_id if version >= 1 else -1)
     assert (response.cluster_id is not None) == (version >= 2)
     assert described.topic_authorized_operations == NOT_ASKED
 
@@ -168,9 +168,9 @@ def test_names_are_ignored_in_a_request_that_has_ids(raw, topic):
 def test_describe_cluster_returns_the_broker_and_cluster_id(broker, raw, version):
     response = raw.ask(DescribeClusterRequest(), version)
 
-    (broker,) = response.brokers
-    assert (broker.host, broker.port) == ("127.0.0.1", broker.port)
-    assert response.controller_id == broker.broker_id
+    (node,) = response.brokers
+    assert (node.host, node.port) == ("127.0.0.1", broker.port)
+    assert response.controller_id == node.broker_id
     assert response.cluster_id == raw.ask(MetadataRequest(topics=()), 12).cluster_id
     assert response.error_code == 0
 
