@@ -146,7 +146,7 @@ def forget_prepared(patch, hit):
 def keep_aborted_offsets(patch, hit):
     def make(real):
         def end(self, producer_id, *, is_commit):
-            if not is_commit and producer_id in self._places:
+            if not is_commit and producer_id in self._keys_by_producer:
                 hit()
             return real(self, producer_id, is_commit=True)
 
@@ -159,7 +159,7 @@ def keep_aborted_offsets(patch, hit):
 def lose_offsets(patch, hit):
     def make(real):
         def end(self, producer_id, *, is_commit):
-            if is_commit and producer_id in self._places:
+            if is_commit and producer_id in self._keys_by_producer:
                 hit()
             return real(self, producer_id, is_commit=False)
 
