@@ -101,8 +101,8 @@ OUT_OF_REACH = {
     "storage.pack.before_unlink": "commits are packed once a partition has more than 1,000 of them",
     "storage.vacuum.before_unlink": "vacuum runs without a broker",
     "storage.vacuum.after_unlink": "vacuum runs without a broker",
-    "storage.journal.before_settle_sync": "a file of the journal goes when it is long or old, or at an orderly end",
-    "storage.journal.before_remove": "a file of the journal goes when it is long or old, or at an orderly end",
+    "storage.journal.before_settle_sync": "needs a large or old commit journal file, or a clean stop",
+    "storage.journal.before_remove": "needs a large or old commit journal file, or a clean stop",
 }
 
 

@@ -67,7 +67,7 @@ class Life:
                 self._transact(producer, topic, number, transaction_version)
         except (ConnectionClosed, OSError):
             return
-        raise AssertionError("the broker never came by the place where it was to die")
+        raise AssertionError("the broker never reached its fault point")
 
     def _transact(self, producer, topic, number, transaction_version):
         outcome = COMMIT if number % 3 else ABORT

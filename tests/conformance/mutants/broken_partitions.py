@@ -119,7 +119,7 @@ def leave_one_out(patch, hit):
     on_aborted(patch, change)
 
 
-@mutant("the aborted list leaves out what began before the fetch", "aborted-list-wrong")
+@mutant("the aborted list omits transactions that began before the fetch", "aborted-list-wrong")
 def leave_out_what_began_before(patch, hit):
     def change(real, segments, start, end):
         found = real(segments, start, end)
@@ -131,7 +131,7 @@ def leave_out_what_began_before(patch, hit):
     on_aborted(patch, change)
 
 
-@mutant("the aborted list names what was over", "aborted-list-wrong")
+@mutant("the aborted list includes transactions that ended before the fetch", "aborted-list-wrong")
 def name_what_was_over(patch, hit):
     def change(real, segments, start, end):
         found = real(segments, 0, end)

@@ -53,7 +53,7 @@ def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
         elif kinds & mutant.kinds:
             return
         seen.append((len(hits), kinds))
-    pytest.fail(f"what went wrong, and what was found: {seen}")
+    pytest.fail(f"not detected; fault hits and findings for each seed: {seen}")
 
 
 @pytest.mark.parametrize("version", [1, 2])

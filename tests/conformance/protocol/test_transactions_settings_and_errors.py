@@ -273,7 +273,7 @@ with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw
         producer.commit_offsets("group", topic, 1)
         steps.FLOWS[1].finish(producer)
         broker.clock.advance_ms(5_000)
-        if not number:  # by now every module is there
+        if not number:  # all modules are imported by now
             sys.addaudithook(lambda name, arguments: events.append([name, str(arguments)]) if name in NAMES else None)
 print(json.dumps(events))
 """
