@@ -126,7 +126,7 @@ def test_states_have_kafkas_names_and_numbers():
     """Dead and PrepareEpochFence follow these six."""
     names = ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"]
 
-    assert [state.kafka_name for state in TransactionState][:6] == seed
+    assert [state.kafka_name for state in TransactionState][:6] == names
     assert [int(state) for state in TransactionState][:6] == list(range(6))
 
 
